@@ -17,7 +17,7 @@ pub(crate) trait Clock: fmt::Debug + Send + Sync {
 
     /// Returns whether this is the real system clock. Only then is a recently cached reading a good estimate of the
     /// current time.
-    fn is_system(&self) -> bool {
+    fn is_system_clock(&self) -> bool {
         false
     }
 
@@ -62,7 +62,7 @@ impl Clock for SystemClock {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
     }
 
-    fn is_system(&self) -> bool {
+    fn is_system_clock(&self) -> bool {
         true
     }
 

@@ -39,7 +39,7 @@ struct ErrorInner {
     file: Option<PathBuf>,
     file_pos: Option<u64>,
     /// The file system resource that ran out, if that caused the error.
-    exhausted: Option<ExhaustedResource>,
+    exhausted_resource: Option<ExhaustedResource>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
@@ -47,15 +47,25 @@ impl Error {
     /// Creates an error without a partition, file or source.
     pub(crate) fn new(mut kind: ErrorKind) -> Self {
         shorten_strings(&mut kind);
-        Error(Arc::new(ErrorInner { kind, partition: None, file: None, file_pos: None, exhausted: None, source: None }))
+        Error(Arc::new(ErrorInner {
+            kind,
+            partition: None,
+            file: None,
+            file_pos: None,
+            exhausted_resource: None,
+            source: None,
+        }))
     }
 
     /// Creates the error for a failed system call on `path`. Running out of space, inodes or quota becomes the
     /// retriable kind `StorageFull`, and the message names the exhausted resource.
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        let exhausted = ExhaustedResource::from_io_error(path, &source);
-        let kind = if exhausted.is_some() { ErrorKind::StorageFull } else { ErrorKind::Io { operation } };
-        Error::new(kind).with(|inner| inner.exhausted = exhausted).at_file(path).caused_by(source)
+        let exhausted_resource = ExhaustedResource::from_io_error(path, &source);
+        let kind = if exhausted_resource.is_some() { ErrorKind::StorageFull } else { ErrorKind::Io { operation } };
+        Error::new(kind)
+            .modify_inner(|inner| inner.exhausted_resource = exhausted_resource)
+            .at_file(path)
+            .caused_by(source)
     }
 
     pub(crate) fn illegal_argument(reason: impl Into<String>) -> Self {
@@ -79,23 +89,23 @@ impl Error {
     pub(crate) fn in_partition(self, partition: &TopicPartition) -> Self {
         let mut partition = partition.clone();
         shorten_topic_name(&mut partition);
-        self.with(|inner| inner.partition = Some(partition))
+        self.modify_inner(|inner| inner.partition = Some(partition))
     }
 
     pub(crate) fn at_file(self, path: &Path) -> Self {
-        self.with(|inner| inner.file = Some(path.to_owned()))
+        self.modify_inner(|inner| inner.file = Some(path.to_owned()))
     }
 
     pub(crate) fn at_file_pos(self, file_pos: u64) -> Self {
-        self.with(|inner| inner.file_pos = Some(file_pos))
+        self.modify_inner(|inner| inner.file_pos = Some(file_pos))
     }
 
     pub(crate) fn caused_by(self, source: impl StdError + Send + Sync + 'static) -> Self {
-        self.with(|inner| inner.source = Some(Arc::new(source)))
+        self.modify_inner(|inner| inner.source = Some(Arc::new(source)))
     }
 
     pub(crate) fn caused_by_boxed(self, source: Box<dyn StdError + Send + Sync>) -> Self {
-        self.with(|inner| inner.source = Some(source.into()))
+        self.modify_inner(|inner| inner.source = Some(source.into()))
     }
 
     /// Returns whether the source is an I/O error of kind `NotFound`.
@@ -107,7 +117,7 @@ impl Error {
         self.0.source.as_deref().and_then(|source| (source as &dyn StdError).downcast_ref::<io::Error>())
     }
 
-    fn with(mut self, change: impl FnOnce(&mut ErrorInner)) -> Self {
+    fn modify_inner(mut self, change: impl FnOnce(&mut ErrorInner)) -> Self {
         change(Arc::make_mut(&mut self.0));
         self
     }
@@ -225,15 +235,16 @@ impl Error {
 fn is_transient(error: &io::Error) -> bool {
     // Windows: `ERROR_TOO_MANY_OPEN_FILES` and `ERROR_NO_SYSTEM_RESOURCES`. Unix: `ENFILE` and `EMFILE`. The lists must
     // be separate, because 23 means a bad sector on Windows.
-    const OUT_OF_HANDLES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
+    const TOO_MANY_OPEN_FILES_OS_CODES: [i32; 2] = if cfg!(windows) { [4, 1450] } else { [23, 24] };
     let transient = [io::ErrorKind::Interrupted, io::ErrorKind::WouldBlock, io::ErrorKind::OutOfMemory];
-    transient.contains(&error.kind()) || error.raw_os_error().is_some_and(|code| OUT_OF_HANDLES.contains(&code))
+    transient.contains(&error.kind())
+        || error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES_OS_CODES.contains(&code))
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.exhausted {
-            Some(exhausted) => f.write_str(exhausted.message())?,
+        match self.0.exhausted_resource {
+            Some(exhausted_resource) => f.write_str(exhausted_resource.message())?,
             None => self.0.kind.fmt(f)?,
         }
         if let Some(partition) = &self.0.partition {

@@ -1,7 +1,7 @@
 //! Entry points for fuzzing the decoders. Not part of a normal build.
 
 use crate::config::{CleanupPolicy, TopicConfig};
-use crate::group::decode_offsets_record;
+use crate::group::fuzz_offsets_record_round_trip;
 use crate::record::{
     Batch, Batches, Decompressor, HEADER_LEN, RecordIter, ValidationRules, assign_offsets, update_crc, validate,
 };
@@ -26,11 +26,11 @@ pub fn batch(bytes: &[u8]) {
 fn check_client_batch(bytes: &[u8], config: &TopicConfig) {
     let mut bytes = bytes.to_vec();
     let rules = ValidationRules {
-        decompressed_max: DECOMPRESSED_MAX,
+        decompressed_bytes_max: DECOMPRESSED_MAX,
         ..ValidationRules::from_config(config, 1_700_000_000_000)
     };
-    let mut inflater = Decompressor::default();
-    let _ = validate(&mut bytes.clone(), &rules, &mut inflater);
+    let mut decompressor = Decompressor::default();
+    let _ = validate(&mut bytes.clone(), &rules, &mut decompressor);
     if bytes.len() < HEADER_LEN {
         return;
     }
@@ -42,12 +42,14 @@ fn check_client_batch(bytes: &[u8], config: &TopicConfig) {
         length_field.copy_from_slice(&size.to_be_bytes());
     }
     update_crc(&mut bytes);
-    let Ok(rebuilt) = validate(&mut bytes, &rules, &mut inflater) else { return };
+    let Ok(rebuilt) = validate(&mut bytes, &rules, &mut decompressor) else { return };
     let stored = rebuilt.unwrap_or(bytes);
     assert!(stored.len() <= rules.max_message_bytes);
-    let batch = Batch::first(&stored).ok().flatten().expect("a validated batch has a valid header");
+    let batch = Batch::parse_first(&stored).ok().flatten().expect("a validated batch has a valid header");
     assert_eq!((batch.size(), batch.verify_crc()), (stored.len(), Ok(())));
-    let area = batch.records_area(&mut inflater, DECOMPRESSED_MAX).expect("a validated batch can be decompressed");
+    let area = batch
+        .uncompressed_records_bytes(&mut decompressor, DECOMPRESSED_MAX)
+        .expect("a validated batch can be decompressed");
     assert_eq!(batch.check_records(area), Ok(()));
     assert!(RecordIter::new(batch, area).map(|record| record.offset()).eq(0..i64::from(batch.record_count())));
 }
@@ -55,12 +57,12 @@ fn check_client_batch(bytes: &[u8], config: &TopicConfig) {
 /// Decodes `bytes` as record batches, including all record headers. Every batch that passes the checks must iterate to
 /// its end.
 fn check_stored_batches(bytes: &[u8]) {
-    let mut inflater = Decompressor::default();
+    let mut decompressor = Decompressor::default();
     for batch in Batches::new(bytes) {
         let Ok((position, batch)) = batch else { return };
         assert_eq!(bytes.get(position..position + batch.size()), Some(batch.bytes()));
         let _ = batch.verify_crc();
-        let Ok(area) = batch.records_area(&mut inflater, DECOMPRESSED_MAX) else { continue };
+        let Ok(area) = batch.uncompressed_records_bytes(&mut decompressor, DECOMPRESSED_MAX) else { continue };
         if batch.check_records(area).is_err() {
             continue;
         }
@@ -84,8 +86,8 @@ fn check_stored_batches(bytes: &[u8]) {
 pub fn offsets(bytes: &[u8]) {
     let Some((key_len, rest)) = bytes.split_first() else { return };
     let (key, value) = rest.split_at_checked(usize::from(*key_len)).unwrap_or((rest, &[]));
-    decode_offsets_record(key, None);
-    decode_offsets_record(key, Some(value));
+    fuzz_offsets_record_round_trip(key, None);
+    fuzz_offsets_record_round_trip(key, Some(value));
 }
 
 /// Decodes `bytes` as a Kafka protocol request without its size prefix.

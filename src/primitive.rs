@@ -105,14 +105,14 @@ pub(crate) enum Encoding {
 /// Decodes values from the front of a slice. After an error, further results are meaningless.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
-    left: &'a [u8],
+    unread: &'a [u8],
     encoding: Encoding,
 }
 
 impl<'a> Reader<'a> {
     /// Creates a reader for `bytes` with the classic encoding.
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Reader { left: bytes, encoding: Encoding::Classic }
+        Reader { unread: bytes, encoding: Encoding::Classic }
     }
 
     /// Sets the encoding of the following values. It often depends on a version field that must be read first.
@@ -121,38 +121,38 @@ impl<'a> Reader<'a> {
     }
 
     /// Creates a reader for the contents of a tagged field, which always use the flexible encoding.
-    pub(crate) fn tagged(bytes: &'a [u8]) -> Self {
-        Reader { left: bytes, encoding: Encoding::Flexible }
+    pub(crate) fn for_tagged_field(bytes: &'a [u8]) -> Self {
+        Reader { unread: bytes, encoding: Encoding::Flexible }
     }
 
     pub(crate) fn i8(&mut self) -> Result<i8, Malformed> {
-        self.array().map(i8::from_be_bytes)
+        self.fixed_bytes().map(i8::from_be_bytes)
     }
 
     pub(crate) fn i16(&mut self) -> Result<i16, Malformed> {
-        self.array().map(i16::from_be_bytes)
+        self.fixed_bytes().map(i16::from_be_bytes)
     }
 
     pub(crate) fn i32(&mut self) -> Result<i32, Malformed> {
-        self.array().map(i32::from_be_bytes)
+        self.fixed_bytes().map(i32::from_be_bytes)
     }
 
     pub(crate) fn i64(&mut self) -> Result<i64, Malformed> {
-        self.array().map(i64::from_be_bytes)
+        self.fixed_bytes().map(i64::from_be_bytes)
     }
 
     /// Reads an i32 in which -1 means `None`. Other negative values are returned unchanged.
     pub(crate) fn optional_i32(&mut self) -> Result<Option<i32>, Malformed> {
-        self.i32().map(|value| (value != NONE).then_some(value))
+        self.i32().map(|value| (value != NULL_SENTINEL).then_some(value))
     }
 
     /// Like [`optional_i32`](Reader::optional_i32), for an i64.
     pub(crate) fn optional_i64(&mut self) -> Result<Option<i64>, Malformed> {
-        self.i64().map(|value| (value != i64::from(NONE)).then_some(value))
+        self.i64().map(|value| (value != i64::from(NULL_SENTINEL)).then_some(value))
     }
 
     pub(crate) fn uuid(&mut self) -> Result<Uuid, Malformed> {
-        self.array().map(Uuid::from_bytes)
+        self.fixed_bytes().map(Uuid::from_bytes)
     }
 
     /// Reads a non-nullable string.
@@ -218,12 +218,12 @@ impl<'a> Reader<'a> {
     /// Returns the number of unread bytes.
     #[cfg(feature = "server")]
     pub(crate) fn remaining(&self) -> usize {
-        self.left.len()
+        self.unread.len()
     }
 
     /// Fails if there are unread bytes.
-    pub(crate) fn end(self) -> Result<(), Malformed> {
-        match self.left.len() {
+    pub(crate) fn expect_end(self) -> Result<(), Malformed> {
+        match self.unread.len() {
             0 => Ok(()),
             left => Err(Malformed::TrailingBytes { left }),
         }
@@ -244,7 +244,7 @@ impl<'a> Reader<'a> {
     fn uvarint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
-            let [byte] = self.array()?;
+            let [byte] = self.fixed_bytes()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return u32::try_from(value).map_err(|_| Malformed::BadVarint);
@@ -253,20 +253,20 @@ impl<'a> Reader<'a> {
         Err(Malformed::BadVarint)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (array, left) = self.left.split_first_chunk().ok_or(self.too_short(N))?;
-        self.left = left;
+    fn fixed_bytes<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        let (array, left) = self.unread.split_first_chunk().ok_or(self.too_short_error(N))?;
+        self.unread = left;
         Ok(*array)
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, left) = self.left.split_at_checked(len).ok_or(self.too_short(len))?;
-        self.left = left;
+        let (taken, left) = self.unread.split_at_checked(len).ok_or(self.too_short_error(len))?;
+        self.unread = left;
         Ok(taken)
     }
 
-    fn too_short(&self, needed: usize) -> Malformed {
-        Malformed::UnexpectedEnd { needed, left: self.left.len() }
+    fn too_short_error(&self, needed: usize) -> Malformed {
+        Malformed::UnexpectedEnd { needed, left: self.unread.len() }
     }
 }
 
@@ -287,7 +287,7 @@ fn nullable_len(len: i64) -> Result<Option<usize>, Malformed> {
 const UNEXPECTED_NULL: Malformed = Malformed::BadLength { len: -1 };
 
 /// Kafka's sentinel for "none".
-const NONE: i32 = -1;
+const NULL_SENTINEL: i32 = -1;
 
 /// Maximum string length in bytes. The classic encoding stores it in an i16, and Kafka enforces the same limit in the
 /// flexible one.
@@ -323,11 +323,11 @@ impl<'v> Writer<'v> {
     }
 
     pub(crate) fn optional_i32(&mut self, value: Option<i32>) {
-        self.i32(value.unwrap_or(NONE));
+        self.i32(value.unwrap_or(NULL_SENTINEL));
     }
 
     pub(crate) fn optional_i64(&mut self, value: Option<i64>) {
-        self.i64(value.unwrap_or(i64::from(NONE)));
+        self.i64(value.unwrap_or(i64::from(NULL_SENTINEL)));
     }
 
     pub(crate) fn uuid(&mut self, value: Uuid) {
@@ -501,7 +501,7 @@ mod tests {
             Ok(())
         });
         assert_eq!(collected, Ok(()));
-        reader.end().unwrap();
+        reader.expect_end().unwrap();
         assert_eq!(seen, [(0, &b"ab"[..]), (7, b""), (u32::MAX, b"c")]);
         let out_of_order = |bytes| flexible(bytes).end_of_struct(|_, _| Ok(()));
         assert_eq!(out_of_order(&[2, 1, 0, 0, 0]), Err(Malformed::TagOrder { tag: 0 }));
@@ -512,7 +512,7 @@ mod tests {
 
     #[test]
     fn trailing_bytes_are_rejected() {
-        assert_eq!(Reader::new(&[1, 2]).end(), Err(Malformed::TrailingBytes { left: 2 }));
+        assert_eq!(Reader::new(&[1, 2]).expect_end(), Err(Malformed::TrailingBytes { left: 2 }));
     }
 
     #[test]
@@ -555,7 +555,7 @@ mod tests {
             prop_assert_eq!((reader.i16(), reader.i32(), reader.i64()), (Ok(short), Ok(int), Ok(long)));
             prop_assert_eq!(reader.array_count(), Ok(count));
             prop_assert_eq!(reader.end_of_struct(|_, _| Ok(())), Ok(()));
-            prop_assert_eq!(reader.end(), Ok(()));
+            prop_assert_eq!(reader.expect_end(), Ok(()));
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::failure::{Result, failed};
 impl GlobalOptions {
     /// Opens the directory read-only. This works while another process has it open.
     pub(crate) fn open_read_only(&self) -> Result<ReadOnlyBroker> {
-        self.check_exists()?;
+        self.check_data_directory_exists()?;
         Ok(ReadOnlyBroker::open(&self.dir)?)
     }
 
@@ -23,7 +23,7 @@ impl GlobalOptions {
         Ok(Broker::open(&self.dir)?)
     }
 
-    fn check_exists(&self) -> Result<()> {
+    fn check_data_directory_exists(&self) -> Result<()> {
         if self.dir.exists() {
             return Ok(());
         }

@@ -22,7 +22,7 @@ pub(crate) enum CommandError {
 
 impl CommandError {
     /// Prints the message, if any, to standard error and returns the exit code.
-    pub(crate) fn report(self) -> ExitCode {
+    pub(crate) fn print_and_get_exit_code(self) -> ExitCode {
         let (text, code) = match &self {
             CommandError::Failed(text) => (text, 1),
             CommandError::Usage(text) => (text, 2),
@@ -31,7 +31,7 @@ impl CommandError {
             CommandError::BrokenPipe => return ExitCode::SUCCESS,
         };
         let mut stderr = io::stderr().lock();
-        let shown = DisplayBytes { bytes: text.as_bytes(), escape: stderr.is_terminal() };
+        let shown = DisplayBytes { bytes: text.as_bytes(), escape_control_chars: stderr.is_terminal() };
         let _ = writeln!(stderr, "thalweg: {shown}"); // a failure to print cannot be reported
         ExitCode::from(code)
     }
@@ -39,7 +39,7 @@ impl CommandError {
 
 impl CommandError {
     /// Appends `more` to the message.
-    pub(crate) fn with_suffix(self, more: &str) -> Self {
+    pub(crate) fn append_to_message(self, more: &str) -> Self {
         match self {
             CommandError::Failed(text) => CommandError::Failed(text + more),
             CommandError::Damage(Some(text)) => CommandError::Damage(Some(text + more)),

@@ -15,15 +15,15 @@ const METRICS_FILE: &str = "thalweg.prom";
 
 /// A metrics file is stale, as left by a killed process, once it is older than both this many publishing intervals and
 /// the age below.
-const STALE_AFTER_INTERVALS: f64 = 3.0;
-const STALE_AFTER: Duration = Duration::from_secs(60);
+const STALE_METRICS_MIN_PUBLISH_INTERVALS: f64 = 3.0;
+const STALE_METRICS_MIN_AGE: Duration = Duration::from_secs(60);
 
 /// All metrics at one point in time, under the names that the manual lists.
 #[derive(Debug)]
 pub(crate) struct MetricsSnapshot {
     pub(crate) taken_at: SystemTime,
     /// Whether a running broker published the metrics. If not, those that only its process has are missing.
-    pub(crate) is_published: bool,
+    pub(crate) is_from_running_broker: bool,
     pub(crate) samples: Vec<Sample>,
 }
 
@@ -43,27 +43,30 @@ impl Sample {
 impl Default for MetricsSnapshot {
     /// Returns an empty snapshot taken now.
     fn default() -> Self {
-        MetricsSnapshot { taken_at: SystemTime::now(), is_published: false, samples: Vec::new() }
+        MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: false, samples: Vec::new() }
     }
 }
 
 impl MetricsSnapshot {
     pub(crate) fn read(common: &GlobalOptions) -> Result<Self> {
         let broker = common.open_read_only()?;
-        match MetricsSnapshot::published(common) {
+        match MetricsSnapshot::from_metrics_file(common) {
             Some(metrics) => Ok(metrics),
             None => MetricsSnapshot::from_logs(&broker),
         }
     }
 
-    fn published(common: &GlobalOptions) -> Option<Self> {
+    fn from_metrics_file(common: &GlobalOptions) -> Option<Self> {
         let path = common.dir.join(METRICS_FILE);
         let taken_at = fs::metadata(&path).ok()?.modified().ok()?;
         let text = fs::read_to_string(path).ok()?;
-        let metrics =
-            MetricsSnapshot { taken_at, is_published: true, samples: text.lines().filter_map(parse_sample).collect() };
+        let metrics = MetricsSnapshot {
+            taken_at,
+            is_from_running_broker: true,
+            samples: text.lines().filter_map(parse_sample).collect(),
+        };
         let interval = metrics.sum("thalweg_metrics_interval_seconds").unwrap_or(0.0);
-        let age_max = STALE_AFTER.as_secs_f64().max(STALE_AFTER_INTERVALS * interval);
+        let age_max = STALE_METRICS_MIN_AGE.as_secs_f64().max(STALE_METRICS_MIN_PUBLISH_INTERVALS * interval);
         let is_new = SystemTime::now().duration_since(taken_at).is_ok_and(|age| age.as_secs_f64() <= age_max);
         is_new.then_some(metrics)
     }
@@ -127,13 +130,13 @@ impl MetricsSnapshot {
         self.samples.push(Sample { name: name.to_owned(), labels, value });
     }
 
-    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
+    pub(crate) fn samples_named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Sample> {
         self.samples.iter().filter(move |sample| sample.name == name)
     }
 
     /// Returns the sum of all samples with this name, or `None` if there are none.
     pub(crate) fn sum(&self, name: &str) -> Option<f64> {
-        self.all(name).map(|sample| sample.value).reduce(|a, b| a + b)
+        self.samples_named(name).map(|sample| sample.value).reduce(|a, b| a + b)
     }
 }
 

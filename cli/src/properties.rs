@@ -18,12 +18,12 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
     if MAX_FILE_BYTES < fs::metadata(path).map_err(to_failure)?.len() {
         return failed(format!("{}: too large for a properties file (the limit is 1 MiB)", path.display()));
     }
-    let text = decode(&fs::read(path).map_err(to_failure)?);
+    let text = decode_file_text(&fs::read(path).map_err(to_failure)?);
     parse(&text).map_err(|(line, reason)| CommandError::Failed(format!("{}, line {line}: {reason}", path.display())))
 }
 
 /// Splits the argument of `-X` into key and value. The error does not echo the argument, which may contain a password.
-pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
+pub(crate) fn split_key_value(property: &str) -> Result<(&str, &str)> {
     property
         .split_once('=')
         .ok_or_else(|| CommandError::Usage("invalid -X argument: expected KEY=VALUE, but found no `=`".to_owned()))
@@ -31,7 +31,7 @@ pub(crate) fn split(property: &str) -> Result<(&str, &str)> {
 
 /// Decodes a file as UTF-16 if it starts with a UTF-16 BOM or with a zero byte next to a nonzero one, otherwise as
 /// UTF-8, and as Latin-1 if that fails.
-fn decode(bytes: &[u8]) -> String {
+fn decode_file_text(bytes: &[u8]) -> String {
     let wide = |to: fn([u8; 2]) -> u16, bytes: &[u8]| {
         let units = bytes.chunks_exact(2).map(|pair| to([pair[0], pair[1]]));
         char::decode_utf16(units).map(|unit| unit.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
@@ -105,7 +105,7 @@ mod tests {
         }
         files.push(b"# f\xfcr alle\nretention.ms=1000\nsegment.bytes=2000000".to_vec());
         for file in files {
-            assert_eq!(parse(&decode(&file)), Ok(expected()), "{}", file.escape_ascii());
+            assert_eq!(parse(&decode_file_text(&file)), Ok(expected()), "{}", file.escape_ascii());
         }
     }
 

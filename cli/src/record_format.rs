@@ -96,7 +96,7 @@ pub(crate) struct RecordFormat {
     /// The text printed after each column.
     pub(crate) separator: String,
     /// Whether to escape control characters, because the output is a terminal.
-    pub(crate) escape: bool,
+    pub(crate) escape_control_chars: bool,
 }
 
 impl RecordFormat {
@@ -117,15 +117,19 @@ impl RecordFormat {
         match self.format {
             Format::Json => {
                 let line = as_json(partition, record).to_string();
-                writeln!(out, "{}", if self.escape { escape_json_controls(&line) } else { line })
+                writeln!(out, "{}", if self.escape_control_chars { escape_control_chars_in_json(&line) } else { line })
             }
             Format::Csv => {
                 let text = |bytes: Option<&[u8]>| {
-                    let text = DisplayBytes { bytes: bytes.unwrap_or_default(), escape: self.escape }.to_string();
+                    let text = DisplayBytes {
+                        bytes: bytes.unwrap_or_default(),
+                        escape_control_chars: self.escape_control_chars,
+                    }
+                    .to_string();
                     csv_cell(&text)
                 };
                 let (topic, number) = (partition.topic(), partition.partition());
-                let (time, offset) = (time(record), record.offset());
+                let (time, offset) = (format_record_timestamp(record), record.offset());
                 writeln!(out, "{topic},{number},{offset},{time},{},{}", text(record.key()), text(record.value()))
             }
             Format::Text | Format::Hex => {
@@ -149,7 +153,7 @@ impl RecordFormat {
         match column {
             Column::Partition => write!(out, "{partition}"),
             Column::Offset => write!(out, "{}", record.offset()),
-            Column::Time => out.write_all(time(record).as_bytes()),
+            Column::Time => out.write_all(format_record_timestamp(record).as_bytes()),
             Column::Key => self.print_bytes(out, record.key()),
             Column::Headers => {
                 for (index, (name, value)) in record.headers().enumerate() {
@@ -169,14 +173,16 @@ impl RecordFormat {
         match bytes {
             None => out.write_all(b"null"),
             Some(bytes) if self.format == Format::Hex => out.write_all(HEXLOWER.encode(bytes).as_bytes()),
-            Some(bytes) if self.escape => write!(out, "{}", DisplayBytes { bytes, escape: true }),
+            Some(bytes) if self.escape_control_chars => {
+                write!(out, "{}", DisplayBytes { bytes, escape_control_chars: true })
+            }
             Some(bytes) => out.write_all(bytes),
         }
     }
 }
 
 /// Escapes the terminal control characters in a line of JSON, without changing its meaning.
-fn escape_json_controls(line: &str) -> String {
+fn escape_control_chars_in_json(line: &str) -> String {
     let is_terminal_control = |char: char| {
         char.is_control() || matches!(char, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
@@ -185,7 +191,7 @@ fn escape_json_controls(line: &str) -> String {
     if line.contains(is_terminal_control) { line.chars().map(shown).collect() } else { line.to_owned() }
 }
 
-fn time(record: &impl PrintableRecord) -> String {
+fn format_record_timestamp(record: &impl PrintableRecord) -> String {
     if record.timestamp() == NO_TIMESTAMP { String::new() } else { time_text(record.timestamp()) }
 }
 
@@ -195,12 +201,12 @@ fn as_json(partition: &TopicPartition, record: &impl PrintableRecord) -> Value {
     object.insert("partition".into(), partition.partition().into());
     object.insert("offset".into(), record.offset().into());
     object.insert("timestamp".into(), record.timestamp().into());
-    put_bytes(&mut object, "key", record.key());
-    put_bytes(&mut object, "value", record.value());
+    insert_as_text_or_base64(&mut object, "key", record.key());
+    insert_as_text_or_base64(&mut object, "value", record.value());
     let headers = record.headers().map(|(name, value)| {
         let mut found = Map::new();
-        put_bytes(&mut found, "key", Some(name));
-        put_bytes(&mut found, "value", value);
+        insert_as_text_or_base64(&mut found, "key", Some(name));
+        insert_as_text_or_base64(&mut found, "value", value);
         Value::Object(found)
     });
     let headers: Vec<Value> = headers.collect();
@@ -211,7 +217,7 @@ fn as_json(partition: &TopicPartition, record: &impl PrintableRecord) -> Value {
 }
 
 /// Inserts `bytes` as text under `name`, or base64-encoded under `name_base64` if they are not UTF-8.
-pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
+pub(crate) fn insert_as_text_or_base64(object: &mut Map<String, Value>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64.encode(bytes))) {
         None => object.insert(name.into(), Value::Null),
         Some(Ok(text)) => object.insert(name.into(), text.into()),

@@ -56,12 +56,12 @@ impl InterruptibleStdin {
             let mut stdin = io::stdin().lock();
             loop {
                 let mut chunk = vec![0; READ_CHUNK_BYTES];
-                let read = stdin.read(&mut chunk).map(|len| {
+                let read_result = stdin.read(&mut chunk).map(|len| {
                     chunk.truncate(len);
                     chunk
                 });
-                let is_last = !matches!(&read, Ok(chunk) if !chunk.is_empty());
-                if sender.send(read).is_err() || is_last {
+                let is_last = !matches!(&read_result, Ok(chunk) if !chunk.is_empty());
+                if sender.send(read_result).is_err() || is_last {
                     break;
                 }
             }
@@ -85,7 +85,7 @@ impl Read for InterruptibleStdin {
 }
 
 /// Returns a progress bar with bytes, rate and remaining time. It is hidden unless standard error is a terminal.
-fn progress(len: Option<u64>) -> ProgressBar {
+fn new_progress_bar(len: Option<u64>) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
@@ -103,9 +103,9 @@ pub(crate) struct LineSender<'a> {
     template: &'a RecordTemplate<'a>,
     /// Chunks of lines that are not known to be durable yet, each with its size in bytes and its number of lines.
     in_flight: VecDeque<(SentAll, usize, u64)>,
-    /// The number of lines passed to the producer. `durable` counts those that are known to be durable.
-    count: u64,
-    durable: u64,
+    /// The number of lines passed to the producer. `lines_durable` counts those that are known to be durable.
+    lines_sent: u64,
+    lines_durable: u64,
     stop: &'a StopSignal,
     rate_limiter: Option<RateLimiter>,
 }
@@ -122,8 +122,8 @@ impl<'a> LineSender<'a> {
             producer,
             template,
             in_flight: VecDeque::new(),
-            count: 0,
-            durable: 0,
+            lines_sent: 0,
+            lines_durable: 0,
             stop,
             rate_limiter: rate.map(RateLimiter::new),
         }
@@ -146,7 +146,7 @@ impl<'a> LineSender<'a> {
                 let len = file.metadata().ok().filter(|found| found.is_file()).map(|found| found.len());
                 (Box::new(file), len)
             };
-            let progress = progress(len);
+            let progress = new_progress_bar(len);
             let sent = self.send_lines(progress.wrap_read(source));
             progress.finish_and_clear();
             sent?;
@@ -156,8 +156,8 @@ impl<'a> LineSender<'a> {
 
     /// Sends one record.
     pub(crate) fn send_one(&mut self, value: &[u8]) -> Result<()> {
-        self.producer.send(self.template.record(value))?.wait()?;
-        (self.count, self.durable) = (self.count + 1, self.durable + 1);
+        self.producer.send(self.template.record_from_line(value))?.wait()?;
+        (self.lines_sent, self.lines_durable) = (self.lines_sent + 1, self.lines_durable + 1);
         Ok(())
     }
 
@@ -167,12 +167,12 @@ impl<'a> LineSender<'a> {
         let is_certain = waited.is_ok();
         let sent = sent.and_then(|()| if self.stop.is_requested() { failed("interrupted") } else { Ok(()) });
         let outcome = sent.and(waited).and_then(|()| Ok(self.producer.close()?));
-        let sent = pluralize(self.durable, "record");
+        let sent = pluralize(self.lines_durable, "record");
         let rest = if is_certain { "" } else { ", and some later records may also have been sent" };
-        outcome.map(|()| self.durable).map_err(|error| {
-            error.with_suffix(&format!(
+        outcome.map(|()| self.lines_durable).map_err(|error| {
+            error.append_to_message(&format!(
                 "; {sent} before that {} sent{rest}",
-                if self.durable == 1 { "was" } else { "were" }
+                if self.lines_durable == 1 { "was" } else { "were" }
             ))
         })
     }
@@ -182,27 +182,27 @@ impl<'a> LineSender<'a> {
         let mut source = BufReader::with_capacity(READ_CHUNK_BYTES, source);
         let mut rest = Vec::new();
         while !self.stop.is_requested() {
-            let read = match source.fill_buf() {
+            let read_result = match source.fill_buf() {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                read => read?,
+                read_result => read_result?,
             };
-            if read.is_empty() {
+            if read_result.is_empty() {
                 break;
             }
-            let len = read.len();
-            match read.iter().rposition(|byte| *byte == b'\n') {
-                None => rest.extend_from_slice(read),
+            let len = read_result.len();
+            match read_result.iter().rposition(|byte| *byte == b'\n') {
+                None => rest.extend_from_slice(read_result),
                 Some(finish) => {
-                    let mut whole = &read[..=finish];
+                    let mut whole = &read_result[..=finish];
                     if !rest.is_empty() {
                         let first = whole.iter().position(|byte| *byte == b'\n').map_or(whole.len(), |index| index + 1);
                         rest.extend_from_slice(&whole[..first]);
                         whole = &whole[first..];
                         let line = std::mem::take(&mut rest);
-                        self.send(&line)?;
+                        self.send_complete_lines(&line)?;
                     }
-                    self.send(whole)?;
-                    rest.extend_from_slice(&read[finish + 1..]);
+                    self.send_complete_lines(whole)?;
+                    rest.extend_from_slice(&read_result[finish + 1..]);
                 }
             }
             source.consume(len);
@@ -210,11 +210,11 @@ impl<'a> LineSender<'a> {
                 return failed("a line is longer than 64 MiB");
             }
         }
-        if self.stop.is_requested() { Ok(()) } else { self.send(&rest) }
+        if self.stop.is_requested() { Ok(()) } else { self.send_complete_lines(&rest) }
     }
 
     /// Sends complete lines, then waits for earlier ones if too many bytes are in flight.
-    fn send(&mut self, lines: &[u8]) -> Result<()> {
+    fn send_complete_lines(&mut self, lines: &[u8]) -> Result<()> {
         if lines.is_empty() {
             return Ok(());
         }
@@ -222,28 +222,28 @@ impl<'a> LineSender<'a> {
         let lines = lines.strip_suffix(b"\n").unwrap_or(lines);
         let lines = lines.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         if self.template.separator.is_some()
-            && let Some(index) = lines.clone().position(|line| self.template.split(line).is_none())
+            && let Some(index) = lines.clone().position(|line| self.template.split_key_value(line).is_none())
         {
-            let before = lines.take(index).map(|line| self.template.record(line));
+            let before = lines.take(index).map(|line| self.template.record_from_line(line));
             let sent = self.producer.send_all(before)?;
             self.in_flight.push_back((sent, len, index as u64));
-            let number = self.count + index as u64 + 1;
+            let number = self.lines_sent + index as u64 + 1;
             return failed(format!("line {number} has no separator between key and value"));
         }
         let Some(rate_limiter) = &mut self.rate_limiter else {
             let mut count = 0;
-            let records = lines.inspect(|_| count += 1).map(|line| self.template.record(line));
+            let records = lines.inspect(|_| count += 1).map(|line| self.template.record_from_line(line));
             let sent = self.producer.send_all(records)?;
-            self.count += count;
+            self.lines_sent += count;
             self.in_flight.push_back((sent, len, count));
             return self.wait_for_in_flight_below(MAX_IN_FLIGHT_BYTES);
         };
         for line in lines {
-            if !rate_limiter.wait(self.stop) {
+            if !rate_limiter.wait_for_permit(self.stop) {
                 break;
             }
-            self.producer.send(self.template.record(line))?.wait()?;
-            (self.count, self.durable) = (self.count + 1, self.durable + 1);
+            self.producer.send(self.template.record_from_line(line))?.wait()?;
+            (self.lines_sent, self.lines_durable) = (self.lines_sent + 1, self.lines_durable + 1);
         }
         Ok(())
     }
@@ -254,15 +254,15 @@ impl<'a> LineSender<'a> {
             && let Some((sent, _, count)) = self.in_flight.pop_front()
         {
             sent.wait()?;
-            self.durable += count;
+            self.lines_durable += count;
         }
         Ok(())
     }
 }
 
 impl RecordTemplate<'_> {
-    fn record<'a>(&'a self, line: &'a [u8]) -> ProducerRecord<'a> {
-        let (key, value) = self.split(line).map_or((None, line), |(key, value)| (Some(key), value));
+    fn record_from_line<'a>(&'a self, line: &'a [u8]) -> ProducerRecord<'a> {
+        let (key, value) = self.split_key_value(line).map_or((None, line), |(key, value)| (Some(key), value));
         let mut record = ProducerRecord::new(self.topic, value);
         if let Some(key) = key {
             record = record.key(key);
@@ -274,7 +274,7 @@ impl RecordTemplate<'_> {
     }
 
     /// Splits a line into key and value, or returns `None` if it has no separator.
-    fn split<'a>(&self, line: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    fn split_key_value<'a>(&self, line: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
         let separator = self.separator.as_deref()?;
         let index = line.windows(separator.len()).position(|part| part == separator)?;
         Some((&line[..index], &line[index + separator.len()..]))
@@ -284,18 +284,18 @@ impl RecordTemplate<'_> {
 /// Limits the number of records per second.
 struct RateLimiter {
     started: Instant,
-    admitted: u32,
+    permits_granted: u32,
     per_second: u32,
 }
 
 impl RateLimiter {
     fn new(per_second: u32) -> Self {
-        RateLimiter { started: Instant::now(), admitted: 0, per_second: per_second.max(1) }
+        RateLimiter { started: Instant::now(), permits_granted: 0, per_second: per_second.max(1) }
     }
 
     /// Waits until the next record may be sent. Returns `false` on a stop signal.
-    fn wait(&mut self, stop: &StopSignal) -> bool {
-        let due = Duration::from_secs_f64(f64::from(self.admitted) / f64::from(self.per_second));
+    fn wait_for_permit(&mut self, stop: &StopSignal) -> bool {
+        let due = Duration::from_secs_f64(f64::from(self.permits_granted) / f64::from(self.per_second));
         while let Some(left) = due.checked_sub(self.started.elapsed()).filter(|left| !left.is_zero()) {
             if stop.is_requested() {
                 break;
@@ -305,7 +305,7 @@ impl RateLimiter {
         if due + Duration::from_secs(1) < self.started.elapsed() {
             *self = RateLimiter::new(self.per_second); // restart after a stall, to avoid a burst
         }
-        self.admitted += 1;
+        self.permits_granted += 1;
         !stop.is_requested()
     }
 }

@@ -15,8 +15,8 @@ impl Table {
         Table { rows: vec![head.iter().map(|cell| (*cell).to_owned()).collect()] }
     }
 
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let shown = |cell: String| DisplayBytes { bytes: cell.as_bytes(), escape: true }.to_string();
+    pub(crate) fn add_row(&mut self, cells: impl IntoIterator<Item = String>) {
+        let shown = |cell: String| DisplayBytes { bytes: cell.as_bytes(), escape_control_chars: true }.to_string();
         self.rows.push(cells.into_iter().map(shown).collect());
     }
 
@@ -49,8 +49,8 @@ mod tests {
     #[test]
     fn columns_are_aligned_and_numbers_right_justified() {
         let mut table = Table::new(&["TOPIC", "SIZE", "NOTE"]);
-        table.row(["a", "12 bytes", ""].map(str::to_owned));
-        table.row(["longer", "1 KiB", "x"].map(str::to_owned));
+        table.add_row(["a", "12 bytes", ""].map(str::to_owned));
+        table.add_row(["longer", "1 KiB", "x"].map(str::to_owned));
         let mut out = Vec::new();
         table.print(&mut out).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "TOPIC       SIZE  NOTE\na       12 bytes\nlonger     1 KiB  x\n");

@@ -5,13 +5,13 @@ use std::fmt::{self, Write};
 /// Displays bytes as text. With `escape`, it escapes control characters, bidirectional overrides and invalid UTF-8.
 pub(crate) struct DisplayBytes<'a> {
     pub(crate) bytes: &'a [u8],
-    pub(crate) escape: bool,
+    pub(crate) escape_control_chars: bool,
 }
 
 impl fmt::Display for DisplayBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for chunk in self.bytes.utf8_chunks() {
-            if !self.escape {
+            if !self.escape_control_chars {
                 f.write_str(chunk.valid())?;
                 if !chunk.invalid().is_empty() {
                     f.write_char(char::REPLACEMENT_CHARACTER)?;
@@ -21,7 +21,7 @@ impl fmt::Display for DisplayBytes<'_> {
             for character in chunk.valid().chars() {
                 match character {
                     '\\' => f.write_str("\\\\")?,
-                    _ if is_terminal_control(character) => write!(f, "{}", character.escape_default())?,
+                    _ if is_terminal_control_char(character) => write!(f, "{}", character.escape_default())?,
                     _ => f.write_char(character)?,
                 }
             }
@@ -32,7 +32,7 @@ impl fmt::Display for DisplayBytes<'_> {
 }
 
 /// Returns whether a terminal interprets the character instead of printing it.
-fn is_terminal_control(character: char) -> bool {
+fn is_terminal_control_char(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     fn displayed(bytes: &[u8], escape: bool) -> String {
-        DisplayBytes { bytes, escape }.to_string()
+        DisplayBytes { bytes, escape_control_chars: escape }.to_string()
     }
 
     #[test]

@@ -14,25 +14,25 @@ use crate::numbers::{MetricsSnapshot, Sample};
 use crate::text::DisplayBytes;
 use crate::units::{age_text, bytes_text, count_text, pluralize};
 
-/// The terminal width from which tables are shown side by side. Below `NARROW_WIDTH`, each table shows only two
+/// The terminal width from which tables are shown side by side. Below `NARROW_LAYOUT_THRESHOLD_COLUMNS`, each table shows only two
 /// columns.
-const WIDE_WIDTH: u16 = 120;
-const NARROW_WIDTH: u16 = 50;
+const WIDE_LAYOUT_MIN_COLUMNS: u16 = 120;
+const NARROW_LAYOUT_THRESHOLD_COLUMNS: u16 = 50;
 
-const RECORDS: &str = "kafka_server_brokertopicmetrics_messagesin_total";
-const SYNCS: &str = "kafka_log_logflushstats_logflushrateandtimems";
+const MESSAGES_IN_METRIC: &str = "kafka_server_brokertopicmetrics_messagesin_total";
+const LOG_FLUSH_METRIC: &str = "kafka_log_logflushstats_logflushrateandtimems";
 
 /// The state of the screen: the latest metrics, and the rates since the previous snapshot.
 pub(crate) struct TopView {
     directory: String,
     metrics: MetricsSnapshot,
     /// Records per second for each topic.
-    rates: HashMap<String, f64>,
+    record_rates_by_topic: HashMap<String, f64>,
     /// Bytes per second over all topics.
     byte_rate: Option<f64>,
     /// The error from the last refresh, if it failed.
-    failure: Option<String>,
-    alarm: Style,
+    error_message: Option<String>,
+    alert_style: Style,
     /// The tables of topics, groups and queues.
     tables: [TopTable; 3],
 }
@@ -41,7 +41,7 @@ pub(crate) struct TopView {
 #[derive(Default)]
 struct TopTable {
     title: &'static str,
-    head: &'static [&'static str],
+    column_titles: &'static [&'static str],
     rows: Vec<Vec<String>>,
 }
 
@@ -49,41 +49,44 @@ impl TopView {
     pub(crate) fn new(common: &GlobalOptions, metrics: MetricsSnapshot) -> Self {
         let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
         let mut view = TopView {
-            directory: shown(&common.dir.to_string_lossy()),
+            directory: escape_for_terminal(&common.dir.to_string_lossy()),
             metrics,
-            rates: HashMap::new(),
+            record_rates_by_topic: HashMap::new(),
             byte_rate: None,
-            failure: None,
-            alarm: if has_colours { Style::new().fg(Color::Red).bold() } else { Style::new().bold() },
+            error_message: None,
+            alert_style: if has_colours { Style::new().fg(Color::Red).bold() } else { Style::new().bold() },
             tables: Default::default(),
         };
-        view.tables = [view.topics(), view.groups(), view.queues()];
+        view.tables = [view.topics_table(), view.groups_table(), view.queues_table()];
         view
     }
 
     pub(crate) fn update(&mut self, metrics: MetricsSnapshot) {
-        self.failure = None;
+        self.error_message = None;
         let elapsed = metrics.taken_at.duration_since(self.metrics.taken_at).unwrap_or(Duration::from_secs(1)); // the clock was set back
         if elapsed.is_zero() {
             return; // the broker has published nothing new
         }
         let per_second = |now: f64, before: f64| ((now - before) / elapsed.as_secs_f64()).max(0.0);
-        let before: HashMap<_, _> =
-            self.metrics.all(RECORDS).map(|sample| (sample.label("topic").to_owned(), sample.value)).collect();
+        let before: HashMap<_, _> = self
+            .metrics
+            .samples_named(MESSAGES_IN_METRIC)
+            .map(|sample| (sample.label("topic").to_owned(), sample.value))
+            .collect();
         let rate = |sample: &Sample| {
             let topic = sample.label("topic");
             let before = before.get(topic).copied().unwrap_or(0.0);
             (topic.to_owned(), per_second(sample.value, before))
         };
-        self.rates = metrics.all(RECORDS).map(rate).collect();
+        self.record_rates_by_topic = metrics.samples_named(MESSAGES_IN_METRIC).map(rate).collect();
         let bytes = |metrics: &MetricsSnapshot| metrics.sum("kafka_server_brokertopicmetrics_bytesin_total");
         self.byte_rate = bytes(&metrics).zip(bytes(&self.metrics)).map(|(now, before)| per_second(now, before));
         self.metrics = metrics;
-        self.tables = [self.topics(), self.groups(), self.queues()];
+        self.tables = [self.topics_table(), self.groups_table(), self.queues_table()];
     }
 
-    pub(crate) fn fail(&mut self, reason: String) {
-        self.failure = Some(shown(&reason));
+    pub(crate) fn show_error(&mut self, reason: String) {
+        self.error_message = Some(escape_for_terminal(&reason));
     }
 
     pub(crate) fn draw(&self, frame: &mut Frame<'_>) {
@@ -99,11 +102,11 @@ impl TopView {
         frame.render_widget(Paragraph::new(title).reversed(), head);
         frame.render_widget(Paragraph::new(summary), above);
         let requested = self.tables.each_ref().map(|table| table.rows.len().max(1) as u16 + 2);
-        let areas = if frame.area().width < WIDE_WIDTH {
-            Layout::vertical(heights(below.height, requested).map(Constraint::Length)).areas(below)
+        let areas = if frame.area().width < WIDE_LAYOUT_MIN_COLUMNS {
+            Layout::vertical(allocate_table_heights(below.height, requested).map(Constraint::Length)).areas(below)
         } else {
             let [left, right] = Layout::horizontal([Constraint::Fill(1); 2]).spacing(4).areas(below);
-            let rows = heights(right.height, [0, requested[1], requested[2]]);
+            let rows = allocate_table_heights(right.height, [0, requested[1], requested[2]]);
             let [_, groups, queues] = Layout::vertical(rows.map(Constraint::Length)).areas(right);
             [left, groups, queues]
         };
@@ -115,8 +118,8 @@ impl TopView {
     fn summary(&self) -> Vec<Line<'static>> {
         let metrics = &self.metrics;
         let get = |name: &str| metrics.sum(name).unwrap_or(0.0);
-        if let Some(failure) = &self.failure {
-            return vec![Line::styled(failure.clone(), self.alarm)];
+        if let Some(error_message) = &self.error_message {
+            return vec![Line::styled(error_message.clone(), self.alert_style)];
         }
         let mut store = format!(
             "{}, {}, {}",
@@ -132,15 +135,15 @@ impl TopView {
         if 0.0 < closed {
             let text =
                 format!("{} offline; run `thalweg log verify` for the reason", pluralize(closed as u64, "partition"));
-            lines.push(Line::styled(text, self.alarm));
+            lines.push(Line::styled(text, self.alert_style));
         }
-        let records: f64 = self.rates.values().sum();
+        let records: f64 = self.record_rates_by_topic.values().sum();
         let mut rate = format!("{} records/s in", count_text(records));
         if let Some(bytes) = self.byte_rate {
             rate += &format!(", {}/s", bytes_text(bytes as u64));
         }
         lines.push(Line::from(rate));
-        if !metrics.is_published {
+        if !metrics.is_from_running_broker {
             lines.push(Line::from(
                 "to see sync latency and compaction state, set metrics.file=true in the application's broker \
              configuration",
@@ -148,7 +151,7 @@ impl TopView {
             return lines;
         }
         let sync = |quantile: &str| {
-            let found = metrics.all(SYNCS).find(|sample| sample.label("quantile") == quantile);
+            let found = metrics.samples_named(LOG_FLUSH_METRIC).find(|sample| sample.label("quantile") == quantile);
             found.map_or(0.0, |sample| sample.value)
         };
         let syncs = format!("sync latency: median {:.1} ms, p99 {:.1} ms", sync("0.50"), sync("0.99"));
@@ -162,86 +165,112 @@ impl TopView {
             last.push(Span::from(format!(", {} truncated", bytes_text(cut as u64))));
         }
         if 0.0 < failed {
-            last.push(Span::styled(format!(", cannot compact {}", pluralize(failed as u64, "partition")), self.alarm));
+            last.push(Span::styled(
+                format!(", cannot compact {}", pluralize(failed as u64, "partition")),
+                self.alert_style,
+            ));
         }
         lines.push(Line::from(last));
-        for mirror in metrics.all("thalweg_mirror_backlog") {
-            let failing = metrics.all("thalweg_mirror_failing").find(|sample| sample.labels == mirror.labels);
-            let text =
-                format!("mirror {} has a backlog of {}", shown(mirror.label("mirror")), count_text(mirror.value));
+        for mirror in metrics.samples_named("thalweg_mirror_backlog") {
+            let failing = metrics.samples_named("thalweg_mirror_failing").find(|sample| sample.labels == mirror.labels);
+            let text = format!(
+                "mirror {} has a backlog of {}",
+                escape_for_terminal(mirror.label("mirror")),
+                count_text(mirror.value)
+            );
             lines.push(match failing.is_some_and(|sample| 0.0 < sample.value) {
-                true => Line::styled(text + ", and cannot reach its cluster", self.alarm),
+                true => Line::styled(text + ", and cannot reach its cluster", self.alert_style),
                 false => Line::from(text),
             });
         }
         lines
     }
 
-    fn by_labels<'a>(&'a self, name: &'a str) -> HashMap<&'a [(String, String)], f64> {
-        self.metrics.all(name).map(|sample| (sample.labels.as_slice(), sample.value)).collect()
+    fn metric_values_by_labels<'a>(&'a self, name: &'a str) -> HashMap<&'a [(String, String)], f64> {
+        self.metrics.samples_named(name).map(|sample| (sample.labels.as_slice(), sample.value)).collect()
     }
 
-    fn topics(&self) -> TopTable {
-        let sizes = self.by_labels("kafka_log_log_size");
+    fn topics_table(&self) -> TopTable {
+        let sizes = self.metric_values_by_labels("kafka_log_log_size");
         let size = |topic: &Sample| sizes.get(topic.labels.as_slice()).copied().unwrap_or(0.0);
-        let rate = |topic: &str| self.rates.get(topic).copied().unwrap_or(0.0);
-        let topics = self.metrics.all(RECORDS).map(|sample| {
+        let rate = |topic: &str| self.record_rates_by_topic.get(topic).copied().unwrap_or(0.0);
+        let topics = self.metrics.samples_named(MESSAGES_IN_METRIC).map(|sample| {
             let topic = sample.label("topic");
             (
                 (rate(topic), size(sample)),
-                vec![shown(topic), count_text(rate(topic)), count_text(sample.value), bytes_text(size(sample) as u64)],
+                vec![
+                    escape_for_terminal(topic),
+                    count_text(rate(topic)),
+                    count_text(sample.value),
+                    bytes_text(size(sample) as u64),
+                ],
             )
         });
-        TopTable { title: "TOPIC", head: &["RECORDS/S", "RECORDS", "SIZE"], rows: sorted(topics) }
+        TopTable {
+            title: "TOPIC",
+            column_titles: &["RECORDS/S", "RECORDS", "SIZE"],
+            rows: sort_rows_descending(topics),
+        }
     }
 
-    fn groups(&self) -> TopTable {
-        let all = self.metrics.all("kafka_consumergroup_members");
+    fn groups_table(&self) -> TopTable {
+        let all = self.metrics.samples_named("kafka_consumergroup_members");
         let known: HashMap<_, _> = all.map(|sample| (sample.label("consumergroup"), sample.value)).collect();
         let members = |group: &str| known.get(group).copied().unwrap_or(0.0);
-        let groups = self.metrics.all("kafka_consumergroup_lag").map(|sample| {
+        let groups = self.metrics.samples_named("kafka_consumergroup_lag").map(|sample| {
             let (group, topic) = (sample.label("consumergroup"), sample.label("topic"));
             (
                 (sample.value, 0.0),
-                vec![shown(group), shown(topic), count_text(members(group)), count_text(sample.value)],
+                vec![
+                    escape_for_terminal(group),
+                    escape_for_terminal(topic),
+                    count_text(members(group)),
+                    count_text(sample.value),
+                ],
             )
         });
-        TopTable { title: "GROUP", head: &["TOPIC", "MEMBERS", "LAG"], rows: sorted(groups) }
+        TopTable { title: "GROUP", column_titles: &["TOPIC", "MEMBERS", "LAG"], rows: sort_rows_descending(groups) }
     }
 
-    fn queues(&self) -> TopTable {
-        let (ages, acquired) =
-            (self.by_labels("thalweg_queue_oldest_seconds"), self.by_labels("thalweg_queue_in_hand"));
+    fn queues_table(&self) -> TopTable {
+        let (ages, acquired) = (
+            self.metric_values_by_labels("thalweg_queue_oldest_seconds"),
+            self.metric_values_by_labels("thalweg_queue_in_hand"),
+        );
         let of =
             |metrics: &HashMap<&[_], f64>, queue: &Sample| metrics.get(queue.labels.as_slice()).copied().unwrap_or(0.0);
-        let queues = self.metrics.all("thalweg_queue_backlog");
+        let queues = self.metrics.samples_named("thalweg_queue_backlog");
         let queues = queues.filter(|sample| !sample.label("group").starts_with("redrive.")).map(|sample| {
             let oldest = of(&ages, sample);
             let age = if sample.value == 0.0 { String::new() } else { age_text(oldest) };
             let acquired = of(&acquired, sample);
             (
                 (oldest, sample.value),
-                vec![shown(sample.label("group")), count_text(sample.value), count_text(acquired), age],
+                vec![escape_for_terminal(sample.label("group")), count_text(sample.value), count_text(acquired), age],
             )
         });
-        TopTable { title: "QUEUE", head: &["BACKLOG", "ACQUIRED", "OLDEST JOB"], rows: sorted(queues) }
+        TopTable {
+            title: "QUEUE",
+            column_titles: &["BACKLOG", "ACQUIRED", "OLDEST JOB"],
+            rows: sort_rows_descending(queues),
+        }
     }
 }
 
 /// Sorts rows by their keys in descending order.
-fn sorted(rows: impl Iterator<Item = ((f64, f64), Vec<String>)>) -> Vec<Vec<String>> {
+fn sort_rows_descending(rows: impl Iterator<Item = ((f64, f64), Vec<String>)>) -> Vec<Vec<String>> {
     let mut rows: Vec<_> = rows.collect();
     rows.sort_by(|(a, _), (b, _)| b.partial_cmp(a).unwrap_or(std::cmp::Ordering::Equal));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-fn shown(text: &str) -> String {
-    DisplayBytes { bytes: text.as_bytes(), escape: true }.to_string()
+fn escape_for_terminal(text: &str) -> String {
+    DisplayBytes { bytes: text.as_bytes(), escape_control_chars: true }.to_string()
 }
 
 /// Divides `height` evenly among three tables. No table gets more lines than it requests, and the surplus goes to the
 /// others.
-fn heights(height: u16, requested: [u16; 3]) -> [u16; 3] {
+fn allocate_table_heights(height: u16, requested: [u16; 3]) -> [u16; 3] {
     let mut given = [0; 3];
     for _ in 0..height {
         let least = (0..3).filter(|index| given[*index] < requested[*index]).min_by_key(|index| given[*index]);
@@ -255,9 +284,11 @@ fn heights(height: u16, requested: [u16; 3]) -> [u16; 3] {
 
 impl TopTable {
     fn draw(&self, frame: &mut Frame<'_>, area: Rect) {
-        let is_shown = |column: usize| NARROW_WIDTH <= area.width || column == 0 || column == self.head.len();
+        let is_shown = |column: usize| {
+            NARROW_LAYOUT_THRESHOLD_COLUMNS <= area.width || column == 0 || column == self.column_titles.len()
+        };
         let mut head = vec![Cell::from(self.title)];
-        let names = self.head.iter().enumerate().filter(|(index, _)| is_shown(index + 1));
+        let names = self.column_titles.iter().enumerate().filter(|(index, _)| is_shown(index + 1));
         head.extend(names.map(|(_, name)| Cell::from(Line::from(*name).right_aligned())));
         let available_rows = usize::from(area.height.saturating_sub(2)); // minus the header and the gap between tables
         let hidden = self.rows.len().saturating_sub(available_rows);
@@ -279,7 +310,7 @@ impl TopTable {
         } else if 0 < hidden {
             rows.push(Row::new([format!("and {} more", self.rows.len() - shown)]));
         }
-        let first = if area.width < NARROW_WIDTH { 1 } else { 2 };
+        let first = if area.width < NARROW_LAYOUT_THRESHOLD_COLUMNS { 1 } else { 2 };
         let widths = [first, 1, 1, 1].map(Constraint::Fill).into_iter().take(head.len());
         frame.render_widget(Table::new(rows, widths).header(Row::new(head).bold()), area);
     }
@@ -291,8 +322,8 @@ mod tests {
 
     #[test]
     fn table_heights_never_exceed_the_requested_heights() {
-        assert_eq!(heights(10, [3, 4, 20]), [3, 4, 3]);
-        assert_eq!(heights(100, [3, 4, 20]), [3, 4, 20]);
-        assert_eq!(heights(0, [3, 4, 20]), [0, 0, 0]);
+        assert_eq!(allocate_table_heights(10, [3, 4, 20]), [3, 4, 3]);
+        assert_eq!(allocate_table_heights(100, [3, 4, 20]), [3, 4, 20]);
+        assert_eq!(allocate_table_heights(0, [3, 4, 20]), [0, 0, 0]);
     }
 }

@@ -4,7 +4,7 @@ use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Span, Timestamp, ToSpan, Zoned};
 
 /// Parses a size in bytes, such as `64MiB`, `10 kB`, `1g` or `4096`. A single-letter unit is a power of 1024.
-pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_byte_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
@@ -33,10 +33,10 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 /// Parses a timestamp into milliseconds since 1970. Accepts local times such as `2026-12-21 14:00`, times with a zone
 /// such as `2026-12-21T14:00Z`, `yesterday`, `today`, `now`, `15m ago`, or a number of milliseconds.
 pub(crate) fn parse_timestamp(text: &str) -> Result<i64, String> {
-    parse_timestamp_at(text, &Zoned::now())
+    parse_timestamp_relative_to(text, &Zoned::now())
 }
 
-fn parse_timestamp_at(text: &str, now: &Zoned) -> Result<i64, String> {
+fn parse_timestamp_relative_to(text: &str, now: &Zoned) -> Result<i64, String> {
     let text = text.trim();
     let millis = |zoned: Zoned| zoned.timestamp().as_millisecond();
     let day = |days: i64| now.checked_sub(days.days()).and_then(|then| then.start_of_day()).map(millis);
@@ -79,8 +79,8 @@ pub(crate) fn bytes_text(bytes: u64) -> String {
 }
 
 /// Formats a count with a singular or plural noun, such as `1 job` or `2 jobs`.
-pub(crate) fn pluralize(count: u64, of: &str) -> String {
-    format!("{count} {of}{}", if count == 1 { "" } else { "s" })
+pub(crate) fn pluralize(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a count compactly, such as `950`, `12.3k` or `4.5M`.
@@ -106,7 +106,7 @@ pub(crate) fn age_text(seconds: f64) -> String {
 }
 
 /// Parses a duration into milliseconds. Accepts `7d`, `1h 30m`, or a number of milliseconds.
-pub(crate) fn millis(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_duration_millis(text: &str) -> Result<i64, String> {
     let invalid = || "invalid duration: expected a duration such as 7d or \"1h 30m\"".to_owned();
     if let Ok(millis) = text.trim().parse::<i64>() {
         return Ok(millis);
@@ -124,9 +124,9 @@ mod tests {
     fn sizes_parse_with_binary_and_decimal_units() {
         let cases =
             [("64MiB", 64 << 20), ("10 kB", 10_000), ("1g", 1 << 30), ("4096", 4096), (" 1.5k ", 1536), ("0", 0)];
-        cases.iter().for_each(|(text, expected)| assert_eq!(bytes(text), Ok(*expected), "{text}"));
+        cases.iter().for_each(|(text, expected)| assert_eq!(parse_byte_size(text), Ok(*expected), "{text}"));
         for text in ["", "MiB", "-1", "1 parsec", "99999999999999999999", "1e3", "1.2.3"] {
-            assert!(bytes(text).is_err(), "{text}");
+            assert!(parse_byte_size(text).is_err(), "{text}");
         }
     }
 
@@ -134,7 +134,8 @@ mod tests {
     fn absolute_and_relative_timestamps_parse() {
         let now: Zoned = "2026-12-22T10:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let at = |text: &str| {
-            parse_timestamp_at(text, &now).map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string())
+            parse_timestamp_relative_to(text, &now)
+                .map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string())
         };
         for (text, expected) in [
             ("2026-12-21 14:00", "2026-12-21T13:00:00Z"),
@@ -155,8 +156,8 @@ mod tests {
     #[test]
     fn durations_parse_and_sizes_format() {
         let cases = [("7d", 604_800_000), ("1h 30m", 5_400_000), ("250", 250), ("-1", -1)];
-        cases.iter().for_each(|(text, expected)| assert_eq!(millis(text), Ok(*expected), "{text}"));
-        assert!(millis("soon").is_err());
+        cases.iter().for_each(|(text, expected)| assert_eq!(parse_duration_millis(text), Ok(*expected), "{text}"));
+        assert!(parse_duration_millis("soon").is_err());
         assert_eq!([bytes_text(1023), bytes_text(1536 << 20)], ["1023 bytes", "1.5 GiB"]);
     }
 }

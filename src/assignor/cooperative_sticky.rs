@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{OwnershipClaims, PartitionPool, sticky};
+use super::{IndexedAssignmentInput, OwnershipClaims, sticky};
 use crate::client::{MemberSubscription, PartitionAssignor, RebalanceProtocol};
 use crate::primitive::Reader;
 use crate::sync::Arc;
@@ -50,7 +50,7 @@ impl PartitionAssignor for CooperativeStickyAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let pool = IndexedAssignmentInput::new(partition_counts, members, by_member_id);
         let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             claims.add(&pool, member, &subscription.owned_partitions, generation(subscription));
@@ -59,7 +59,7 @@ impl PartitionAssignor for CooperativeStickyAssignor {
         for (partition, owner) in owners.iter_mut().enumerate() {
             *owner = owner.filter(|member| !claims.awaits_revocation(partition, *member));
         }
-        pool.assignment(&owners)
+        pool.partitions_by_member(&owners)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
-use super::{OwnershipClaims, PartitionPool};
+use super::{IndexedAssignmentInput, OwnershipClaims};
 
 /// Returns an owner for each partition, such that the members' partition counts differ by at most one and few
 /// partitions move.
@@ -11,16 +11,16 @@ use super::{OwnershipClaims, PartitionPool};
 /// A member keeps its previous partitions up to its quota, lowest partition numbers first. The remaining partitions are
 /// assigned round-robin, first to members below their quota and then to members that may have one extra. Follows
 /// Kafka's `AbstractStickyAssignor.ConstrainedAssignmentBuilder`.
-pub(super) fn assign_owners(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
+pub(super) fn assign_owners(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(pool.members().len()) else { return owners };
     // The number of members that may get one partition more than the quota.
     let mut extra_partitions = owners.len() % pool.members().len();
-    let mut unfilled = UnfilledMembers { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
-    for (member, mut owned) in claims.by_member(pool).into_iter().enumerate() {
+    let mut unfilled = MembersWithSpareCapacity { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
+    for (member, mut owned) in claims.owned_partitions_by_member(pool).into_iter().enumerate() {
         let gets_extra = quota < owned.len() && 0 < extra_partitions;
         extra_partitions -= usize::from(gets_extra);
-        keep_lowest(pool, &mut owned, quota + usize::from(gets_extra));
+        keep_lowest_numbered_partitions(pool, &mut owned, quota + usize::from(gets_extra));
         owned.iter().for_each(|partition| owners[*partition] = Some(member));
         unfilled.push(member, owned.len());
     }
@@ -34,13 +34,13 @@ pub(super) fn assign_owners(pool: &PartitionPool<'_>, claims: &OwnershipClaims) 
 }
 
 /// The members that can take more partitions, as pairs of member index and current partition count.
-struct UnfilledMembers {
+struct MembersWithSpareCapacity {
     quota: usize,
     below_quota: VecDeque<(usize, usize)>,
     at_quota: VecDeque<(usize, usize)>,
 }
 
-impl UnfilledMembers {
+impl MembersWithSpareCapacity {
     fn push(&mut self, member: usize, count: usize) {
         match count.cmp(&self.quota) {
             Ordering::Less => self.below_quota.push_back((member, count)),
@@ -55,9 +55,9 @@ impl UnfilledMembers {
 }
 
 /// Truncates `owned` to the `count` partitions with the lowest partition numbers. The result is unordered.
-fn keep_lowest(pool: &PartitionPool<'_>, owned: &mut Vec<usize>, count: usize) {
+fn keep_lowest_numbered_partitions(pool: &IndexedAssignmentInput<'_>, owned: &mut Vec<usize>, count: usize) {
     if count < owned.len() {
-        owned.select_nth_unstable_by_key(count, |partition| (pool.number_in_topic(*partition), *partition));
+        owned.select_nth_unstable_by_key(count, |partition| (pool.partition_number_in_topic(*partition), *partition));
         owned.truncate(count);
     }
 }

@@ -9,7 +9,7 @@
 //! | `uniform` | [`UniformAssignor`] | balanced and sticky, computed by the coordinator |
 //!
 //! Each assignor is a pure function of the subscriptions: it uses no clock and no randomness, and the order of the
-//! members does not matter. [`PartitionPool`] maps partitions and members to indexes, and [`OwnershipClaims`] holds the previous owners.
+//! members does not matter. [`IndexedAssignmentInput`] maps partitions and members to indexes, and [`OwnershipClaims`] holds the previous owners.
 //! The last three assignors share the algorithm for members with different subscriptions ([`heterogeneous`]).
 //!
 //! No assignor is rack-aware, because an embedded log has no replicas.
@@ -36,5 +36,5 @@ pub use round_robin::RoundRobinAssignor;
 pub use sticky::StickyAssignor;
 
 use claims::OwnershipClaims;
-use pool::PartitionPool;
+use pool::IndexedAssignmentInput;
 use uniform::UniformAssignor;

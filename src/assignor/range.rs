@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::PartitionPool;
+use super::IndexedAssignmentInput;
 use super::pool::static_members_first;
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
@@ -37,15 +37,18 @@ impl PartitionAssignor for RangeAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = PartitionPool::new(partition_counts, members, static_members_first);
+        let pool = IndexedAssignmentInput::new(partition_counts, members, static_members_first);
         let mut owners = Vec::with_capacity(pool.partition_count());
         for topic in pool.topics() {
-            let (len, longer) = (topic.count / topic.subscribers.len(), topic.count % topic.subscribers.len());
-            for (index, member) in topic.subscribers.iter().enumerate() {
+            let (len, longer) = (
+                topic.partition_count / topic.subscriber_indexes.len(),
+                topic.partition_count % topic.subscriber_indexes.len(),
+            );
+            for (index, member) in topic.subscriber_indexes.iter().enumerate() {
                 let len = len + usize::from(index < longer);
                 owners.extend(std::iter::repeat_n(Some(*member), len));
             }
         }
-        pool.assignment(&owners)
+        pool.partitions_by_member(&owners)
     }
 }

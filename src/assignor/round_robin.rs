@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::PartitionPool;
+use super::IndexedAssignmentInput;
 use super::pool::static_members_first;
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
@@ -36,16 +36,16 @@ impl PartitionAssignor for RoundRobinAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = PartitionPool::new(partition_counts, members, static_members_first);
+        let pool = IndexedAssignmentInput::new(partition_counts, members, static_members_first);
         let mut owners = Vec::with_capacity(pool.partition_count());
         let mut next_member = 0;
         for topic in pool.topics() {
             // Members that do not subscribe to the topic are skipped.
-            let next = topic.subscribers.partition_point(|member| *member < next_member);
-            let rotation = topic.subscribers.iter().cycle().skip(next).take(topic.count);
+            let next = topic.subscriber_indexes.partition_point(|member| *member < next_member);
+            let rotation = topic.subscriber_indexes.iter().cycle().skip(next).take(topic.partition_count);
             owners.extend(rotation.copied().map(Some));
             next_member = owners.last().copied().flatten().map_or(0, |last| last + 1);
         }
-        pool.assignment(&owners)
+        pool.partitions_by_member(&owners)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{OwnershipClaims, PartitionPool, heterogeneous, homogeneous, read_partitions, write_partitions};
+use super::{IndexedAssignmentInput, OwnershipClaims, heterogeneous, homogeneous, read_partitions, write_partitions};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::sync::Arc;
@@ -55,7 +55,7 @@ impl PartitionAssignor for StickyAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let pool = IndexedAssignmentInput::new(partition_counts, members, by_member_id);
         let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             let user_data = subscription.user_data.as_deref().unwrap_or_default();
@@ -63,16 +63,16 @@ impl PartitionAssignor for StickyAssignor {
             let (partitions, generation) = read_user_data(user_data).unwrap_or_default();
             claims.add(&pool, member, &partitions, generation);
         }
-        pool.assignment(&assign_owners(&pool, &claims))
+        pool.partitions_by_member(&assign_owners(&pool, &claims))
     }
 }
 
 /// Returns a balanced and sticky choice of owner for each partition. Follows Kafka's `AbstractStickyAssignor`.
-pub(super) fn assign_owners(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
+pub(super) fn assign_owners(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     if pool.has_equal_subscriptions() {
         homogeneous::assign_owners(pool, claims)
     } else {
-        heterogeneous::assign_owners(pool, claims, |topic| topic.subscribers.len())
+        heterogeneous::assign_owners(pool, claims, |topic| topic.subscriber_indexes.len())
     }
 }
 

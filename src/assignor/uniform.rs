@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::pool::by_member_id;
-use super::{OwnershipClaims, PartitionPool, heterogeneous};
+use super::{IndexedAssignmentInput, OwnershipClaims, heterogeneous};
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
@@ -25,7 +25,7 @@ impl PartitionAssignor for UniformAssignor {
         partition_counts: &BTreeMap<Arc<str>, i32>,
         members: &[MemberSubscription],
     ) -> Vec<Vec<TopicPartition>> {
-        let pool = PartitionPool::new(partition_counts, members, by_member_id);
+        let pool = IndexedAssignmentInput::new(partition_counts, members, by_member_id);
         let mut claims = OwnershipClaims::new(&pool);
         for (member, subscription) in pool.members().enumerate() {
             claims.add(&pool, member, &subscription.owned_partitions, None);
@@ -36,11 +36,11 @@ impl PartitionAssignor for UniformAssignor {
             // Topics with the most partitions per subscriber come first. The ratio is fixed-point, with 32 fractional
             // bits.
             heterogeneous::assign_owners(&pool, &claims, |topic| {
-                let per_subscriber = ((topic.count as u64) << 32) / topic.subscribers.len() as u64;
-                (Reverse(per_subscriber), topic.subscribers.len())
+                let per_subscriber = ((topic.partition_count as u64) << 32) / topic.subscriber_indexes.len() as u64;
+                (Reverse(per_subscriber), topic.subscriber_indexes.len())
             })
         };
-        pool.assignment(&owners)
+        pool.partitions_by_member(&owners)
     }
 }
 
@@ -48,15 +48,15 @@ impl PartitionAssignor for UniformAssignor {
 ///
 /// A member keeps its previous partitions up to its quota. The remaining partitions fill the members below their quota,
 /// one member after another. Follows Kafka's `UniformHomogeneousAssignmentBuilder`.
-fn assign_homogeneous(pool: &PartitionPool<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
+fn assign_homogeneous(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     let member_count = pool.members().len();
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(member_count) else { return owners };
     // The number of members that may get one partition more than the quota.
     let mut extra_partitions = owners.len() % member_count;
-    let mut free: Vec<_> = (0..owners.len()).filter(|partition| claims.owner(*partition).is_none()).collect();
+    let mut free: Vec<_> = (0..owners.len()).filter(|partition| claims.previous_owner(*partition).is_none()).collect();
     let mut deficits = Vec::new();
-    for (member, owned) in claims.by_member(pool).iter().enumerate() {
+    for (member, owned) in claims.owned_partitions_by_member(pool).iter().enumerate() {
         let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < extra_partitions)));
         kept.iter().for_each(|partition| owners[*partition] = Some(member));
         free.extend_from_slice(released);

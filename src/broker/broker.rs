@@ -12,10 +12,10 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
-use crate::log::{DiskUsage, ReclaimUrgency};
+use crate::log::{DiskUsage, SpaceReclaimUrgency};
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
-use crate::sys::{Disk, ForkGuard, OpenFiles, RealDisk, Reserve};
+use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles, RealDisk};
 use crate::topic::{
     CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, Partition, RecoveryReport,
     TopicDescription, Topics,
@@ -56,7 +56,7 @@ pub struct Broker {
 #[derive(Debug)]
 struct BrokerResources {
     threads: Threads,
-    reserve: Arc<Reserve>,
+    disk_space_reserve: Arc<DiskSpaceReserve>,
     directory: DataDirectory,
 }
 
@@ -114,7 +114,7 @@ impl Broker {
     }
 
     #[cfg(test)]
-    pub(crate) fn open_on(path: &Path, disk: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Result<Self> {
+    pub(crate) fn open_with_disk_and_clock(path: &Path, disk: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Result<Self> {
         Broker::open_configured(path, disk, clock, BrokerConfig::new(), BackgroundMode::Threads)
     }
 
@@ -141,23 +141,24 @@ impl Broker {
         )
         .map_err(|error| Error::io("start the background threads of", path, error))?;
         let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
-        let reserve = Arc::new(Reserve::open(&disk, path, config.get_store_reserve_bytes()));
+        let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
         let deadlines = Deadlines::new(&timer);
         let layout = DirectoryLayout {
             dir: path.into(),
             disk,
             open_files: Arc::clone(&open_files),
             usage,
-            reserve: Arc::clone(&reserve),
+            disk_space_reserve: Arc::clone(&reserve),
             clock: Arc::clone(&clock),
             flusher,
             fetch_limits: Arc::new(FetchLimits {
                 bytes_max: config.get_fetch_max_bytes(),
-                crosses_segments: config.get_fetch_cross_segments(),
-                deadlines: Some(Arc::clone(&deadlines)),
-                positions_above_end: AtomicU64::new(0),
+                may_span_segments: config.get_fetch_cross_segments(),
+                async_wait_deadlines: Some(Arc::clone(&deadlines)),
+                resets_past_log_end_count: AtomicU64::new(0),
             }),
-            portable_names: config.get_portable_topic_names() || cfg!(any(windows, target_vendor = "apple")),
+            require_portable_topic_names: config.get_portable_topic_names()
+                || cfg!(any(windows, target_vendor = "apple")),
         };
         let (topics, mut recovery) = Topics::open(layout, CompactionManager::new(&config), directory.previous_exit)?;
         let topics = Arc::new(topics);
@@ -168,10 +169,10 @@ impl Broker {
         // Load transactions before groups, because their outcomes decide which committed offsets are valid.
         let is_backup = has_backup_marker(&directory)?;
         let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
-        if is_backup && !transactions.has_unrecorded_abort() {
+        if is_backup && !transactions.has_abort_missing_from_state_log() {
             remove_backup_marker(&directory)?;
         }
-        let resumed = transactions.resumed_producers();
+        let resumed = transactions.producer_ids_with_resumed_transaction();
         // The coordinator writes group metadata from timer tasks, so it uses the timer whose tasks may block on disk
         // I/O.
         let (coordinator, clamped) =
@@ -179,16 +180,16 @@ impl Broker {
         transactions.start(&coordinator);
         let (shares, clamped_shares) =
             ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, may_have_lost)?;
-        for (name, error) in shares.corruption() {
+        for (name, error) in shares.corrupt_state_partitions() {
             // Do not report the partition twice: if log recovery already found the corruption, it is already in the
             // recovery report.
-            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_active().is_err());
+            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_can_receive_records().is_err());
             if !is_reported {
                 recovery.failed.push(error);
             }
         }
-        topics.shrink_workspace();
-        shares.prune(); // a short-lived process would never reach the periodic pruning
+        topics.shrink_disk_reserve_for_queues();
+        shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
         threads
             .start_cleaner(
                 Arc::clone(&topics),
@@ -200,27 +201,31 @@ impl Broker {
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
         let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
-        let forget = |topic: &str| {
-            schedule.invalidate_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
+        let delete_topic_state = |topic: &str| {
+            schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
-        topics.finish_deletions(forget, &mut recovery); // the share state of deleted topics was dropped above
+        topics.finish_pending_deletions(delete_topic_state, &mut recovery); // the share state of deleted topics was dropped above
         if recovery.is_whole() {
             // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every
             // partition was recovered.
-            open_files.running.create(&directory.disk, path);
+            open_files.running_marker.create(&directory.disk, path);
         }
-        threads.start_tail_sync(&topics).map_err(|error| Error::io("start the background threads of", path, error))?;
+        threads
+            .start_post_crash_sync_thread(&topics)
+            .map_err(|error| Error::io("start the background threads of", path, error))?;
         recovery.created = directory.created;
         recovery.clean = directory.clean;
         recovery.clamped_offsets = clamped + clamped_shares;
         recovery.elapsed = clock.instant().duration_since(started_at);
         let closed = AtomicBool::new(false);
         let producer_ids = ProducerIds::new(Arc::clone(&directory.disk), path, Arc::clone(&reserve));
-        recovery.damaged_files.extend(directory.damaged_file().into_iter().chain(producer_ids.damaged_file()));
+        recovery
+            .damaged_files
+            .extend(directory.meta_properties_damage().into_iter().chain(producer_ids.id_file_damage()));
         let engine = Arc::new(Engine {
             topics,
             coordinator,
-            shares,
+            share_groups: shares,
             transactions,
             schedule,
             clock,
@@ -231,20 +236,24 @@ impl Broker {
             producer_ids,
             schemas: Mutex::default(),
             consumers_created: AtomicU64::new(0),
-            mirrors: Mutex::default(),
-            auto_commit_consumers: Arc::default(),
+            mirror_metrics: Mutex::default(),
+            auto_commit_consumer_refcount: Arc::default(),
             closed,
-            process: ForkGuard::current(),
+            fork_guard: ForkGuard::current(),
         });
         if engine.config.get_metrics_file() || cfg!(feature = "metrics") {
             let file_location =
                 engine.config.get_metrics_file().then(|| (Arc::clone(&directory.disk), path.to_owned()));
             let publisher = Publisher { engine: Arc::clone(&engine), recovery: recovery.clone(), file_location };
             threads
-                .start_metrics(publisher, engine.config.get_metrics_interval())
+                .start_metrics_publisher(publisher, engine.config.get_metrics_interval())
                 .map_err(|error| Error::io("start the background threads of", path, error))?;
         }
-        Ok(Broker { engine, recovery, open: RwLock::new(Some(BrokerResources { threads, reserve, directory })) })
+        Ok(Broker {
+            engine,
+            recovery,
+            open: RwLock::new(Some(BrokerResources { threads, disk_space_reserve: reserve, directory })),
+        })
     }
 
     /// Returns a report of what was found and recovered when the directory was opened.
@@ -286,9 +295,9 @@ impl Broker {
     /// The error of the first partition whose records could not be deleted. The other partitions are still processed.
     pub fn enforce_retention(&self) -> Result<u64> {
         self.engine.check_open()?;
-        let (finished, freeing) = self.engine.shares.free_finished(ReclaimUrgency::Routine);
+        let (finished, freeing) = self.engine.share_groups.delete_finished_records(SpaceReclaimUrgency::Routine);
         let (removed, outcome) = self.engine.topics.enforce_retention();
-        self.engine.coordinator.report_unread_deletions();
+        self.engine.coordinator.report_records_deleted_before_consumed();
         freeing.and(outcome).map(|()| finished + removed.bytes)
     }
 
@@ -328,7 +337,7 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let holds = (self.engine.shares.hold_for_backup(), self.engine.transactions.block_commits());
+        let holds = (self.engine.share_groups.retain_records_during_backup(), self.engine.transactions.block_commits());
         copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 
@@ -340,9 +349,9 @@ impl Broker {
 
     /// Returns the cluster id and node id that Kafka clients see for this directory.
     #[cfg(feature = "server")]
-    pub(crate) fn identity(&self) -> Result<(String, i32)> {
+    pub(crate) fn cluster_and_node_id(&self) -> Result<(String, i32)> {
         let open = self.open.read();
-        Ok(open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory.identity())
+        Ok(open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory.cluster_and_node_id())
     }
 
     pub(crate) fn engine(&self) -> &Arc<Engine> {
@@ -401,10 +410,12 @@ impl Broker {
     ///
     /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
-        self.engine.check_process()?; // before locking: in a forked child, the lock may be held forever
-        let Some(BrokerResources { threads, reserve, directory }) = self.open.write().take() else { return Ok(()) };
+        self.engine.check_not_forked()?; // before locking: in a forked child, the lock may be held forever
+        let Some(BrokerResources { threads, disk_space_reserve: reserve, directory }) = self.open.write().take() else {
+            return Ok(());
+        };
         self.engine.closed.store(true, Ordering::Release);
-        let consumers = Arc::strong_count(&self.engine.auto_commit_consumers) - 1;
+        let consumers = Arc::strong_count(&self.engine.auto_commit_consumer_refcount) - 1;
         if consumers > 0 {
             // Only warn: the broker cannot commit offsets for the open consumers, because only the application knows
             // which records it has processed.
@@ -413,12 +424,12 @@ impl Broker {
                  since their last commit will be delivered again; close consumers before the broker"
             );
         }
-        self.engine.topics.usage().wake_all(); // wakes writers that wait for free space
+        self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
         self.engine.schedule.close(); // while its progress can still be written
-        self.engine.coordinator.report_unread_deletions();
-        self.engine.shares.close();
+        self.engine.coordinator.report_records_deleted_before_consumed();
+        self.engine.share_groups.close();
         self.engine.coordinator.close();
-        self.engine.linger_timer.run_now(&*self.engine.clock); // producers write their open batches
+        self.engine.linger_timer.run_all_tasks_now(&*self.engine.clock); // producers write their open batches
         self.engine.transactions.close(); // aborts the transactions that are still open
         let closed = self.engine.topics.close();
         self.engine.topics.close_files();
@@ -430,7 +441,10 @@ impl Broker {
         if !self.recovery.is_whole() {
             return Ok(());
         }
-        reserve.with(|| directory.mark_clean(), |error| *error.kind() == ErrorKind::StorageFull)
+        reserve.retry_releasing_space(
+            || directory.write_clean_shutdown_marker(),
+            |error| *error.kind() == ErrorKind::StorageFull,
+        )
     }
 }
 
@@ -438,7 +452,7 @@ impl Drop for Broker {
     /// Closes the broker like [`close`](Broker::close), but only logs errors. Close the broker explicitly if its last records
     /// matter. In a forked child process, dropping does nothing.
     fn drop(&mut self) {
-        if self.engine.check_process().is_err() {
+        if self.engine.check_not_forked().is_err() {
             if let Some(open) = self.open.get_mut().take() {
                 open.directory.lock.release();
                 std::mem::forget(open); // the threads exist only in the parent, so they cannot be joined
@@ -494,8 +508,8 @@ mod tests {
         log.set_len(log.metadata().unwrap().len() * 6 / 10).unwrap();
 
         let disk = FaultyDisk::default();
-        disk.faults().full.store(true, Ordering::SeqCst);
-        let error = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap_err();
+        disk.faults().is_disk_full.store(true, Ordering::SeqCst);
+        let error = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap_err();
         assert!(error.is_retriable(), "{error}");
         let broker = Broker::open(dir.path()).unwrap();
         assert_eq!(broker.recovery().clamped_offsets, 1);
@@ -533,12 +547,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default(); // does not support hard links
         let faults = disk.faults();
-        let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(500)).unwrap();
         send(&broker, 30);
         broker.checkpoint(dir.path().join("first")).unwrap(); // completes pending background work, which could hit the faults
         let target = dir.path().join("backup");
-        for fault in [&faults.next_write, &faults.next_sync, &faults.next_create, &faults.next_rename] {
+        for fault in
+            [&faults.next_write_error, &faults.next_sync_error, &faults.next_create_error, &faults.next_rename_error]
+        {
             *fault.lock() = Some(std::io::ErrorKind::StorageFull);
             assert!(broker.checkpoint(&target).unwrap_err().is_retriable());
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
@@ -554,11 +571,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         let syncs = |target: &str| {
-            *faults.dir_syncs_left.lock() = Some(1000);
+            *faults.dir_syncs_until_failure.lock() = Some(1000);
             broker.checkpoint(dir.path().join(target)).unwrap();
-            faults.dir_syncs_left.lock().take().unwrap()
+            faults.dir_syncs_until_failure.lock().take().unwrap()
         };
         assert_eq!(syncs("backup") - syncs("a/b/c/backup"), 3);
     }

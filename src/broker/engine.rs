@@ -22,7 +22,7 @@ use crate::wait::{Deadlines, Timer};
 pub(crate) struct Engine {
     pub(crate) topics: Arc<Topics>,
     pub(crate) coordinator: Arc<GroupCoordinator>,
-    pub(crate) shares: Arc<ShareGroups>,
+    pub(crate) share_groups: Arc<ShareGroups>,
     pub(crate) transactions: Arc<TransactionCoordinator>,
     /// Records that are scheduled for later delivery.
     pub(crate) schedule: Arc<Schedule>,
@@ -39,22 +39,22 @@ pub(crate) struct Engine {
     /// Number of consumers created so far, used to generate their client ids.
     pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
-    pub(crate) mirrors: Mutex<BTreeMap<String, MirrorMetrics>>,
+    pub(crate) mirror_metrics: Mutex<BTreeMap<String, MirrorMetrics>>,
     /// Every consumer with automatic commits holds a clone, so the reference count gives their number at shutdown.
-    pub(crate) auto_commit_consumers: Arc<()>,
+    pub(crate) auto_commit_consumer_refcount: Arc<()>,
     /// Set once at the start of shutdown, before any component is closed.
     pub(super) closed: AtomicBool,
     /// The process that opened the broker and runs its threads, for detecting use after a fork.
-    pub(super) process: ForkGuard,
+    pub(super) fork_guard: ForkGuard,
 }
 
 /// The statistics of one mirror, for metrics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MirrorMetrics {
-    pub(crate) mirrored: u64,
+    pub(crate) records_mirrored: u64,
     pub(crate) backlog: u64,
     pub(crate) lag: std::time::Duration,
-    pub(crate) lost: u64,
+    pub(crate) records_lost: u64,
     /// Whether the mirror currently cannot replicate any records.
     pub(crate) is_failing: bool,
     /// The most recent error, and the last time it occurred.
@@ -70,13 +70,13 @@ impl fmt::Debug for Engine {
 
 impl Engine {
     /// Fails in a child process that was forked from the broker's process. See [`ForkGuard`].
-    pub(crate) fn check_process(&self) -> Result<()> {
-        self.process.check().map_err(Error::illegal_state)
+    pub(crate) fn check_not_forked(&self) -> Result<()> {
+        self.fork_guard.check().map_err(Error::illegal_state)
     }
 
     /// Fails once shutdown has started, and in a forked child process.
     pub(crate) fn check_open(&self) -> Result<()> {
-        self.check_process()?;
+        self.check_not_forked()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 }

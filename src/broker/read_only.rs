@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::admin::groups::OffsetReset;
-use super::admin::share_groups::with_overdue;
+use super::admin::share_groups::add_overdue_records_to_backlog;
 use super::directory::data_directory::check_is_data_directory;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
@@ -89,16 +89,16 @@ impl ReadOnlyBroker {
             disk,
             open_files,
             usage: Arc::default(),
-            reserve: Arc::default(),
+            disk_space_reserve: Arc::default(),
             clock,
             flusher: Arc::new(Flusher::new(1)),
             fetch_limits: Arc::new(FetchLimits {
                 bytes_max: config.get_fetch_max_bytes(),
-                crosses_segments: config.get_fetch_cross_segments(),
-                deadlines: None,
-                positions_above_end: AtomicU64::new(0),
+                may_span_segments: config.get_fetch_cross_segments(),
+                async_wait_deadlines: None,
+                resets_past_log_end_count: AtomicU64::new(0),
             }),
-            portable_names: false,
+            require_portable_topic_names: false,
         };
         Ok(ReadOnlyBroker { layout })
     }
@@ -113,7 +113,7 @@ impl ReadOnlyBroker {
     ///
     /// The error from reading a topic's settings.
     pub fn topics(&self) -> Result<Vec<TopicDescription>> {
-        self.layout.describe_all()
+        self.layout.describe_all_topics()
     }
 
     /// Returns the names of all current topics, including topics whose settings cannot be read.
@@ -122,7 +122,7 @@ impl ReadOnlyBroker {
     ///
     /// An error of the operating system.
     pub fn topic_names(&self) -> Result<Vec<String>> {
-        self.layout.names()
+        self.layout.topic_names()
     }
 
     /// Describes one topic.
@@ -222,7 +222,10 @@ impl ReadOnlyBroker {
     /// The errors of [`share_group`](ReadOnlyBroker::share_group), if the state of any group is corrupt.
     pub fn describe_share_groups(&self) -> Result<Vec<ShareGroupDescription>> {
         let overdue = read_overdue_counts(&self.layout)?;
-        Ok(describe_all_stored_groups(&self.layout)?.into_iter().map(|group| with_overdue(group, &overdue)).collect())
+        Ok(describe_all_stored_groups(&self.layout)?
+            .into_iter()
+            .map(|group| add_overdue_records_to_backlog(group, &overdue))
+            .collect())
     }
 
     /// Returns the offsets that [`Broker::reset_group_offsets`](crate::Broker::reset_group_offsets) would set, based on the
@@ -269,6 +272,6 @@ impl ReadOnlyBroker {
     /// - An error of the operating system.
     pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         let overdue = read_overdue_counts(&self.layout)?;
-        Ok(with_overdue(describe_stored_group(&self.layout, group)?, &overdue))
+        Ok(add_overdue_records_to_backlog(describe_stored_group(&self.layout, group)?, &overdue))
     }
 }

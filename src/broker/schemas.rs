@@ -75,9 +75,9 @@ pub(super) struct SchemaCache {
     next_offset: Offset,
     by_id: HashMap<Vec<u8>, Arc<str>>,
     /// All schemas, oldest first.
-    in_order: Vec<Arc<str>>,
+    oldest_first: Vec<Arc<str>>,
     /// The end offset of the last schema that this broker appended. That schema may not be durable yet.
-    end: Offset,
+    last_append_end_offset: Offset,
 }
 
 impl SchemaCache {
@@ -92,7 +92,7 @@ impl SchemaCache {
     fn insert(&mut self, id: &[u8], schema: &str) {
         let schema: Arc<str> = schema.into();
         if self.by_id.insert(id.to_vec(), Arc::clone(&schema)).is_none() {
-            self.in_order.push(schema);
+            self.oldest_first.push(schema);
         }
     }
 
@@ -103,11 +103,11 @@ impl SchemaCache {
         id: &[u8],
         schema: &str,
     ) -> std::result::Result<(), SerializerError> {
-        partition.log()?.check_failure()?;
+        partition.log()?.check_not_failed()?;
         let mut batch = BatchBuilder::new();
         batch.push(now, Some(id), Some(schema.as_bytes()), std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|malformed| malformed.to_string())?;
-        self.end = partition.append(batch, Durability::Fsync, true)?.end;
+        self.last_append_end_offset = partition.append(batch, Durability::Fsync, true)?.end_offset;
         self.insert(id, schema);
         Ok(())
     }
@@ -122,11 +122,11 @@ impl Replay for SchemaCache {
     }
 }
 
-fn partition_name() -> TopicPartition {
+fn schemas_topic_partition() -> TopicPartition {
     TopicPartition::new(SCHEMAS_TOPIC, 0)
 }
 
-fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
+fn none_if_unknown_topic<T>(found: Result<T>) -> Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
@@ -138,7 +138,7 @@ fn none_if_unknown<T>(found: Result<T>) -> Result<Option<T>> {
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut cache = self.schemas.lock();
-        if let Some(topic) = self.schemas_topic().existing()? {
+        if let Some(topic) = self.schemas_topic().get_if_exists()? {
             cache.catch_up(topic.partition(0)?)?;
         }
         Ok(cache.by_id.get(id).cloned())
@@ -158,11 +158,11 @@ impl Schemas for Engine {
                     return Err(format!("the schema's id is already used by a different schema: {existing}").into());
                 }
                 None => {
-                    allow(&cache.in_order)?;
+                    allow(&cache.oldest_first)?;
                     cache.append(&partition, self.clock.now(), id, schema)?;
                 }
             }
-            cache.end
+            cache.last_append_end_offset
         };
         // Sync even if another thread appended the schema, which may not be durable yet. The cache lock is released
         // first, because waking the partition's waiters may run their tasks on this thread.
@@ -174,7 +174,7 @@ impl Schemas for Engine {
 impl Engine {
     fn schemas_topic(&self) -> InternalTopic {
         let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
-        InternalTopic::single(&self.topics, SCHEMAS_TOPIC, config)
+        InternalTopic::with_single_partition(&self.topics, SCHEMAS_TOPIC, config)
     }
 }
 
@@ -191,7 +191,7 @@ impl Schemas for ReadOnlySchemas {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut partition = self.partition.lock();
         if partition.is_none() {
-            *partition = none_if_unknown(self.layout.open_read_only(&partition_name()))?;
+            *partition = none_if_unknown_topic(self.layout.open_read_only(&schemas_topic_partition()))?;
         }
         let mut cache = self.cache.lock();
         if let Some(partition) = &*partition {

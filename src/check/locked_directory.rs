@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, OpenMode};
-use crate::topic::{CLEAN_SHUTDOWN, DataDirectoryLock, marks_data_directory};
+use crate::topic::{CLEAN_SHUTDOWN, DataDirectoryLock, identifies_data_directory};
 
 /// A data directory that is locked for the lifetime of this value, so that no broker can open it.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl LockedDirectory {
         let directory_lock = DataDirectoryLock::open(path, &*disk)?;
         let list = || disk.list(path).map_err(|error| Error::io("list the data directory", path, error));
         let before = list()?;
-        if !before.iter().any(|entry| marks_data_directory(&entry.name)) {
+        if !before.iter().any(|entry| identifies_data_directory(&entry.name)) {
             let found = before.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
             return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
         }

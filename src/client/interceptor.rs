@@ -44,15 +44,15 @@ pub trait ProducerInterceptor: fmt::Debug + Send + Sync {
     }
 }
 
-/// Runs `work`, which calls `method` of the interceptor with index `number`. Logs a warning and returns `None` if it
+/// Runs `work`, which calls `method` of the interceptor with index `interceptor_index`. Logs a warning and returns `None` if it
 /// panics.
-pub(crate) fn call_interceptor<T>(number: usize, method: &str, work: impl FnOnce() -> T) -> Option<T> {
+pub(crate) fn call_interceptor<T>(interceptor_index: usize, method: &str, work: impl FnOnce() -> T) -> Option<T> {
     // Unwind safety: a panic can leave only the interceptor's own state or its copy of the records inconsistent.
     let outcome = catch_unwind(AssertUnwindSafe(work)).ok();
     if outcome.is_none() {
         tracing::warn!(
-            interceptor = number,
-            "interceptor {number} (counted from 0) panicked in {method} and was skipped"
+            interceptor = interceptor_index,
+            "interceptor {interceptor_index} (counted from 0) panicked in {method} and was skipped"
         );
     }
     outcome

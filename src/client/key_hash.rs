@@ -16,26 +16,26 @@ pub(crate) fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
 /// Follows Kafka's `Utils.murmur2`.
 pub(crate) fn murmur2(key: &[u8]) -> i32 {
     // Kafka's lengths are of type i32; the cast wraps as Java's would.
-    let mut hash = SEED ^ key.len() as u32;
+    let mut hash = MURMUR2_SEED ^ key.len() as u32;
     let (words, tail) = key.as_chunks::<4>();
     for word in words {
-        let mut word = u32::from_le_bytes(*word).wrapping_mul(FACTOR);
-        word = (word ^ (word >> 24)).wrapping_mul(FACTOR);
-        hash = hash.wrapping_mul(FACTOR) ^ word;
+        let mut word = u32::from_le_bytes(*word).wrapping_mul(MURMUR2_MULTIPLIER);
+        word = (word ^ (word >> 24)).wrapping_mul(MURMUR2_MULTIPLIER);
+        hash = hash.wrapping_mul(MURMUR2_MULTIPLIER) ^ word;
     }
     if !tail.is_empty() {
         let tail = tail.iter().rev().fold(0, |tail, &byte| (tail << 8) | u32::from(byte));
-        hash = (hash ^ tail).wrapping_mul(FACTOR);
+        hash = (hash ^ tail).wrapping_mul(MURMUR2_MULTIPLIER);
     }
-    hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
+    hash = (hash ^ (hash >> 13)).wrapping_mul(MURMUR2_MULTIPLIER);
     (hash ^ (hash >> 15)).cast_signed()
 }
 
 /// Kafka's seed for MurmurHash2.
-const SEED: u32 = 0x9747_b28c;
+const MURMUR2_SEED: u32 = 0x9747_b28c;
 
 /// The hash's multiplier.
-const FACTOR: u32 = 0x5bd1_e995;
+const MURMUR2_MULTIPLIER: u32 = 0x5bd1_e995;
 
 #[cfg(test)]
 mod tests {

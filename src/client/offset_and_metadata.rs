@@ -27,14 +27,14 @@ pub struct OffsetAndMetadata {
     metadata: String,
     /// The partition and topic id that the offset was obtained from, if known. Comparisons ignore it, so that an offset
     /// that the application stored and restored equals the original.
-    origin: Option<(TopicPartition, Uuid)>,
+    source_partition_and_topic_id: Option<(TopicPartition, Uuid)>,
 }
 
 impl OffsetAndMetadata {
     /// Creates a position. `offset` is the next record to read, one more than the last processed record. Committing a
     /// negative offset fails.
     pub fn new(offset: Offset) -> Self {
-        OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), origin: None }
+        OffsetAndMetadata { offset, leader_epoch: None, metadata: String::new(), source_partition_and_topic_id: None }
     }
 
     /// Sets the leader epoch of the last processed record. A consumer that [resumes](crate::Consumer::seek) from this
@@ -53,25 +53,25 @@ impl OffsetAndMetadata {
 
     /// Removes the id of the topic that the offset was read from. Used when an administrator sets a group's offsets,
     /// because those may come from another data directory, where topic ids differ.
-    pub(crate) fn without_origin(self) -> Self {
-        OffsetAndMetadata { origin: None, ..self }
+    pub(crate) fn without_source_topic_id(self) -> Self {
+        OffsetAndMetadata { source_partition_and_topic_id: None, ..self }
     }
 
     /// Records the partition and topic id that the offset was obtained from.
-    pub(crate) fn with_origin(mut self, partition: &TopicPartition, topic_id: Uuid) -> Self {
-        self.origin = Some((partition.clone(), topic_id));
+    pub(crate) fn with_source_topic_id(mut self, partition: &TopicPartition, topic_id: Uuid) -> Self {
+        self.source_partition_and_topic_id = Some((partition.clone(), topic_id));
         self
     }
 
     /// Returns whether the topic id that the offset was obtained from is known.
-    pub(crate) fn has_origin(&self) -> bool {
-        self.origin.is_some()
+    pub(crate) fn has_source_topic_id(&self) -> bool {
+        self.source_partition_and_topic_id.is_some()
     }
 
     /// Fails if the offset was obtained from an earlier topic with the same name as `partition`'s topic, whose current
     /// id is `topic_id`. An offset from a topic with another name is accepted, because that topic may be a copy.
-    pub(crate) fn check_topic(&self, partition: &TopicPartition, topic_id: Uuid) -> Result<()> {
-        match &self.origin {
+    pub(crate) fn check_topic_not_recreated(&self, partition: &TopicPartition, topic_id: Uuid) -> Result<()> {
+        match &self.source_partition_and_topic_id {
             Some((origin, id)) if *id != topic_id && origin.topic() == partition.topic() => {
                 let topic = partition.topic().to_owned();
                 Err(Error::new(ErrorKind::InconsistentTopicId { topic }).in_partition(partition))
@@ -131,10 +131,10 @@ mod tests {
     fn source_topic_id_detects_recreated_topic_but_is_ignored_by_equality() {
         let (old, new) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let partition = TopicPartition::new("t", 0);
-        let found = OffsetAndMetadata::new(7).with_origin(&partition, old);
+        let found = OffsetAndMetadata::new(7).with_source_topic_id(&partition, old);
         assert_eq!(found, 7.into());
-        let is_of = |offset: &OffsetAndMetadata, id| offset.check_topic(&partition, id).is_ok();
+        let is_of = |offset: &OffsetAndMetadata, id| offset.check_topic_not_recreated(&partition, id).is_ok();
         assert!(is_of(&found, old) && !is_of(&found, new) && is_of(&OffsetAndMetadata::new(7), new));
-        assert!(found.check_topic(&TopicPartition::new("copy of t", 0), new).is_ok());
+        assert!(found.check_topic_not_recreated(&TopicPartition::new("copy of t", 0), new).is_ok());
     }
 }

@@ -20,7 +20,7 @@ use crate::sync::{AtomicU32, Ordering, RwLock};
 #[derive(Debug, Default)]
 pub struct RoundRobinPartitioner {
     /// Number of records sent to each topic, modulo 2^32. The write lock is taken only for a topic's first record.
-    counts: RwLock<HashMap<Box<str>, AtomicU32>>,
+    records_sent_by_topic: RwLock<HashMap<Box<str>, AtomicU32>>,
 }
 
 impl RoundRobinPartitioner {
@@ -29,20 +29,20 @@ impl RoundRobinPartitioner {
         RoundRobinPartitioner::default()
     }
 
-    fn next(&self, topic: &str) -> u32 {
+    fn increment_topic_counter(&self, topic: &str) -> u32 {
         // `Relaxed` is enough, because the counter does not guard any other data.
         let increment = |count: &AtomicU32| count.fetch_add(1, Ordering::Relaxed);
-        if let Some(count) = self.counts.read().get(topic) {
+        if let Some(count) = self.records_sent_by_topic.read().get(topic) {
             return increment(count);
         }
-        increment(self.counts.write().entry(topic.into()).or_default())
+        increment(self.records_sent_by_topic.write().entry(topic.into()).or_default())
     }
 }
 
 /// Follows Kafka's `RoundRobinPartitioner.partition`, which masks off the counter's sign bit.
 impl Partitioner for RoundRobinPartitioner {
     fn partition(&self, record: &ProducerRecord<'_>, partitions: i32) -> i32 {
-        (self.next(record.get_topic()).cast_signed() & i32::MAX) % partitions.max(1)
+        (self.increment_topic_counter(record.get_topic()).cast_signed() & i32::MAX) % partitions.max(1)
     }
 }
 
@@ -62,7 +62,7 @@ mod tests {
         let partitioner = RoundRobinPartitioner::new();
         let record = ProducerRecord::new("t", "v");
         for (count, expected) in [(i32::MAX as u32, i32::MAX % 10), (1 << 31, 0), (u32::MAX, i32::MAX % 10), (0, 0)] {
-            partitioner.counts.write().insert("t".into(), AtomicU32::new(count));
+            partitioner.records_sent_by_topic.write().insert("t".into(), AtomicU32::new(count));
             assert_eq!(partitioner.partition(&record, 10), expected, "{count}");
         }
         assert_eq!(partitioner.partition(&record, 0), 0);

@@ -25,7 +25,7 @@ impl TopicPattern {
 
     /// Returns whether the pattern is large enough to be slow to compile.
     #[cfg(feature = "server")]
-    pub(crate) fn is_large(pattern: &str) -> bool {
+    pub(crate) fn is_slow_to_compile(pattern: &str) -> bool {
         let compile = || regex::RegexBuilder::new(pattern).size_limit(512 << 10).build();
         4096 < pattern.len() || matches!(compile(), Err(regex::Error::CompiledTooBig(_)))
     }

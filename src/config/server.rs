@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::keys::{
-    self, I32_MAX, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_positive_int_millis,
-    satisfies, settings,
+    self, I32_MAX, SettingKey, SettingValue, accepts, invalid_config_error, is_count, is_int_millis,
+    is_positive_int_millis, satisfies, settings,
 };
 use super::topic::config::in_whole_millis;
 use super::topic::settings::TopicConfig;
@@ -220,11 +220,12 @@ impl ServerConfig {
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let (mut config, mut topic_properties) = (ServerConfig::new(), Vec::new());
         for (name, text) in keys::normalize_properties(properties) {
-            if let Some(name) = name.strip_prefix(TOPIC_PREFIX) {
+            if let Some(name) = name.strip_prefix(TOPIC_DEFAULT_KEY_PREFIX) {
                 topic_properties.push((name, text));
-            } else if !keys::read_one(SERVER_KEYS, &mut config, name, text)? {
-                let near = keys::nearest(SERVER_KEYS.iter().map(|key| (key.name, key.typo_hint)), name);
-                return Err(invalid(
+            } else if !keys::apply_property(SERVER_KEYS, &mut config, name, text)? {
+                let near =
+                    keys::find_by_most_similar_key(SERVER_KEYS.iter().map(|key| (key.name, key.typo_hint)), name);
+                return Err(invalid_config_error(
                     name,
                     text,
                     near.unwrap_or("another key: the manual's settings page lists the server settings"),
@@ -241,7 +242,7 @@ impl ServerConfig {
     /// so that an unsupported one is rejected instead of being ignored.
     pub fn is_key(name: &str) -> bool {
         [
-            TOPIC_PREFIX,
+            TOPIC_DEFAULT_KEY_PREFIX,
             "acl.",
             "advertised.",
             "credentials.",
@@ -261,35 +262,37 @@ impl ServerConfig {
     /// Returns every key that has a value, except for the topic defaults, in a fixed order and in the format that
     /// [`from_properties`](Self::from_properties) parses.
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        keys::write(SERVER_KEYS, self)
+        keys::to_properties(SERVER_KEYS, self)
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        keys::check(SERVER_KEYS, self)?;
+        keys::check_value_ranges(SERVER_KEYS, self)?;
         self.topic_defaults.check()?;
         if self.group_share_session_timeout <= self.group_share_heartbeat_interval {
             let value = self.group_share_heartbeat_interval.as_millis().to_string();
-            return Err(invalid(
+            return Err(invalid_config_error(
                 "group.share.heartbeat.interval.ms",
                 &value,
                 "less than group.share.session.timeout.ms",
             ));
         }
         match (&self.ssl_certificate_location, &self.ssl_key_location, &self.ssl_ca_location, self.ssl_client_auth) {
-            (Some(_), None, ..) => Err(invalid(
+            (Some(_), None, ..) => Err(invalid_config_error(
                 "ssl.key.location",
                 "unset",
                 "ssl.key.location to name the private key file, because ssl.certificate.location is set",
             )),
-            (None, Some(_), ..) | (None, _, Some(_), _) => {
-                Err(invalid("ssl.certificate.location", "unset", "the server's certificate, which TLS needs"))
-            }
-            (.., Some(_), ClientAuth::None) => Err(invalid(
+            (None, Some(_), ..) | (None, _, Some(_), _) => Err(invalid_config_error(
+                "ssl.certificate.location",
+                "unset",
+                "the server's certificate, which TLS needs",
+            )),
+            (.., Some(_), ClientAuth::None) => Err(invalid_config_error(
                 "ssl.client.auth",
                 "none",
                 "ssl.client.auth to be required or requested, because ssl.ca.location is set",
             )),
-            (.., None, ClientAuth::Requested | ClientAuth::Required) => Err(invalid(
+            (.., None, ClientAuth::Requested | ClientAuth::Required) => Err(invalid_config_error(
                 "ssl.ca.location",
                 "unset",
                 "ssl.ca.location to name the file of CAs that sign client certificates, because ssl.client.auth \
@@ -308,7 +311,7 @@ impl ServerConfig {
     }
 
     /// Returns the paths of the server's certificate and private key.
-    pub(crate) fn get_ssl_identity(&self) -> Option<(&Path, &Path)> {
+    pub(crate) fn ssl_certificate_and_key_paths(&self) -> Option<(&Path, &Path)> {
         self.ssl_certificate_location.as_deref().zip(self.ssl_key_location.as_deref())
     }
 
@@ -340,7 +343,7 @@ impl Default for ServerConfig {
 }
 
 /// The prefix of topic defaults in server properties.
-const TOPIC_PREFIX: &str = "topic.";
+const TOPIC_DEFAULT_KEY_PREFIX: &str = "topic.";
 
 /// Whether clients present a TLS certificate (`ssl.client.auth`). The certificate's common name is the client's
 /// principal, unless the client also authenticates with SASL.

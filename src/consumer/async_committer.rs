@@ -35,12 +35,12 @@ use crate::error::{Error, ErrorKind, Result};
 #[derive(Debug, Default)]
 pub struct AsyncCommitter {
     /// The newest commit, and the consumer's state when it was sent. Older commits no longer matter.
-    newest: Option<(CommitAck, CommitToken)>,
+    newest_commit: Option<(CommitAck, GenerationAndCommitCount)>,
 }
 
 /// The group generation and the total number of commits that the consumer has sent. A retry is safe only if neither has
 /// changed.
-type CommitToken = (Option<i32>, u64);
+type GenerationAndCommitCount = (Option<i32>, u64);
 
 impl AsyncCommitter {
     /// Creates a committer.
@@ -54,8 +54,8 @@ impl AsyncCommitter {
     ///
     /// The error of the previous commit, if it failed permanently.
     pub fn commit(&mut self, consumer: &mut Consumer) -> Result<()> {
-        let failed = self.failure();
-        self.newest = Some((consumer.commit_async(), consumer.commit_token()));
+        let failed = self.newest_commit_error();
+        self.newest_commit = Some((consumer.commit_async(), consumer.commit_token()));
         failed.filter(|error| !is_transient(error)).map_or(Ok(()), Err)
     }
 
@@ -68,13 +68,13 @@ impl AsyncCommitter {
     ///
     /// The error of the newest commit, if it failed permanently.
     pub fn check(&mut self, consumer: &mut Consumer) -> Result<()> {
-        let Some(error) = self.failure() else { return Ok(()) };
-        let Some((failed, token)) = self.newest.take() else { return Ok(()) };
+        let Some(error) = self.newest_commit_error() else { return Ok(()) };
+        let Some((failed, token)) = self.newest_commit.take() else { return Ok(()) };
         if !is_transient(&error) {
             return Err(error);
         }
         if token == consumer.commit_token() {
-            self.newest = Some((consumer.commit_async_offsets(failed.offsets()), consumer.commit_token()));
+            self.newest_commit = Some((consumer.commit_async_offsets(failed.offsets()), consumer.commit_token()));
         }
         Ok(())
     }
@@ -89,8 +89,8 @@ impl AsyncCommitter {
     }
 
     /// Returns the error of the newest commit, if it has failed.
-    fn failure(&self) -> Option<Error> {
-        self.newest.as_ref()?.0.try_wait()?.err()
+    fn newest_commit_error(&self) -> Option<Error> {
+        self.newest_commit.as_ref()?.0.try_wait()?.err()
     }
 }
 

@@ -25,20 +25,20 @@ use super::consumer::{Consumer, ConsumerBackend};
 use super::interceptors::Interceptors;
 use super::metrics::ConsumerCounters;
 use super::mode::{SubscriptionMode, mode_conflict_error};
-use super::notify::NotifyApplication;
+use super::notify::ApplicationCallbackRunner;
 use super::pending_commits::PendingCommits;
 use super::rebalance::{ListenerEvent, RebalanceListener};
-use super::records::{ConsumerRecords, RecordsOrigin};
+use super::records::{ConsumerRecords, PartitionRecordsMetadata};
 use crate::client::TopicPattern;
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AutoOffsetReset, CloseOptions, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::ReceivedRecords;
+use crate::log::ReceivedRecordsBuilder;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::topic::is_internal;
 use crate::types::{Offset, TopicPartition};
-use crate::wait::{Completion, DeadlineTicket, OneShot, Waiter, Waker};
+use crate::wait::{Completion, DeadlineRegistration, OneShot, Waiter, Waker};
 
 pub(crate) use reader::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
 
@@ -47,10 +47,10 @@ pub(crate) use reader::{ClientEvent, CommitValidityCheck, ConsumerTransport, Rec
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long dropping a consumer waits for its commits.
-const DROP_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_ON_DROP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a rebalance waits for in-flight commits before it releases their partitions.
-const COMMIT_WAIT_MAX: Duration = Duration::from_secs(10);
+const REBALANCE_COMMIT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum bytes per poll, not counting the last record. The records are copied into batches, which must be smaller
 /// than 2 GiB.
@@ -64,7 +64,7 @@ const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A consumer that reads from a Kafka cluster.
 pub(super) struct ClusterConsumer {
-    reader: Arc<dyn ConsumerTransport>,
+    transport: Arc<dyn ConsumerTransport>,
     config: ConsumerConfig,
     mode: SubscriptionMode,
     topics: Vec<Arc<str>>,
@@ -75,7 +75,7 @@ pub(super) struct ClusterConsumer {
     pending_event: Option<ClientEvent>,
     /// Whether the assignment must be passed to the Kafka client library even if no fetch position has changed. After a
     /// rebalance, the group waits for that call as its acknowledgement.
-    must_send_assignment: bool,
+    must_pass_assignment_to_transport: bool,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: BTreeSet<TopicPartition>,
     /// Incremented whenever the group assigns or revokes partitions.
@@ -84,16 +84,16 @@ pub(super) struct ClusterConsumer {
     is_in_callback: bool,
     waiter: Arc<Waiter>,
     /// The timer that wakes an async poll at its next deadline.
-    ticket: Option<Arc<DeadlineTicket>>,
+    async_poll_timer: Option<Arc<DeadlineRegistration>>,
     errors: PendingErrors,
     auto_commit: AutoCommit,
     commits: PendingCommits,
     /// The result of the last commit that was sent.
-    last_commit: Option<Arc<OneShot<Result<()>>>>,
+    last_commit_result: Option<Arc<OneShot<Result<()>>>>,
     /// The time until which the rebalance in `pending_event` waits for the last commit.
     commit_wait_deadline: Option<Instant>,
     /// The last automatic commit, until its result has been seen.
-    last_auto_commit: Option<Arc<OneShot<Result<()>>>>,
+    last_auto_commit_result: Option<Arc<OneShot<Result<()>>>>,
     interceptors: Interceptors,
     is_closing: Arc<AtomicBool>,
     closed: bool,
@@ -109,7 +109,7 @@ struct AssignedPartition {
     /// Whether the client library is fetching from the current position.
     is_fetching: bool,
     is_paused: bool,
-    records: u64,
+    records_consumed: u64,
 }
 
 /// The position of a partition, or how to find it.
@@ -122,8 +122,12 @@ enum FetchPosition {
 }
 
 impl AssignedPartition {
-    const NEW: AssignedPartition =
-        AssignedPartition { position: FetchPosition::Unknown, is_fetching: false, is_paused: false, records: 0 };
+    const NEW: AssignedPartition = AssignedPartition {
+        position: FetchPosition::Unknown,
+        is_fetching: false,
+        is_paused: false,
+        records_consumed: 0,
+    };
 
     fn offset(&self) -> Option<Offset> {
         match self.position {
@@ -150,27 +154,27 @@ impl Consumer {
 }
 
 impl ClusterConsumer {
-    fn new(config: ConsumerConfig, reader: Arc<dyn ConsumerTransport>, waiter: Arc<Waiter>) -> Self {
+    fn new(config: ConsumerConfig, transport: Arc<dyn ConsumerTransport>, waiter: Arc<Waiter>) -> Self {
         ClusterConsumer {
-            reader,
+            transport,
             mode: SubscriptionMode::None,
             topics: Vec::new(),
             next_pattern_refresh: None,
             partitions: BTreeMap::new(),
             pending_event: None,
-            must_send_assignment: false,
+            must_pass_assignment_to_transport: false,
             paused: BTreeSet::new(),
             generation: Arc::default(),
             listener: None,
             is_in_callback: false,
             waiter,
-            ticket: None,
+            async_poll_timer: None,
             errors: PendingErrors::default(),
-            auto_commit: AutoCommit::new(config.get_auto_commit(), OFFSETS_RETENTION, now()),
+            auto_commit: AutoCommit::new(config.auto_commit_interval_if_enabled(), OFFSETS_RETENTION, now()),
             commits: PendingCommits::default(),
-            last_commit: None,
+            last_commit_result: None,
             commit_wait_deadline: None,
-            last_auto_commit: None,
+            last_auto_commit_result: None,
             interceptors: Interceptors::new(&config),
             is_closing: Arc::default(),
             closed: false,
@@ -185,7 +189,7 @@ impl ClusterConsumer {
     }
 
     pub(super) fn schemas(&self) -> Arc<dyn Schemas> {
-        self.reader.schemas()
+        self.transport.schemas()
     }
 
     pub(super) fn subscribe(&mut self, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
@@ -209,7 +213,7 @@ impl ClusterConsumer {
 
     fn matching_topics(&self, pattern: &TopicPattern) -> Result<Vec<Arc<str>>> {
         let exclude_internal = self.config.get_exclude_internal_topics();
-        let mut topics = self.reader.topic_names()?;
+        let mut topics = self.transport.topic_names()?;
         topics.retain(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name));
         topics.sort();
         Ok(topics)
@@ -227,7 +231,7 @@ impl ClusterConsumer {
             return Err(mode_conflict_error());
         }
         if !topics.is_empty() {
-            self.reader.subscribe(&topics)?;
+            self.transport.subscribe(&topics)?;
         }
         (self.mode, self.topics, self.listener) = (mode, topics, Some(listener));
         if self.topics.is_empty() { self.leave_group() } else { Ok(()) }
@@ -237,16 +241,16 @@ impl ClusterConsumer {
     /// rejects an empty subscription.
     fn leave_group(&mut self) -> Result<()> {
         let notified = if self.partitions.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
-        self.end_generation(COMMIT_WAIT_MAX);
+        self.await_commits_and_bump_generation(REBALANCE_COMMIT_WAIT_MAX);
         self.paused.clear();
-        (self.pending_event, self.must_send_assignment) = (None, false);
-        self.reader.unsubscribe().and(notified)
+        (self.pending_event, self.must_pass_assignment_to_transport) = (None, false);
+        self.transport.unsubscribe().and(notified)
     }
 
     /// Updates a pattern subscription with created and deleted topics, if a check is due.
     fn refresh_pattern(&mut self) -> Result<()> {
         let SubscriptionMode::Pattern(pattern) = &self.mode else { return Ok(()) };
-        if self.next_pattern_refresh.is_none_or(|pending_event| now() < pending_event) {
+        if self.next_pattern_refresh.is_none_or(|due| now() < due) {
             return Ok(());
         }
         let found = self.matching_topics(pattern);
@@ -257,7 +261,7 @@ impl ClusterConsumer {
                 self.topics.clear();
                 return self.leave_group();
             }
-            self.reader.subscribe(&topics)?;
+            self.transport.subscribe(&topics)?;
             self.topics = topics;
         }
         Ok(())
@@ -272,13 +276,13 @@ impl ClusterConsumer {
             return self.unsubscribe();
         }
         for partition in partitions {
-            let count = self.reader.partitions(partition.topic())?;
+            let count = self.transport.partition_count(partition.topic())?;
             if !(0..count.unwrap_or(0)).contains(&partition.partition()) {
                 let (topic, number) = (partition.topic().to_owned(), count.map(|_| partition.partition()));
                 return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: number }));
             }
         }
-        if self.auto_commit.has_moved() && self.auto_commit.interval().is_some() {
+        if self.auto_commit.has_uncommitted_positions() && self.auto_commit.interval().is_some() {
             self.start_auto_commit();
         }
         self.mode = SubscriptionMode::Assigned;
@@ -286,7 +290,7 @@ impl ClusterConsumer {
             .iter()
             .map(|name| (name.clone(), self.partitions.get(name).copied().unwrap_or(AssignedPartition::NEW)));
         self.partitions = assigned.collect();
-        self.must_send_assignment = true;
+        self.must_pass_assignment_to_transport = true;
         Ok(())
     }
 
@@ -295,21 +299,21 @@ impl ClusterConsumer {
     }
 
     pub(super) fn unsubscribe(&mut self) -> Result<()> {
-        let notified = self.clear_subscription(COMMIT_WAIT_MAX);
-        notified.and(self.reader.unsubscribe())
+        let notified = self.clear_subscription(REBALANCE_COMMIT_WAIT_MAX);
+        notified.and(self.transport.unsubscribe())
     }
 
-    /// Notifies the listener, and clears the subscription and the assignment. Waits up to `time` for in-flight commits.
-    fn clear_subscription(&mut self, time: Duration) -> Result<()> {
+    /// Notifies the listener, and clears the subscription and the assignment. Waits up to `commit_timeout` for in-flight commits.
+    fn clear_subscription(&mut self, commit_timeout: Duration) -> Result<()> {
         let mut notified = Ok(());
         if !matches!(self.mode, SubscriptionMode::None | SubscriptionMode::Assigned) && !self.partitions.is_empty() {
             notified = self.notify_listener(ListenerEvent::Revoked, &self.assignment());
         }
         self.partitions.clear();
         self.paused.clear();
-        self.end_generation(time);
-        self.last_auto_commit = None;
-        (self.mode, self.pending_event, self.must_send_assignment, self.listener) =
+        self.await_commits_and_bump_generation(commit_timeout);
+        self.last_auto_commit_result = None;
+        (self.mode, self.pending_event, self.must_pass_assignment_to_transport, self.listener) =
             (SubscriptionMode::None, None, false, None);
         self.topics.clear();
         self.errors.take();
@@ -344,7 +348,7 @@ impl ClusterConsumer {
     #[cfg(feature = "async")]
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ConsumerRecords>>> {
         loop {
-            if self.reader.check_open().is_err() {
+            if self.transport.check_open().is_err() {
                 return Poll::Ready(None);
             }
             match self.poll_step_async(context, None) {
@@ -362,7 +366,10 @@ impl ClusterConsumer {
     }
 
     fn next_wakeup(&self, deadline: Option<Instant>) -> Instant {
-        let deadlines = [deadline, self.auto_commit.next_due().filter(|_| self.auto_commit.has_moved())];
+        let deadlines = [
+            deadline,
+            self.auto_commit.next_commit_deadline().filter(|_| self.auto_commit.has_uncommitted_positions()),
+        ];
         deadlines.into_iter().flatten().fold(now() + CLIENT_POLL_INTERVAL, Instant::min)
     }
 
@@ -370,10 +377,10 @@ impl ClusterConsumer {
         loop {
             while self.waiter.poll(context.waker()) {} // clear earlier wake-ups, which this attempt covers
             if let Some(polled) = self.poll_step(deadline) {
-                self.ticket = None;
+                self.async_poll_timer = None;
                 return Poll::Ready(polled);
             }
-            self.ticket = Some(self.reader.deadlines().add(self.next_wakeup(deadline), &self.waiter));
+            self.async_poll_timer = Some(self.transport.deadlines().add(self.next_wakeup(deadline), &self.waiter));
             if !self.waiter.poll(context.waker()) {
                 return Poll::Pending;
             }
@@ -383,7 +390,9 @@ impl ClusterConsumer {
     /// Makes one poll attempt. Returns `None` if there are no records yet and `deadline` has not passed.
     fn poll_step(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
         let polled = match self.try_poll() {
-            Ok(records) if !records.has_moved() && deadline.is_none_or(|deadline| now() < deadline) => return None,
+            Ok(records) if !records.has_advanced_any_position() && deadline.is_none_or(|deadline| now() < deadline) => {
+                return None;
+            }
             polled => polled,
         };
         self.counters.record_poll_end(now(), polled.as_ref().map_or(0, ConsumerRecords::len));
@@ -395,7 +404,7 @@ impl ClusterConsumer {
         self.check_subscribed_or_assigned()?;
         self.check_wakeup()?;
         self.errors.check_fatal()?;
-        self.report_commits();
+        self.run_completed_commit_callbacks();
         self.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
         self.refresh_pattern()?;
         self.auto_commit_if_due();
@@ -404,14 +413,14 @@ impl ClusterConsumer {
         }
         loop {
             let records = self.take_records()?;
-            if records.has_moved() {
-                self.auto_commit.mark_moved();
+            if records.has_advanced_any_position() {
+                self.auto_commit.mark_position_changed();
                 return Ok(self.interceptors.on_consume(records));
             }
             match self.pending_event.take() {
                 None | Some(ClientEvent::Nothing | ClientEvent::Record) => return Ok(records),
                 Some(ClientEvent::Failed(error)) => return Err(error),
-                Some(ClientEvent::Unreadable(error)) => return Err(self.rewind_to_unreadable(error)),
+                Some(ClientEvent::Unreadable(error)) => return Err(self.refetch_and_locate_unreadable_batch(error)),
                 Some(ClientEvent::Fatal(error)) => {
                     self.errors.set_fatal(error.clone());
                     return Err(error);
@@ -420,13 +429,13 @@ impl ClusterConsumer {
                 Some(ClientEvent::Assigned(_) | ClientEvent::Revoked(..))
                     if matches!(self.mode, SubscriptionMode::Assigned) =>
                 {
-                    self.must_send_assignment = true; // a stale group event, whose handling stopped all fetches
+                    self.must_pass_assignment_to_transport = true; // a stale group event, whose handling stopped all fetches
                 }
-                Some(event) if self.must_follow_commits(&event) && self.waits_for_commits() => {
+                Some(event) if self.must_await_commits_before(&event) && self.must_keep_waiting_for_commits() => {
                     self.pending_event = Some(event);
                     return Ok(records);
                 }
-                Some(ClientEvent::Released(partitions)) => self.release(&partitions)?,
+                Some(ClientEvent::Released(partitions)) => self.release_revoked_partitions(&partitions)?,
                 Some(ClientEvent::Assigned(partitions)) => self.on_assigned(&partitions)?,
                 Some(ClientEvent::Revoked(partitions, is_lost)) => self.on_revoked(partitions, is_lost)?,
             }
@@ -436,18 +445,24 @@ impl ClusterConsumer {
     /// Takes up to `max.poll.records` records from the client library. Any other event is left in `pending_event`.
     fn take_records(&mut self) -> Result<ConsumerRecords> {
         if self.pending_event.is_none() {
-            self.pending_event = self.reader.pending_rebalance();
+            self.pending_event = self.transport.pending_rebalance();
         }
         if self.pending_event.is_some() {
             return Ok(ConsumerRecords::default());
         }
         self.update_fetch_positions()?;
-        let (mut parts, mut bytes) =
-            (PollCollector { partitions: &mut self.partitions, parts: Vec::new(), unreadable: None }, 0);
+        let (mut parts, mut bytes) = (
+            PolledRecordCollector {
+                partitions: &mut self.partitions,
+                records_by_partition: Vec::new(),
+                unreadable_record_error: None,
+            },
+            0,
+        );
         let bytes_max = self.config.get_fetch_max_bytes().clamp(1, POLL_BYTES_MAX);
         let mut left = self.config.get_max_poll_records();
-        while 0 < left && bytes < bytes_max && parts.unreadable.is_none() {
-            let taken = self.reader.take(&mut |record| {
+        while 0 < left && bytes < bytes_max && parts.unreadable_record_error.is_none() {
+            let taken = self.transport.poll_record_or_event(&mut |record| {
                 bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
                 parts.push(&record);
             });
@@ -461,20 +476,20 @@ impl ClusterConsumer {
             }
         }
         self.counters.record_fetch(bytes);
-        if let Some(error) = parts.unreadable {
+        if let Some(error) = parts.unreadable_record_error {
             self.errors.defer(error);
         }
         let mut records = ConsumerRecords::default();
-        for part in parts.parts {
+        for part in parts.records_by_partition {
             let partition = part.partition().clone();
             let finished = part.finish().map_err(|error| Error::storage(error.to_string()).in_partition(&partition))?;
-            records.push(finished, RecordsOrigin::default());
+            records.push(finished, PartitionRecordsMetadata::default());
         }
         Ok(records)
     }
 
     /// Returns whether in-flight commits must complete before `event` is handled.
-    fn must_follow_commits(&self, event: &ClientEvent) -> bool {
+    fn must_await_commits_before(&self, event: &ClientEvent) -> bool {
         match event {
             ClientEvent::Assigned(_) => !self.partitions.is_empty(),
             ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // the automatic commit would block on the earlier ones
@@ -485,14 +500,14 @@ impl ClusterConsumer {
 
     fn on_assigned(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.counters.group.begin_rebalance(now());
-        self.end_generation(Duration::ZERO);
+        self.await_commits_and_bump_generation(Duration::ZERO);
         for name in partitions {
             let is_paused = self.paused.remove(name);
             self.partitions.insert(name.clone(), AssignedPartition { is_paused, ..AssignedPartition::NEW });
         }
         self.paused.clear();
-        self.must_send_assignment = true;
-        self.auto_commit.restart(now());
+        self.must_pass_assignment_to_transport = true;
+        self.auto_commit.restart_interval(now());
         let notified = self.notify_listener(ListenerEvent::Assigned, partitions);
         self.counters.group.end_rebalance(now());
         notified
@@ -500,17 +515,17 @@ impl ClusterConsumer {
 
     fn on_revoked(&mut self, partitions: Vec<TopicPartition>, is_lost: bool) -> Result<()> {
         let notified = self.revoke(&partitions, is_lost);
-        if !is_lost && self.waits_for_commits() {
+        if !is_lost && self.must_keep_waiting_for_commits() {
             self.pending_event = Some(ClientEvent::Released(partitions));
             return notified;
         }
-        self.release(&partitions).and(notified)
+        self.release_revoked_partitions(&partitions).and(notified)
     }
 
     /// Tells the group that the revoked partitions can be reassigned.
-    fn release(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.end_generation(Duration::ZERO);
-        self.reader.acknowledge_revocation(partitions)
+    fn release_revoked_partitions(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+        self.await_commits_and_bump_generation(Duration::ZERO);
+        self.transport.acknowledge_revocation(partitions)
     }
 
     /// Removes partitions from the assignment and notifies the listener. Unless they are lost, an automatic commit
@@ -564,7 +579,7 @@ impl ClusterConsumer {
     }
 
     fn check_open(&self) -> Result<()> {
-        self.reader.check_open()
+        self.transport.check_open()
     }
 
     fn is_closing(&self) -> bool {
@@ -575,7 +590,7 @@ impl ClusterConsumer {
         self.is_closing.store(true, Ordering::Release);
         let mut committed = Ok(());
         if self.auto_commit.interval().is_some() {
-            let consumed = self.consumed();
+            let consumed = self.consumed_offsets();
             committed = self.start_commit(consumed).await;
             self.has_committed = committed.is_ok();
         }
@@ -591,29 +606,29 @@ impl ClusterConsumer {
             return Ok(());
         }
         let committed = if self.auto_commit.interval().is_some() && !self.has_committed {
-            let consumed = self.consumed();
-            self.commit_and_wait(&consumed, options.timeout.max(DROP_TIMEOUT), false)
+            let consumed = self.consumed_offsets();
+            self.commit_and_wait(&consumed, options.timeout.max(CLOSE_ON_DROP_TIMEOUT), false)
         } else {
             Ok(())
         };
         if !options.timeout.is_zero() {
             self.await_commits();
-        } else if let Some(last) = &self.last_commit {
-            last.wait_until(Some(now() + DROP_TIMEOUT)); // commits complete in order
+        } else if let Some(last) = &self.last_commit_result {
+            last.wait_until(Some(now() + CLOSE_ON_DROP_TIMEOUT)); // commits complete in order
         }
-        self.report_commits();
-        let left = self.clear_subscription(options.timeout.min(COMMIT_WAIT_MAX));
-        self.report_commits(); // commits that the listener made
-        self.reader.shut_down();
+        self.run_completed_commit_callbacks();
+        let left = self.clear_subscription(options.timeout.min(REBALANCE_COMMIT_WAIT_MAX));
+        self.run_completed_commit_callbacks(); // commits that the listener made
+        self.transport.shut_down();
         self.interceptors.close();
         committed.and(left)
     }
 }
 
-impl NotifyApplication for ClusterConsumer {
+impl ApplicationCallbackRunner for ClusterConsumer {
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
         let nothing = ConsumerConfig::new().enable_auto_commit(false);
-        let mut vacant = ClusterConsumer::new(nothing, Arc::clone(&self.reader), Arc::default());
+        let mut vacant = ClusterConsumer::new(nothing, Arc::clone(&self.transport), Arc::default());
         vacant.closed = true;
         let mut consumer = Consumer { backend: ConsumerBackend::Cluster(Box::new(std::mem::replace(self, vacant))) };
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
@@ -642,7 +657,7 @@ impl Drop for ClusterConsumer {
     fn drop(&mut self) {
         if thread::panicking() && !self.closed {
             self.is_closing.store(true, Ordering::Release);
-            self.reader.shut_down();
+            self.transport.shut_down();
         } else if let Err(error) = self.close_now(CloseOptions::new().timeout(Duration::ZERO)) {
             tracing::warn!("closing a dropped consumer failed: {error}");
         }
@@ -650,20 +665,23 @@ impl Drop for ClusterConsumer {
 }
 
 /// Collects the records of one poll by partition.
-struct PollCollector<'a> {
+struct PolledRecordCollector<'a> {
     partitions: &'a mut BTreeMap<TopicPartition, AssignedPartition>,
-    parts: Vec<ReceivedRecords>,
+    records_by_partition: Vec<ReceivedRecordsBuilder>,
     /// The error for a record that cannot be decoded. Every poll returns this error until the application seeks past
     /// the record.
-    unreadable: Option<Error>,
+    unreadable_record_error: Option<Error>,
 }
 
-impl PollCollector<'_> {
+impl PolledRecordCollector<'_> {
     /// Adds a record, unless its partition is unassigned or paused, or the record was fetched for an outdated position.
     fn push(&mut self, record: &ReceivedRecord<'_>) {
         let is_same = |name: &TopicPartition| name.partition() == record.partition && name.topic() == record.topic;
-        let found = self.parts.iter().rposition(|part| is_same(part.partition()) && part.accepts(record.offset));
-        let name = match found.and_then(|number| self.parts.get(number)) {
+        let found = self
+            .records_by_partition
+            .iter()
+            .rposition(|part| is_same(part.partition()) && part.can_append_offset(record.offset));
+        let name = match found.and_then(|number| self.records_by_partition.get(number)) {
             Some(part) => part.partition().clone(),
             None => TopicPartition::new(record.topic, record.partition),
         };
@@ -678,16 +696,16 @@ impl PollCollector<'_> {
             state.position = FetchPosition::At(record.offset);
             let reason = "a header name is not valid UTF-8".to_owned();
             let kind = ErrorKind::CorruptRecord { offset: record.offset, reason };
-            self.unreadable = Some(Error::new(kind).in_partition(&name));
+            self.unreadable_record_error = Some(Error::new(kind).in_partition(&name));
             return;
         };
         state.position = FetchPosition::At(record.offset + 1);
-        state.records += 1;
+        state.records_consumed += 1;
         let number = found.unwrap_or_else(|| {
-            self.parts.push(ReceivedRecords::new(name, record.offset));
-            self.parts.len() - 1
+            self.records_by_partition.push(ReceivedRecordsBuilder::new(name, record.offset));
+            self.records_by_partition.len() - 1
         });
-        if let Some(part) = self.parts.get_mut(number) {
+        if let Some(part) = self.records_by_partition.get_mut(number) {
             part.push(record.offset, record.timestamp, record.key, record.value, headers);
         }
     }

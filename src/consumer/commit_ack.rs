@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use super::consumer::Consumer;
-use super::group_errors::make_permanent;
-use super::notify::NotifyApplication;
+use super::group_errors::to_non_retriable_error;
+use super::notify::ApplicationCallbackRunner;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -33,8 +33,8 @@ pub(super) struct AsyncCommit {
     sent: Result<InFlightCommit>,
     /// The error for offsets that were omitted from the commit because their topic was deleted. It is reported once the
     /// remaining offsets are durable.
-    left_out: Option<Error>,
-    report_state: Mutex<ReportState>,
+    deleted_topic_error: Option<Error>,
+    callback_state: Mutex<CommitCallbackState>,
     /// Whether the consumer that sent the commit is closing or closed.
     is_closing: Arc<AtomicBool>,
 }
@@ -87,16 +87,16 @@ pub(super) fn retriable_commit_failed(error: Error) -> Error {
     if error.is_retriable() { Error::new(ErrorKind::RetriableCommitFailed).caused_by(error) } else { error }
 }
 
-type Callback = Box<dyn FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send>;
+type CommitCallback = Box<dyn FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send>;
 
 /// Whether and how a commit's result is reported to the application.
 #[derive(Default)]
-enum ReportState {
+enum CommitCallbackState {
     /// The result has not been reported, and there is no callback.
     #[default]
     Unreported,
     /// This callback receives the result during a later call of the consumer.
-    Callback(Callback),
+    CommitCallback(CommitCallback),
     /// The result has been reported.
     Reported,
 }
@@ -114,22 +114,22 @@ impl AsyncCommit {
         sent: Result<InFlightCommit>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
-        AsyncCommit::partial(offsets, sent, None, is_closing)
+        AsyncCommit::with_deleted_topic_error(offsets, sent, None, is_closing)
     }
 
-    /// Creates a commit of `offsets`. If other offsets were omitted because their topic was deleted, `left_out` is the
+    /// Creates a commit of `offsets`. If other offsets were omitted because their topic was deleted, `deleted_topic_error` is the
     /// error that the commit reports after `offsets` are committed.
-    pub(super) fn partial(
+    pub(super) fn with_deleted_topic_error(
         offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
         sent: Result<InFlightCommit>,
-        left_out: Option<Error>,
+        deleted_topic_error: Option<Error>,
         is_closing: &Arc<AtomicBool>,
     ) -> Arc<Self> {
         Arc::new(AsyncCommit {
             offsets,
             sent,
-            left_out,
-            report_state: Mutex::default(),
+            deleted_topic_error,
+            callback_state: Mutex::default(),
             is_closing: Arc::clone(is_closing),
         })
     }
@@ -140,51 +140,55 @@ impl AsyncCommit {
 
     /// Returns `error` in the form to report to the application. Once the consumer is closing, an error that asks for
     /// another poll is converted to a permanent commit failure.
-    fn current_error(&self, error: &Error) -> Error {
-        if self.is_closing.load(Ordering::Acquire) { make_permanent(error) } else { error.clone() }
+    fn make_permanent_if_closing(&self, error: &Error) -> Error {
+        if self.is_closing.load(Ordering::Acquire) { to_non_retriable_error(error) } else { error.clone() }
     }
 
     /// Blocks until the commit has succeeded or failed.
     pub(super) fn wait(&self) -> Result<()> {
-        self.sent.as_ref().map_err(|error| self.current_error(error))?.wait()?;
-        self.check_complete()
+        self.sent.as_ref().map_err(|error| self.make_permanent_if_closing(error))?.wait()?;
+        self.check_no_offsets_omitted()
     }
 
-    fn check_complete(&self) -> Result<()> {
-        self.left_out.as_ref().map_or(Ok(()), |error| Err(self.current_error(error)))
+    fn check_no_offsets_omitted(&self) -> Result<()> {
+        self.deleted_topic_error.as_ref().map_or(Ok(()), |error| Err(self.make_permanent_if_closing(error)))
     }
 
     /// Returns whether the commit's [offsets](AsyncCommit::offsets) are durable, but others were omitted because their
     /// topic was deleted.
     pub(super) fn is_partly_committed(&self) -> bool {
         let is_durable = || self.sent.as_ref().is_ok_and(|in_flight| matches!(in_flight.try_get(), Some(Ok(()))));
-        self.left_out.is_some() && !self.offsets.is_empty() && is_durable()
+        self.deleted_topic_error.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
     /// Reports `outcome` to the commit's callback, or logs a failure if there is none. Must run on the consumer's
     /// thread. A panic in the callback is logged. Returns `false`, without reporting, if there is no callback but a
     /// `CommitAck` still exists that could attach one.
-    pub(super) fn report(self: &Arc<Self>, consumer: &mut impl NotifyApplication, outcome: &Result<()>) -> bool {
+    pub(super) fn report_to_callback(
+        self: &Arc<Self>,
+        consumer: &mut impl ApplicationCallbackRunner,
+        outcome: &Result<()>,
+    ) -> bool {
         let is_held = Arc::strong_count(self) > 1; // read first: a dropped ack can no longer add a callback
-        let callback = match &mut *self.report_state.lock() {
-            ReportState::Unreported if is_held => return false,
-            report_state => std::mem::replace(report_state, ReportState::Reported),
+        let callback = match &mut *self.callback_state.lock() {
+            CommitCallbackState::Unreported if is_held => return false,
+            report_state => std::mem::replace(report_state, CommitCallbackState::Reported),
         };
         match (callback, outcome) {
-            (ReportState::Callback(callback), outcome) => {
+            (CommitCallbackState::CommitCallback(callback), outcome) => {
                 let called = consumer.with_consumer(|consumer| callback(consumer, &self.offsets, outcome.clone()));
                 called.unwrap_or_else(|_| tracing::error!("a commit callback panicked"));
             }
-            (ReportState::Unreported, Err(error)) => tracing::warn!("a commit failed: {error}"),
+            (CommitCallbackState::Unreported, Err(error)) => tracing::warn!("a commit failed: {error}"),
             _ => {}
         }
         true
     }
 
     fn mark_reported(&self) {
-        let mut report_state = self.report_state.lock();
-        if matches!(*report_state, ReportState::Unreported) {
-            *report_state = ReportState::Reported;
+        let mut report_state = self.callback_state.lock();
+        if matches!(*report_state, CommitCallbackState::Unreported) {
+            *report_state = CommitCallbackState::Reported;
         }
     }
 }
@@ -194,8 +198,8 @@ impl Completion for AsyncCommit {
 
     fn try_get(&self) -> Option<Result<()>> {
         match &self.sent {
-            Ok(in_flight) => Some(in_flight.try_get()?.and_then(|()| self.check_complete())),
-            Err(error) => Some(Err(self.current_error(error))),
+            Ok(in_flight) => Some(in_flight.try_get()?.and_then(|()| self.check_no_offsets_omitted())),
+            Err(error) => Some(Err(self.make_permanent_if_closing(error))),
         }
     }
 
@@ -289,7 +293,7 @@ impl CommitAck {
         self,
         callback: impl FnOnce(&mut Consumer, &[(TopicPartition, OffsetAndMetadata)], Result<()>) + Send + 'static,
     ) {
-        *self.commit().report_state.lock() = ReportState::Callback(Box::new(callback));
+        *self.commit().callback_state.lock() = CommitCallbackState::CommitCallback(Box::new(callback));
     }
 }
 
@@ -316,7 +320,7 @@ mod tests {
     #[test]
     fn awaiting_commit_ack_marks_its_error_as_reported_to_the_application() {
         let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
-        let is_reported = |commit: &AsyncCommit| matches!(*commit.report_state.lock(), ReportState::Reported);
+        let is_reported = |commit: &AsyncCommit| matches!(*commit.callback_state.lock(), CommitCallbackState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));
         assert!(!is_reported(&commit));
         let polled = pin!(ack).poll(&mut Context::from_waker(Waker::noop()));

@@ -61,7 +61,7 @@ pub(super) fn commit_failed(group: String, cause: CommitFailureCause) -> Error {
 
 /// Converts a commit error for a consumer that is closing. It cannot poll again, so `RebalanceInProgress` becomes the
 /// permanent `CommitFailed`.
-pub(super) fn make_permanent(error: &Error) -> Error {
+pub(super) fn to_non_retriable_error(error: &Error) -> Error {
     let cause = error.source().and_then(|source| source.downcast_ref::<Error>());
     match cause.unwrap_or(error).kind() {
         ErrorKind::RebalanceInProgress { group } => commit_failed(group.clone(), CommitFailureCause::Leaving),

@@ -106,7 +106,7 @@ impl GroupCounters {
 
     /// Updates the metrics when the consumer leaves its group: adds `heartbeats` to the total, and stops timing any
     /// rebalance in progress, so that its time is not counted after the consumer joins again.
-    pub(super) fn leave(&mut self, heartbeats: u64) {
+    pub(super) fn record_membership_end(&mut self, heartbeats: u64) {
         self.metrics.heartbeat_total += heartbeats;
         self.rebalance_started = None;
     }
@@ -135,14 +135,14 @@ impl GroupCounters {
         &self,
         now: Instant,
         assigned_partitions: usize,
-        beats: u64,
-        last_beat: Option<Instant>,
+        heartbeat_count: u64,
+        last_heartbeat: Option<Instant>,
     ) -> GroupMetrics {
         let ago = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
         GroupMetrics {
             assigned_partitions,
-            heartbeat_total: self.metrics.heartbeat_total + beats,
-            last_heartbeat_ago: ago(last_beat),
+            heartbeat_total: self.metrics.heartbeat_total + heartbeat_count,
+            last_heartbeat_ago: ago(last_heartbeat),
             last_rebalance_ago: ago(self.rebalance_ended),
             ..self.metrics.clone()
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::records::{ConsumerRecords, RecordsOrigin};
+use super::records::{ConsumerRecords, PartitionRecordsMetadata};
 use crate::client::{ConsumerInterceptor, OffsetAndMetadata, call_interceptor};
 use crate::config::ConsumerConfig;
 use crate::log::Records;
@@ -34,7 +34,7 @@ impl Interceptors {
             let given = records.clone();
             call_interceptor(number, "on_consume", || interceptor.on_consume(given)).unwrap_or(records)
         });
-        replace(&polled, intercepted).unwrap_or_else(|error| {
+        records_from_interceptor_output(&polled, intercepted).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot encode the records that the interceptors returned; the poll returns the original records");
             polled
         })
@@ -48,7 +48,7 @@ impl Interceptors {
     }
 
     /// Leaks the interceptors, so that neither their `close` nor their destructors run.
-    pub(super) fn abandon(&mut self) {
+    pub(super) fn leak_without_closing(&mut self) {
         std::mem::forget(std::mem::take(&mut self.0));
     }
 
@@ -68,13 +68,16 @@ impl Drop for Interceptors {
 
 /// Groups the interceptors' output by partition. A partition whose records are unchanged keeps the original, zero-copy
 /// records.
-fn replace(polled: &ConsumerRecords, intercepted: Vec<ConsumedRecord>) -> Result<ConsumerRecords, Malformed> {
+fn records_from_interceptor_output(
+    polled: &ConsumerRecords,
+    intercepted: Vec<ConsumedRecord>,
+) -> Result<ConsumerRecords, Malformed> {
     let mut by_partition: BTreeMap<TopicPartition, Vec<ConsumedRecord>> = BTreeMap::new();
     for record in intercepted {
         by_partition.entry(record.partition.clone()).or_default().push(record);
     }
     let mut replaced = ConsumerRecords::default();
-    for (records, origin) in polled.parts() {
+    for (records, origin) in polled.records_with_metadata() {
         let Some(intercepted) = by_partition.remove(records.partition()) else { continue };
         let records = match is_unchanged(records, &intercepted) {
             true => records.clone(),
@@ -84,7 +87,8 @@ fn replace(polled: &ConsumerRecords, intercepted: Vec<ConsumedRecord>) -> Result
     }
     for (partition, intercepted) in by_partition {
         let next_offset = intercepted.last().map_or(0, |record| record.offset.saturating_add(1));
-        replaced.push(Records::from_consumed(&partition, &intercepted, next_offset)?, RecordsOrigin::default());
+        replaced
+            .push(Records::from_consumed(&partition, &intercepted, next_offset)?, PartitionRecordsMetadata::default());
     }
     Ok(replaced)
 }
@@ -163,7 +167,7 @@ mod tests {
             let records = [record(partition, 5, Some("drop")), record(partition, 7, (partition == 0).then_some("v"))];
             polled.push(
                 Records::from_consumed(&TopicPartition::new("t", partition), &records, 20).unwrap(),
-                RecordsOrigin::default(),
+                PartitionRecordsMetadata::default(),
             );
         }
         polled

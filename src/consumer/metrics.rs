@@ -12,7 +12,7 @@ use crate::types::TopicPartition;
 #[derive(Debug, Default)]
 pub(super) struct ConsumerCounters {
     /// The start times of the first and the latest poll.
-    poll_starts: Option<(Instant, Instant)>,
+    first_and_last_poll_start: Option<(Instant, Instant)>,
     polls: u32,
     between_polls_max: Duration,
     time_in_polls: Duration,
@@ -25,16 +25,17 @@ pub(super) struct ConsumerCounters {
 
 impl ConsumerCounters {
     pub(super) fn record_poll_start(&mut self, now: Instant) {
-        let (first, last) = self.poll_starts.unwrap_or((now, now));
+        let (first, last) = self.first_and_last_poll_start.unwrap_or((now, now));
         self.between_polls_max = self.between_polls_max.max(now.saturating_duration_since(last));
-        self.poll_starts = Some((first, now));
+        self.first_and_last_poll_start = Some((first, now));
         self.polls = self.polls.saturating_add(1);
     }
 
     /// Records the end of a poll that returned `records` records. A failed poll counts as 0.
     pub(super) fn record_poll_end(&mut self, now: Instant, records: usize) {
-        self.time_in_polls +=
-            self.poll_starts.map_or(Duration::ZERO, |(_, started)| now.saturating_duration_since(started));
+        self.time_in_polls += self
+            .first_and_last_poll_start
+            .map_or(Duration::ZERO, |(_, started)| now.saturating_duration_since(started));
         self.records += records as u64;
     }
 
@@ -145,7 +146,7 @@ impl ConsumerCounters {
         mut partitions: Vec<PartitionMetrics>,
         group: GroupMetrics,
     ) -> ConsumerMetrics {
-        let (first, last) = self.poll_starts.unzip();
+        let (first, last) = self.first_and_last_poll_start.unzip();
         let since = |then: Option<Instant>| then.map(|then| now.saturating_duration_since(then));
         let elapsed = since(first).unwrap_or_default();
         let seconds = elapsed.as_secs_f64().max(1e-9);
@@ -165,7 +166,9 @@ impl ConsumerCounters {
             records_lag_max: partitions.iter().filter_map(|partition| partition.records_lag).max(),
             records_lead_min: partitions.iter().filter_map(|partition| partition.records_lead).min(),
             last_poll_ago: since(last),
-            time_between_poll_avg: self.poll_starts.map_or(Duration::ZERO, |(first, last)| (last - first) / gaps),
+            time_between_poll_avg: self
+                .first_and_last_poll_start
+                .map_or(Duration::ZERO, |(first, last)| (last - first) / gaps),
             time_between_poll_max: self.between_polls_max,
             poll_idle_ratio_avg: self.time_in_polls.as_secs_f64() / seconds,
             group,

@@ -21,9 +21,9 @@ pub(crate) trait MockScript: Send + Sync {
 
 impl Consumer {
     /// Attaches `script` to all further polls. The consumer keeps it alive.
-    pub(crate) fn set_script(&mut self, script: Arc<dyn MockScript>) {
+    pub(crate) fn set_mock_script(&mut self, script: Arc<dyn MockScript>) {
         match &mut self.backend {
-            ConsumerBackend::Local(consumer) => consumer.set_script(script),
+            ConsumerBackend::Local(consumer) => consumer.set_mock_script(script),
             #[cfg(feature = "kafka")]
             ConsumerBackend::Cluster(_) => {}
         }

@@ -14,7 +14,7 @@ use crate::types::TopicPartition;
 use crate::wait::Completion;
 
 /// The notification logic that both consumer backends share, and the accessors that it needs from them.
-pub(super) trait NotifyApplication: Sized {
+pub(super) trait ApplicationCallbackRunner: Sized {
     /// Wraps this backend in a `Consumer` and lends it to an application callback. A panic in the callback is caught.
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T>;
 
@@ -28,13 +28,13 @@ pub(super) trait NotifyApplication: Sized {
 
     /// Reports the results of completed asynchronous commits, in order. Commits that a callback makes are reported by
     /// the next call, because otherwise a callback that retries on failure could loop forever.
-    fn report_commits(&mut self) {
+    fn run_completed_commit_callbacks(&mut self) {
         if std::mem::replace(self.is_in_callback(), true) {
             return; // a callback re-entered the consumer, for example by unsubscribing
         }
-        for commit in self.pending_commits().take_unreported() {
+        for commit in self.pending_commits().take_completed_awaiting_callback() {
             if let Some(outcome) = commit.try_get() {
-                self.report_commit(commit, &outcome); // recomputed, because closing changes the result
+                self.run_commit_callback(commit, &outcome); // recomputed, because closing changes the result
             }
         }
         for _ in 0..self.pending_commits().in_flight() {
@@ -42,14 +42,14 @@ pub(super) trait NotifyApplication: Sized {
             if outcome.is_ok() || commit.is_partly_committed() {
                 self.interceptors().on_commit(commit.offsets());
             }
-            self.report_commit(commit, &outcome);
+            self.run_commit_callback(commit, &outcome);
         }
         *self.is_in_callback() = false;
     }
 
-    fn report_commit(&mut self, commit: Arc<AsyncCommit>, outcome: &Result<()>) {
-        if !commit.report(self, outcome) {
-            self.pending_commits().keep_unreported(commit); // the holder of the `CommitAck` may still ask
+    fn run_commit_callback(&mut self, commit: Arc<AsyncCommit>, outcome: &Result<()>) {
+        if !commit.report_to_callback(self, outcome) {
+            self.pending_commits().keep_until_callback_attached(commit); // the holder of the `CommitAck` may still ask
         }
     }
 
@@ -58,7 +58,7 @@ pub(super) trait NotifyApplication: Sized {
         if let Some(commit) = self.pending_commits().newest_incomplete() {
             let _ = commit.wait(); // each commit reports its own result
         }
-        self.report_commits();
+        self.run_completed_commit_callbacks();
     }
 
     /// Calls the listener's method for `event`. The consumer stays consistent even if the listener fails or panics.

@@ -11,23 +11,23 @@ use crate::wait::Completion;
 #[derive(Debug, Default)]
 pub(super) struct PendingCommits {
     /// Total number of commits sent, including synchronous ones.
-    count: u64,
+    total_sent: u64,
     /// Commits whose results are not known yet.
     in_flight: VecDeque<Arc<AsyncCommit>>,
     /// Completed commits whose results have not been reported, and whose `CommitAck` the application still holds.
-    unreported: Vec<Arc<AsyncCommit>>,
+    completed_awaiting_callback: Vec<Arc<AsyncCommit>>,
 }
 
 impl PendingCommits {
     /// Returns the total number of commits sent. It shows whether a newer commit exists, in which case an older one
     /// must not be retried.
-    pub(super) fn count(&self) -> u64 {
-        self.count
+    pub(super) fn total_sent(&self) -> u64 {
+        self.total_sent
     }
 
     /// Counts a commit of any kind.
-    pub(super) fn record_sent(&mut self) {
-        self.count += 1;
+    pub(super) fn count_sent_commit(&mut self) {
+        self.total_sent += 1;
     }
 
     /// Starts tracking an asynchronous commit.
@@ -57,12 +57,12 @@ impl PendingCommits {
     }
 
     /// Keeps a completed commit whose result the application may still ask for.
-    pub(super) fn keep_unreported(&mut self, commit: Arc<AsyncCommit>) {
-        self.unreported.push(commit);
+    pub(super) fn keep_until_callback_attached(&mut self, commit: Arc<AsyncCommit>) {
+        self.completed_awaiting_callback.push(commit);
     }
 
     /// Removes and returns the completed commits whose results have not been reported.
-    pub(super) fn take_unreported(&mut self) -> Vec<Arc<AsyncCommit>> {
-        std::mem::take(&mut self.unreported)
+    pub(super) fn take_completed_awaiting_callback(&mut self) -> Vec<Arc<AsyncCommit>> {
+        std::mem::take(&mut self.completed_awaiting_callback)
     }
 }

@@ -15,12 +15,12 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerRecords {
     /// A partition can have no records here, if the poll only moved its position past skipped batches.
-    by_partition: Vec<(Records, RecordsOrigin)>,
+    by_partition: Vec<(Records, PartitionRecordsMetadata)>,
 }
 
 /// Metadata about a partition's polled records that the records themselves do not carry.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RecordsOrigin {
+pub(super) struct PartitionRecordsMetadata {
     /// The leader epoch of the last record.
     pub(super) leader_epoch: Option<i32>,
     pub(super) topic_id: Option<Uuid>,
@@ -29,29 +29,30 @@ pub(super) struct RecordsOrigin {
 }
 
 impl ConsumerRecords {
-    pub(super) fn push(&mut self, records: Records, origin: RecordsOrigin) {
+    pub(super) fn push(&mut self, records: Records, origin: PartitionRecordsMetadata) {
         self.by_partition.push((records, origin));
     }
 
     /// Creates a poll result from records that a share group delivered. Each item is a set of records with their common
     /// delivery count.
-    pub(crate) fn delivered(parts: impl IntoIterator<Item = (Records, i16)>) -> Self {
-        let origin = |count| RecordsOrigin { delivery_count: Some(count), ..RecordsOrigin::default() };
+    pub(crate) fn from_share_deliveries(parts: impl IntoIterator<Item = (Records, i16)>) -> Self {
+        let origin =
+            |count| PartitionRecordsMetadata { delivery_count: Some(count), ..PartitionRecordsMetadata::default() };
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }
     }
 
     /// Iterates over the entries as they were [pushed](ConsumerRecords::push), including empty ones.
-    pub(super) fn parts(&self) -> impl Iterator<Item = (&Records, RecordsOrigin)> {
+    pub(super) fn records_with_metadata(&self) -> impl Iterator<Item = (&Records, PartitionRecordsMetadata)> {
         self.by_partition.iter().map(|(records, origin)| (records, *origin))
     }
 
     /// Returns whether the poll advanced any position, even without returning records.
-    pub(super) fn has_moved(&self) -> bool {
+    pub(super) fn has_advanced_any_position(&self) -> bool {
         !self.by_partition.is_empty()
     }
 
     /// Truncates each partition's records to the length that `count` returns for them.
-    pub(crate) fn truncate_each(&mut self, mut count: impl FnMut(&Records) -> usize) {
+    pub(crate) fn truncate_each_partition(&mut self, mut count: impl FnMut(&Records) -> usize) {
         for (records, _) in &mut self.by_partition {
             let count = count(records);
             if count < records.len() {
@@ -100,10 +101,14 @@ impl ConsumerRecords {
     /// # }
     /// ```
     pub fn next_offsets(&self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
-        let next = |(records, origin): &(Records, RecordsOrigin)| {
-            let next = to_commit(records.next_offset(), origin.leader_epoch);
+        let next = |(records, origin): &(Records, PartitionRecordsMetadata)| {
+            let next = offset_to_commit(records.next_offset(), origin.leader_epoch);
             let partition = records.partition();
-            let next = if let Some(topic_id) = origin.topic_id { next.with_origin(partition, topic_id) } else { next };
+            let next = if let Some(topic_id) = origin.topic_id {
+                next.with_source_topic_id(partition, topic_id)
+            } else {
+                next
+            };
             (partition.clone(), next)
         };
         self.by_partition.iter().map(next).collect()
@@ -131,7 +136,7 @@ impl<'a> IntoIterator for &'a ConsumerRecords {
 pub struct ConsumerRecordsIter<'a> {
     /// The current partition, its remaining records and their delivery count.
     current: Option<(&'a TopicPartition, RecordsIter<'a>, Option<i16>)>,
-    remaining: std::slice::Iter<'a, (Records, RecordsOrigin)>,
+    remaining: std::slice::Iter<'a, (Records, PartitionRecordsMetadata)>,
 }
 
 impl<'a> Iterator for ConsumerRecordsIter<'a> {
@@ -160,7 +165,7 @@ impl<'a> Iterator for ConsumerRecordsIter<'a> {
 impl ExactSizeIterator for ConsumerRecordsIter<'_> {}
 
 /// Builds the value to commit from the next offset to read and the leader epoch of the preceding record.
-pub(super) fn to_commit(offset: Offset, leader_epoch: Option<i32>) -> OffsetAndMetadata {
+pub(super) fn offset_to_commit(offset: Offset, leader_epoch: Option<i32>) -> OffsetAndMetadata {
     OffsetAndMetadata::new(offset).with_leader_epoch(leader_epoch.unwrap_or(-1)) // a negative epoch means none
 }
 

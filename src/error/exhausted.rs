@@ -12,7 +12,7 @@ pub(super) enum ExhaustedResource {
 }
 
 /// If more bytes than this are free, `ENOSPC` was not caused by a lack of space, because single writes are smaller.
-const AMPLE_FREE_BYTES: u64 = 1 << 20;
+const ENOSPC_FREE_BYTES_MAX: u64 = 1 << 20;
 
 impl ExhaustedResource {
     /// Returns the resource whose exhaustion caused `error` at `path`, or `None` if the error has another cause. Call
@@ -47,7 +47,7 @@ impl ExhaustedResource {
     /// inodes report 0 for both inode counts. Some file systems allocate inodes from free space, so inodes are blamed
     /// only if space is still free.
     fn from_fs_stats(inodes: u64, free_inodes: u64, free_bytes: u64) -> Self {
-        let is_out_of_inodes = inodes > 0 && free_inodes == 0 && AMPLE_FREE_BYTES < free_bytes;
+        let is_out_of_inodes = inodes > 0 && free_inodes == 0 && ENOSPC_FREE_BYTES_MAX < free_bytes;
         if is_out_of_inodes { ExhaustedResource::Inodes } else { ExhaustedResource::Space }
     }
 

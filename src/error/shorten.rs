@@ -6,7 +6,7 @@ use super::ErrorKind;
 use crate::types::TopicPartition;
 
 /// Length in bytes of the longest string that an error stores unchanged. Every valid topic name is shorter.
-const LEN_MAX: usize = 600;
+const UNSHORTENED_STRING_LEN_MAX: usize = 600;
 
 /// Number of characters kept at each end of a shortened string. Together they exceed the maximum length of a topic
 /// name, so a name that was too long is still too long after shortening.
@@ -14,7 +14,7 @@ const CHARS_KEPT_PER_END: usize = 150;
 
 /// Returns `text` unchanged if it is short. Otherwise replaces its middle with a note of its total length.
 pub(super) fn shorten(text: &str) -> Cow<'_, str> {
-    if text.len() <= LEN_MAX {
+    if text.len() <= UNSHORTENED_STRING_LEN_MAX {
         return Cow::Borrowed(text);
     }
     let end = |from: Option<(usize, char)>| from.map_or(0, |(at, _)| at);
@@ -32,7 +32,7 @@ pub(super) fn shorten_topic_name(partition: &mut TopicPartition) {
 
 /// Applies [`shorten`] to the caller-supplied strings in `kind`.
 pub(super) fn shorten_strings(kind: &mut ErrorKind) {
-    for text in caller_strings(kind).into_iter().flatten() {
+    for text in user_supplied_strings_mut(kind).into_iter().flatten() {
         if let Cow::Owned(shorter) = shorten(text) {
             *text = shorter;
         }
@@ -42,7 +42,7 @@ pub(super) fn shorten_strings(kind: &mut ErrorKind) {
     }
 }
 
-fn caller_strings(kind: &mut ErrorKind) -> [Option<&mut String>; 2] {
+fn user_supplied_strings_mut(kind: &mut ErrorKind) -> [Option<&mut String>; 2] {
     match kind {
         ErrorKind::InvalidConfig { key, value, .. } => [Some(key), Some(value)],
         ErrorKind::GroupSubscribedToTopic { group, topic } => [Some(group), Some(topic)],

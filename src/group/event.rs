@@ -126,7 +126,7 @@ pub(crate) struct ConsumerHeartbeat {
     /// The server-side assignor that the member requests.
     pub(crate) assignor: Option<String>,
     /// The partitions that the member currently owns.
-    pub(crate) owned: Option<BTreeSet<TopicIdPartition>>,
+    pub(crate) owned_partitions: Option<BTreeSet<TopicIdPartition>>,
     pub(crate) client_id: String,
     pub(crate) client_host: String,
 }
@@ -134,9 +134,9 @@ pub(crate) struct ConsumerHeartbeat {
 impl ConsumerHeartbeat {
     /// Returns whether this is a full heartbeat, with the rebalance timeout, subscription and owned partitions. Clients
     /// send one after a lost response.
-    pub(crate) fn is_full(&self) -> bool {
+    pub(crate) fn is_full_heartbeat(&self) -> bool {
         let has_subscription = self.topics.is_some() || self.pattern.is_some();
-        self.rebalance_timeout.is_some() && has_subscription && self.owned.is_some()
+        self.rebalance_timeout.is_some() && has_subscription && self.owned_partitions.is_some()
     }
 }
 
@@ -171,10 +171,10 @@ impl GroupResponse {
     }
 
     /// Returns a response to the same kind of request that fails with `error`.
-    pub(super) fn with_error(&self, into_error: GroupError) -> Self {
+    pub(super) fn to_error_response(&self, error: GroupError) -> Self {
         match self {
-            GroupResponse::Join(_) => GroupResponse::Join(Err(into_error)),
-            GroupResponse::Sync(_) => GroupResponse::Sync(Err(into_error)),
+            GroupResponse::Join(_) => GroupResponse::Join(Err(error)),
+            GroupResponse::Sync(_) => GroupResponse::Sync(Err(error)),
         }
     }
 }

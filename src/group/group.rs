@@ -10,7 +10,7 @@ use super::classic::{ClassicConfig, ClassicGroup, ClassicState};
 use super::coordinator::share::ShareGroupMetadata;
 use super::event::{EventTime, GroupError, MemberIdentity};
 use super::member::PROTOCOL_TYPE;
-use super::modern::{ConsumerGroupState, ModernConfig, ModernGroup, TopicsImage};
+use super::modern::{ConsumerGroupState, ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
 use crate::client::OffsetAndMetadata;
@@ -24,12 +24,12 @@ pub(super) struct Group {
     pub(super) offsets: HashMap<TopicPartition, CommittedOffset>,
     /// For each subscribed topic name or pattern, when the group first subscribed to it, measured by the change counter
     /// of the broker's topic list. Not persisted.
-    pub(super) subscribed: HashMap<Arc<str>, u64>,
+    pub(super) subscribed_at_metadata_version: HashMap<Arc<str>, u64>,
     /// For each partition, the number of offsets that were deleted before the group read them, since the broker was
     /// opened. Has no zero entries.
-    pub(super) deleted_unread: HashMap<TopicPartition, u64>,
+    pub(super) records_deleted_before_consumed: HashMap<TopicPartition, u64>,
     /// The group's current entry in the state machine's `deadlines` index.
-    pub(super) deadline: Option<Instant>,
+    pub(super) scheduled_timer_deadline: Option<Instant>,
 }
 
 /// The type of a group, with its membership state. The type can change only while the group has no members.
@@ -41,7 +41,7 @@ pub(super) enum GroupKind {
     /// The classic protocol: the group leader assigns the partitions.
     Classic(Box<ClassicGroup>),
     /// The consumer protocol: the coordinator assigns the partitions (KIP-848).
-    Modern(Box<ModernGroup>),
+    Modern(Box<ConsumerProtocolGroup>),
     /// A share group, whose members share records instead of owning partitions (KIP-932).
     Share(Box<ShareGroupMetadata>),
 }
@@ -59,14 +59,18 @@ impl Group {
     }
 
     /// Returns the KIP-848 group, converting a simple or unused classic group first. Returns `None` for other types.
-    pub(super) fn as_modern(&mut self, name: &str, config: &Arc<ModernConfig>) -> Option<&mut ModernGroup> {
+    pub(super) fn as_consumer_protocol_group(
+        &mut self,
+        name: &str,
+        config: &Arc<ConsumerProtocolConfig>,
+    ) -> Option<&mut ConsumerProtocolGroup> {
         let is_free = match &self.kind {
             GroupKind::Simple => true,
             GroupKind::Classic(group) => group.is_unused(),
             GroupKind::Modern(_) | GroupKind::Share(_) => false,
         };
         if is_free {
-            self.kind = GroupKind::Modern(Box::new(ModernGroup::new(name, Arc::clone(config))));
+            self.kind = GroupKind::Modern(Box::new(ConsumerProtocolGroup::new(name, Arc::clone(config))));
         }
         match &mut self.kind {
             GroupKind::Modern(group) => Some(group),
@@ -84,7 +88,7 @@ impl Group {
     }
 
     /// Validates an offset commit. `member` is `None` for a consumer with manually assigned partitions.
-    pub(super) fn check_commit(
+    pub(super) fn validate_offset_commit(
         &mut self,
         member: Option<&MemberIdentity>,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
@@ -95,9 +99,9 @@ impl Group {
             GroupKind::Simple if member.is_some() => Err(GroupError::GroupIdNotFound),
             GroupKind::Simple => Ok(()),
             GroupKind::Share(_) => Err(GroupError::InconsistentGroupProtocol),
-            GroupKind::Classic(group) => group.commit(member, now),
+            GroupKind::Classic(group) => group.validate_offset_commit(member, now),
             GroupKind::Modern(group) => {
-                let grant = group.check_commit(member, false)?;
+                let grant = group.validate_offset_commit(member, false)?;
                 offsets.iter().try_for_each(|(partition, _)| {
                     let topic = topics.find(partition.topic());
                     let id = |topic_id| TopicIdPartition { topic_id, partition: partition.partition() };
@@ -116,7 +120,7 @@ impl Group {
                 self.offsets.insert(partition, committed)
             }
             None => {
-                self.deleted_unread.remove(&partition);
+                self.records_deleted_before_consumed.remove(&partition);
                 self.offsets.remove(&partition)
             }
         }
@@ -124,13 +128,17 @@ impl Group {
     }
 
     /// Counts the offsets in the `deleted` ranges that the group has not committed, and adds the count to
-    /// `deleted_unread`. The ranges are deleted records that the group's consumers are not known to have read. Returns
+    /// `records_deleted_before_consumed`. The ranges are deleted records that the group's consumers are not known to have read. Returns
     /// the count.
-    pub(super) fn count_unread_deletions(&mut self, partition: &TopicPartition, deleted: &[Range<Offset>]) -> u64 {
+    pub(super) fn count_records_deleted_before_consumed(
+        &mut self,
+        partition: &TopicPartition,
+        deleted: &[Range<Offset>],
+    ) -> u64 {
         let committed = self.offsets.get(partition).map_or(0, |committed| committed.offset);
-        let unread = deleted.iter().map(|deleted| count_offsets_from(deleted, committed)).sum();
+        let unread = deleted.iter().map(|deleted| count_offsets_at_or_after(deleted, committed)).sum();
         if unread > 0 {
-            *self.deleted_unread.entry(partition.clone()).or_default() += unread;
+            *self.records_deleted_before_consumed.entry(partition.clone()).or_default() += unread;
         }
         unread
     }
@@ -141,7 +149,7 @@ impl Group {
         let offset = OffsetAndMetadata::new(committed.offset).with_metadata(committed.metadata.as_str());
         let offset = offset.with_leader_epoch(committed.leader_epoch.unwrap_or(-1));
         Some(match committed.topic_id {
-            Some(id) => offset.with_origin(partition, Uuid::from_bytes(id)),
+            Some(id) => offset.with_source_topic_id(partition, Uuid::from_bytes(id)),
             None => offset, // written by a version that did not store topic ids
         })
     }
@@ -180,21 +188,21 @@ impl Group {
         let Some(in_use) = self.topics_in_use() else { return Vec::new() };
         let empty_since = match &self.kind {
             GroupKind::Classic(group) if self.is_empty() => group.state_timestamp(),
-            GroupKind::Modern(group) if self.is_empty() => group.epoch_timestamp(),
+            GroupKind::Modern(group) if self.is_empty() => group.last_epoch_bump_time(),
             _ => None,
         };
         let is_expired = |committed: &CommittedOffset| match committed.expire_timestamp {
             Some(expire_timestamp) => expire_timestamp <= now,
             None => has_elapsed(empty_since.max(Some(committed.commit_timestamp)).unwrap_or(now), retention, now),
         };
-        let expiry_tombstones = self
+        let expired = self
             .offsets
             .iter()
             .filter(|(partition, committed)| !in_use.contains(partition.topic()) && is_expired(committed));
-        let mut expiry_tombstones: Vec<_> = expiry_tombstones.map(|(partition, _)| partition).collect();
-        expiry_tombstones.sort_unstable();
-        let is_last = expiry_tombstones.len() == self.offsets.len() && self.is_empty();
-        let records = expiry_tombstones.into_iter().map(|partition| offset_record(name, partition, None));
+        let mut expired: Vec<_> = expired.map(|(partition, _)| partition).collect();
+        expired.sort_unstable();
+        let is_last = expired.len() == self.offsets.len() && self.is_empty();
+        let records = expired.into_iter().map(|partition| offset_record(name, partition, None));
         let members = if is_last { self.membership_tombstones(name) } else { Vec::new() };
         records.chain(members).collect()
     }
@@ -235,7 +243,7 @@ impl Group {
 }
 
 /// Returns the number of offsets in `offsets` that are at or above `from`.
-pub(super) fn count_offsets_from(offsets: &Range<Offset>, from: Offset) -> u64 {
+pub(super) fn count_offsets_at_or_after(offsets: &Range<Offset>, from: Offset) -> u64 {
     u64::try_from(offsets.end - offsets.start.max(from)).unwrap_or(0)
 }
 

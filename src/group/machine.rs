@@ -15,12 +15,12 @@ use super::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, GroupResponse, JoinGroup, LeavingMember,
     MemberIdentity, RequestId, SyncGroup,
 };
-use super::group::count_offsets_from;
+use super::group::count_offsets_at_or_after;
 use super::group::{Group, GroupKind, offset_record};
-use super::member::LOCAL_HOST;
-use super::modern::{ModernConfig, ModernGroup, TopicsImage};
+use super::member::IN_PROCESS_CLIENT_HOST;
+use super::modern::{ConsumerProtocolConfig, ConsumerProtocolGroup, TopicsImage};
 use super::offsets_log::RECORD_BYTES_MAX;
-use super::pending_commits::UnappliedCommits;
+use super::pending_commits::CommitsAwaitingDurability;
 use super::record::{CommittedOffset, CoordinatorRecord, GroupMetadata, MemberMetadata};
 use super::topic_index::GroupsByTopic;
 use crate::assignor::server_assignor;
@@ -31,57 +31,58 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::primitive::STRING_LEN_MAX;
 use crate::sync::Arc;
-use crate::topic::UnreadRanges;
+use crate::topic::DeletedUnreadRanges;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The state of all groups in a data directory.
 #[derive(Debug)]
 pub(crate) struct GroupStateMachine {
     settings: BrokerConfig,
-    classic: Arc<ClassicConfig>,
-    modern: Arc<ModernConfig>,
+    classic_config: Arc<ClassicConfig>,
+    consumer_protocol_config: Arc<ConsumerProtocolConfig>,
     /// The groups that have offsets or membership state, by name.
     groups: HashMap<String, Group>,
     /// For each topic, the groups that have committed offsets in it.
-    committed_topics: GroupsByTopic,
+    groups_by_committed_topic: GroupsByTopic,
     /// For each topic name or pattern, the groups that subscribe to it.
-    subscribed_topics: GroupsByTopic,
+    groups_by_subscribed_topic: GroupsByTopic,
     /// The next timer deadline of each group that has one, earliest first.
     deadlines: BTreeSet<(Instant, String)>,
     /// The replayed metadata of classic groups, held until [`finish_replay`](GroupStateMachine::finish_replay) restores them.
-    replayed_classic: HashMap<String, GroupMetadata>,
+    replayed_classic_groups: HashMap<String, GroupMetadata>,
 }
 
 impl GroupStateMachine {
     pub(super) fn new(settings: BrokerConfig) -> Self {
-        let classic = Arc::new(ClassicConfig {
+        let classic_config = Arc::new(ClassicConfig {
             session_timeout_min: settings.get_group_min_session_timeout(),
             session_timeout_max: settings.get_group_max_session_timeout(),
             initial_rebalance_delay: settings.get_group_initial_rebalance_delay(),
             size_max: settings.get_group_max_size(),
             subscriptions_len_max: RECORD_BYTES_MAX / 2, // the other half is for the assignments
         });
-        let modern = Arc::new(ModernConfig {
+        let consumer_protocol_config = Arc::new(ConsumerProtocolConfig {
             session_timeout: settings.get_group_consumer_session_timeout(),
             heartbeat_interval: settings.get_group_consumer_heartbeat_interval(),
-            size_max: settings.get_group_consumer_max_size(),
-            assignment_interval: settings.get_group_consumer_assignment_interval(),
+            max_group_size: settings.get_group_consumer_max_size(),
+            min_assignment_interval: settings.get_group_consumer_assignment_interval(),
             assignors: settings
                 .get_group_consumer_assignors()
                 .iter()
                 .filter_map(|name| server_assignor(name))
                 .collect(),
         });
-        let (groups, committed_topics, subscribed_topics, deadlines, replayed_classic) = Default::default();
+        let (groups, groups_by_committed_topic, groups_by_subscribed_topic, deadlines, replayed_classic_groups) =
+            Default::default();
         GroupStateMachine {
             settings,
-            classic,
-            modern,
+            classic_config,
+            consumer_protocol_config,
             groups,
-            committed_topics,
-            subscribed_topics,
+            groups_by_committed_topic,
+            groups_by_subscribed_topic,
             deadlines,
-            replayed_classic,
+            replayed_classic_groups,
         }
     }
 
@@ -90,7 +91,7 @@ impl GroupStateMachine {
         &mut self,
         replace: impl Fn(Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor>,
     ) {
-        let config = Arc::make_mut(&mut self.modern);
+        let config = Arc::make_mut(&mut self.consumer_protocol_config);
         config.assignors = config.assignors.drain(..).map(replace).collect();
     }
 
@@ -100,48 +101,53 @@ impl GroupStateMachine {
             CoordinatorRecord::OffsetCommit { group, topic, partition, committed } => {
                 let is_committed = committed.is_some();
                 let partition = TopicPartition::new(topic.as_str(), partition);
-                let was_committed = self.change(&group, |group| group.apply_commit(partition, committed));
+                let was_committed =
+                    self.update_or_create_group(&group, |group| group.apply_commit(partition, committed));
                 match (was_committed, is_committed) {
-                    (false, true) => self.committed_topics.add(&topic, &group),
-                    (true, false) => self.committed_topics.remove(&topic, &group),
+                    (false, true) => self.groups_by_committed_topic.add(&topic, &group),
+                    (true, false) => self.groups_by_committed_topic.remove(&topic, &group),
                     _ => {}
                 }
             }
             CoordinatorRecord::GroupMetadata { group, metadata: Some(metadata) } => {
-                self.replayed_classic.insert(group, metadata);
+                self.replayed_classic_groups.insert(group, metadata);
             }
             CoordinatorRecord::GroupMetadata { group, metadata: None } => {
-                self.replayed_classic.remove(&group);
-                self.change(&group, |group| {
+                self.replayed_classic_groups.remove(&group);
+                self.update_or_create_group(&group, |group| {
                     if let GroupKind::Classic(_) = group.kind {
                         group.kind = GroupKind::Simple;
                     }
                 });
             }
             CoordinatorRecord::ConsumerGroup { group: name, record } => {
-                let config = Arc::clone(&self.modern);
-                self.change(&name, |group| {
+                let config = Arc::clone(&self.consumer_protocol_config);
+                self.update_or_create_group(&name, |group| {
                     group.discard_share_group();
-                    if let Some(group) = group.as_modern(&name, &config) {
+                    if let Some(group) = group.as_consumer_protocol_group(&name, &config) {
                         group.apply(record, now);
                     }
                 });
             }
-            CoordinatorRecord::ShareGroup { group, record } => self.change(&group, |group| group.apply_share(record)),
+            CoordinatorRecord::ShareGroup { group, record } => {
+                self.update_or_create_group(&group, |group| group.apply_share_group_record(record))
+            }
             CoordinatorRecord::Skipped { .. } => {}
         }
     }
 
     /// Finishes the replay by restoring the members that the log lists. In-process members died with the previous
-    /// process, so their removal is [due](GroupStateMachine::due_groups) immediately.
+    /// process, so their removal is [due](GroupStateMachine::groups_with_due_timers) immediately.
     pub(super) fn finish_replay(&mut self, now: EventTime) {
-        for (name, metadata) in std::mem::take(&mut self.replayed_classic) {
-            let is_gone = |member: &MemberMetadata| member.client_host == LOCAL_HOST;
-            let group = ClassicGroup::restore(&self.classic, &metadata, now, is_gone);
-            self.change(&name, |state| state.kind = GroupKind::Classic(Box::new(group)));
+        for (name, metadata) in std::mem::take(&mut self.replayed_classic_groups) {
+            let is_gone = |member: &MemberMetadata| member.client_host == IN_PROCESS_CLIENT_HOST;
+            let group = ClassicGroup::restore(&self.classic_config, &metadata, now, is_gone);
+            self.update_or_create_group(&name, |state| state.kind = GroupKind::Classic(Box::new(group)));
         }
-        for name in self.names() {
-            self.change_modern(&name, |group| group.finish_replay(now, |member| member.client_host == LOCAL_HOST));
+        for name in self.group_names() {
+            self.update_consumer_protocol_group(&name, |group| {
+                group.finish_replay(now, |member| member.client_host == IN_PROCESS_CLIENT_HOST)
+            });
         }
     }
 
@@ -153,8 +159,8 @@ impl GroupStateMachine {
         request: JoinGroup,
         now: EventTime,
     ) -> GroupEffects {
-        let config = Arc::clone(&self.classic);
-        self.change(group, |group| match group.as_classic(&config) {
+        let config = Arc::clone(&self.classic_config);
+        self.update_or_create_group(group, |group| match group.as_classic(&config) {
             Some(group) => group.join(request_id, request, now),
             None => {
                 let responses = vec![(request_id, GroupResponse::Join(Err(GroupError::InconsistentGroupProtocol)))];
@@ -175,19 +181,19 @@ impl GroupStateMachine {
             responses: vec![(request_id, GroupResponse::Sync(Err(GroupError::UnknownMemberId)))],
             ..GroupEffects::default()
         };
-        self.change_classic(group, |group| group.sync(request_id, request, now)).unwrap_or_else(unknown)
+        self.update_classic_group(group, |group| group.sync(request_id, request, now)).unwrap_or_else(unknown)
     }
 
     /// Returns an upper bound on the size of a classic group's metadata record once it includes `assignments`.
-    pub(super) fn record_len_max(&self, name: &str, assignments: &[(String, Vec<u8>)]) -> usize {
+    pub(super) fn max_group_record_bytes(&self, name: &str, assignments: &[(String, Vec<u8>)]) -> usize {
         let Some(GroupKind::Classic(group)) = self.groups.get(name).map(|group| &group.kind) else { return 0 };
         let record = CoordinatorRecord::GroupMetadata { group: name.to_owned(), metadata: Some(group.metadata()) };
-        record.len_max() + assignments.iter().map(|(_, assignment)| assignment.len()).sum::<usize>()
+        record.max_encoded_len() + assignments.iter().map(|(_, assignment)| assignment.len()).sum::<usize>()
     }
 
     /// Restarts a member's session timer, in a group of either protocol.
     pub(super) fn heartbeat(&mut self, group: &str, member: &MemberIdentity, now: EventTime) -> Result<(), GroupError> {
-        self.change(group, |group| match &mut group.kind {
+        self.update_or_create_group(group, |group| match &mut group.kind {
             GroupKind::Simple | GroupKind::Share(_) => Err(GroupError::UnknownMemberId),
             GroupKind::Classic(group) => group.heartbeat(member, now),
             GroupKind::Modern(group) => group.restart_session(&member.member_id, now),
@@ -202,7 +208,7 @@ impl GroupStateMachine {
         now: EventTime,
     ) -> (Vec<Result<(), GroupError>>, GroupEffects) {
         let unknown = || (leaving.iter().map(|_| Err(GroupError::UnknownMemberId)).collect(), GroupEffects::default());
-        self.change_classic(group, |group| group.leave(leaving, now)).unwrap_or_else(unknown)
+        self.update_classic_group(group, |group| group.leave(leaving, now)).unwrap_or_else(unknown)
     }
 
     /// Reports to a classic group whether the record that it requested was appended.
@@ -213,12 +219,12 @@ impl GroupStateMachine {
         outcome: Result<(), GroupError>,
         now: EventTime,
     ) -> GroupEffects {
-        self.change_classic(group, |group| group.on_record_written(record, outcome, now)).unwrap_or_default()
+        self.update_classic_group(group, |group| group.on_record_written(record, outcome, now)).unwrap_or_default()
     }
 
     /// Runs the timers of a classic group that are due.
-    pub(super) fn expire(&mut self, group: &str, now: EventTime) -> GroupEffects {
-        self.change_classic(group, |group| group.expire(now)).unwrap_or_default()
+    pub(super) fn run_due_timers(&mut self, group: &str, now: EventTime) -> GroupEffects {
+        self.update_classic_group(group, |group| group.run_due_timers(now)).unwrap_or_default()
     }
 
     /// Closes all groups at shutdown. Returns an error response for each waiting request.
@@ -232,20 +238,24 @@ impl GroupStateMachine {
     }
 
     /// Returns the tombstones that clear the membership records of `group` so that it can switch protocols. The list is
-    /// empty unless the group has no members and its protocol differs from the joining member's. `is_modern` is whether
+    /// empty unless the group has no members and its protocol differs from the joining member's. `joins_with_consumer_protocol` is whether
     /// that member uses the KIP-848 protocol.
-    pub(super) fn other_protocol_tombstones(&self, group: &str, is_modern: bool) -> Vec<CoordinatorRecord> {
+    pub(super) fn tombstones_for_protocol_switch(
+        &self,
+        group: &str,
+        joins_with_consumer_protocol: bool,
+    ) -> Vec<CoordinatorRecord> {
         let is_other = |group: &&Group| match group.kind {
             GroupKind::Simple | GroupKind::Share(_) => false,
-            GroupKind::Classic(_) => is_modern,
-            GroupKind::Modern(_) => !is_modern,
+            GroupKind::Classic(_) => joins_with_consumer_protocol,
+            GroupKind::Modern(_) => !joins_with_consumer_protocol,
         };
         let leftover = self.groups.get(group).filter(is_other).filter(|group| group.is_empty());
         leftover.map_or_else(Vec::new, |leftover| leftover.membership_tombstones(group))
     }
 
     /// Returns whether the group uses the consumer protocol (KIP-848).
-    pub(super) fn is_modern(&self, group: &str) -> bool {
+    pub(super) fn uses_consumer_protocol(&self, group: &str) -> bool {
         self.groups.get(group).is_some_and(|group| matches!(group.kind, GroupKind::Modern(_)))
     }
 
@@ -257,26 +267,30 @@ impl GroupStateMachine {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
-        let config = Arc::clone(&self.modern);
-        self.change(name, |group| {
-            let group = group.as_modern(name, &config).ok_or(GroupError::GroupIdNotFound)?;
+        let config = Arc::clone(&self.consumer_protocol_config);
+        self.update_or_create_group(name, |group| {
+            let group = group.as_consumer_protocol_group(name, &config).ok_or(GroupError::GroupIdNotFound)?;
             group.heartbeat(request, topics, now)
         })
     }
 
-    /// Calls `change` on a KIP-848 group. Returns `T::default()` if the group does not exist or has another type.
-    pub(super) fn change_modern<T: Default>(&mut self, name: &str, change: impl FnOnce(&mut ModernGroup) -> T) -> T {
-        if !self.is_modern(name) {
+    /// Calls `change` on a KIP-848 group. Returns `BASE_TIMESTAMP::default()` if the group does not exist or has another type.
+    pub(super) fn update_consumer_protocol_group<T: Default>(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut ConsumerProtocolGroup) -> T,
+    ) -> T {
+        if !self.uses_consumer_protocol(name) {
             return T::default();
         }
-        self.change(name, |group| match &mut group.kind {
+        self.update_or_create_group(name, |group| match &mut group.kind {
             GroupKind::Modern(group) => change(group),
             _ => T::default(),
         })
     }
 
     /// Returns the names of the groups whose timers are due at `now`.
-    pub(super) fn due_groups(&self, now: Instant) -> Vec<String> {
+    pub(super) fn groups_with_due_timers(&self, now: Instant) -> Vec<String> {
         self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).map(|(_, group)| group.clone()).collect()
     }
 
@@ -285,9 +299,9 @@ impl GroupStateMachine {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    fn change_classic<T>(&mut self, name: &str, change: impl FnOnce(&mut ClassicGroup) -> T) -> Option<T> {
+    fn update_classic_group<T>(&mut self, name: &str, change: impl FnOnce(&mut ClassicGroup) -> T) -> Option<T> {
         self.groups.get(name).filter(|group| matches!(group.kind, GroupKind::Classic(_)))?;
-        self.change(name, |group| match &mut group.kind {
+        self.update_or_create_group(name, |group| match &mut group.kind {
             GroupKind::Classic(group) => Some(change(group)),
             _ => None,
         })
@@ -295,7 +309,7 @@ impl GroupStateMachine {
 
     /// Calls `change` on a group, creating it if necessary. Then updates the deadline index, and drops the group if it
     /// has no state.
-    fn change<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> T {
+    fn update_or_create_group<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> T {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
         }
@@ -306,22 +320,25 @@ impl GroupStateMachine {
         }
         let has_no_state = group.has_no_state();
         let deadline = group.next_deadline().filter(|_| !has_no_state);
-        if deadline != group.deadline {
-            if let Some(former) = group.deadline {
+        if deadline != group.scheduled_timer_deadline {
+            if let Some(former) = group.scheduled_timer_deadline {
                 self.deadlines.remove(&(former, name.to_owned()));
             }
             self.deadlines.extend(deadline.map(|deadline| (deadline, name.to_owned())));
-            group.deadline = deadline;
+            group.scheduled_timer_deadline = deadline;
         }
         if has_no_state && let Some(group) = self.groups.remove(name) {
-            group.subscribed.keys().for_each(|subscription| self.subscribed_topics.remove(subscription, name));
+            group
+                .subscribed_at_metadata_version
+                .keys()
+                .for_each(|subscription| self.groups_by_subscribed_topic.remove(subscription, name));
         }
         outcome
     }
 
     /// Validates an offset commit and returns its records. `member` is `None` for a consumer with manually assigned
     /// partitions.
-    pub(super) fn commit(
+    pub(super) fn validate_and_build_commit_records(
         &mut self,
         group: &str,
         member: Option<&MemberIdentity>,
@@ -329,7 +346,7 @@ impl GroupStateMachine {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Result<Vec<CoordinatorRecord>, GroupError> {
-        self.change(group, |group| group.check_commit(member, offsets, topics, now))?;
+        self.update_or_create_group(group, |group| group.validate_offset_commit(member, offsets, topics, now))?;
         self.commit_records(group, offsets, now)
     }
 
@@ -349,28 +366,28 @@ impl GroupStateMachine {
     /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
     /// time of subscribing, measured by the change counter of the broker's topic list. Both the group and the entry end
     /// up with the earlier time.
-    pub(super) fn merge_subscriptions(&mut self, name: &str, subscriptions: &mut [(Arc<str>, u64)]) {
+    pub(super) fn merge_member_and_group_subscriptions(&mut self, name: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let Some(group) = self.groups.get_mut(name) else { return };
         for (subscription, since) in subscriptions.iter_mut() {
-            let first = group.subscribed.entry(Arc::clone(subscription)).or_insert_with(|| {
-                self.subscribed_topics.add(subscription, name);
+            let first = group.subscribed_at_metadata_version.entry(Arc::clone(subscription)).or_insert_with(|| {
+                self.groups_by_subscribed_topic.add(subscription, name);
                 *since
             });
             *first = (*first).min(*since);
             *since = *first;
         }
-        if group.subscribed.len() <= subscriptions.len() {
+        if group.subscribed_at_metadata_version.len() <= subscriptions.len() {
             return;
         }
         // The group has subscriptions that this member does not have. Keep those that other members use, and drop the
         // stale ones.
         let Some(in_use) = group.topics_in_use() else { return };
         let current: HashSet<_> = subscriptions.iter().map(|(subscription, _)| &**subscription).collect();
-        group.subscribed.retain(|subscription, _| {
+        group.subscribed_at_metadata_version.retain(|subscription, _| {
             let stays =
                 is_pattern(subscription) || current.contains(&**subscription) || in_use.contains(&**subscription);
             if !stays {
-                self.subscribed_topics.remove(subscription, name);
+                self.groups_by_subscribed_topic.remove(subscription, name);
             }
             stays
         });
@@ -379,20 +396,22 @@ impl GroupStateMachine {
     /// Returns the subscription entries of any group that select `topic`: its name, and the patterns that match it.
     pub(super) fn subscriptions_matching(&self, topic: &str) -> Vec<String> {
         let is_for = |subscription: &&str| *subscription == topic || pattern_matches(subscription, topic);
-        self.subscribed_topics.topics().filter(is_for).map(str::to_owned).collect()
+        self.groups_by_subscribed_topic.topics().filter(is_for).map(str::to_owned).collect()
     }
 
     /// Returns the groups that have any of these subscription entries, sorted by name.
     pub(super) fn subscribers_of(&self, subscriptions: &[String]) -> Vec<String> {
-        let groups: BTreeSet<_> =
-            subscriptions.iter().flat_map(|subscription| self.subscribed_topics.groups_of(subscription)).collect();
+        let groups: BTreeSet<_> = subscriptions
+            .iter()
+            .flat_map(|subscription| self.groups_by_subscribed_topic.groups_of(subscription))
+            .collect();
         groups.into_iter().map(str::to_owned).collect()
     }
 
     /// Returns when `group` first subscribed to any of these topic names or patterns, measured by the change counter of
     /// the broker's topic list.
-    pub(super) fn subscribed_since(&self, group: &str, subscriptions: &[String]) -> Option<u64> {
-        let subscribed = &self.groups.get(group)?.subscribed;
+    pub(super) fn metadata_version_at_subscription(&self, group: &str, subscriptions: &[String]) -> Option<u64> {
+        let subscribed = &self.groups.get(group)?.subscribed_at_metadata_version;
         subscriptions.iter().filter_map(|subscription| subscribed.get(subscription.as_str())).min().copied()
     }
 
@@ -402,7 +421,7 @@ impl GroupStateMachine {
     }
 
     /// Returns the names of all groups, sorted.
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(super) fn group_names(&self) -> Vec<String> {
         let mut names: Vec<_> = self.groups.keys().cloned().collect();
         names.sort_unstable();
         names
@@ -416,21 +435,22 @@ impl GroupStateMachine {
     /// Accounts for the offsets `deleted` from the start of a partition. Returns each group that had not read some of
     /// them, with the count. `unread_by_group` has the unread ranges of groups with a consumer on the partition; those
     /// groups need no committed offset to be counted.
-    pub(super) fn count_unread_deletions(
+    pub(super) fn count_records_deleted_before_consumed(
         &mut self,
         partition: &TopicPartition,
         deleted: &Range<Offset>,
-        unread_by_group: &UnreadRanges,
+        unread_by_group: &DeletedUnreadRanges,
     ) -> Vec<(String, u64)> {
-        let GroupStateMachine { groups, committed_topics, .. } = self;
-        let others = committed_topics.groups_of(partition.topic()).filter(|name| !unread_by_group.contains_key(*name));
+        let GroupStateMachine { groups, groups_by_committed_topic, .. } = self;
+        let others =
+            groups_by_committed_topic.groups_of(partition.topic()).filter(|name| !unread_by_group.contains_key(*name));
         let others = others.filter(|name| groups.get(*name).is_some_and(|group| group.offsets.contains_key(partition)));
         let others: Vec<_> = others.map(|name| (name, std::slice::from_ref(deleted))).collect();
         let unread = unread_by_group.iter().map(|(name, unread)| (&**name, unread.as_slice())).chain(others);
         let count = |(name, unread): (&str, &[Range<Offset>])| {
             let count = match groups.get_mut(name) {
-                Some(group) => group.count_unread_deletions(partition, unread),
-                None => unread.iter().map(|unread| count_offsets_from(unread, 0)).sum(),
+                Some(group) => group.count_records_deleted_before_consumed(partition, unread),
+                None => unread.iter().map(|unread| count_offsets_at_or_after(unread, 0)).sum(),
             };
             (name.to_owned(), count)
         };
@@ -442,17 +462,20 @@ impl GroupStateMachine {
     pub(super) fn topic_tombstones(
         &self,
         topic: &str,
-        pending_commits: &UnappliedCommits,
+        pending_commits: &CommitsAwaitingDurability,
     ) -> BTreeMap<String, Vec<CoordinatorRecord>> {
-        let stored = self.committed_topics.groups_of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
+        let stored =
+            self.groups_by_committed_topic.groups_of(topic).filter_map(|name| Some((name, self.groups.get(name)?)));
         let stored = stored.flat_map(|(name, group)| group.offsets.keys().map(move |key| (name, key.clone())));
-        let keys: BTreeSet<_> =
-            stored.chain(pending_commits.keys()).filter(|(_, partition)| partition.topic() == topic).collect();
-        let mut topic_tombstones: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        let keys: BTreeSet<_> = stored
+            .chain(pending_commits.groups_and_partitions())
+            .filter(|(_, partition)| partition.topic() == topic)
+            .collect();
+        let mut by_group: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (group, partition) in keys {
-            topic_tombstones.entry(group.to_owned()).or_default().push(offset_record(group, &partition, None));
+            by_group.entry(group.to_owned()).or_default().push(offset_record(group, &partition, None));
         }
-        topic_tombstones
+        by_group
     }
 
     /// Returns the tombstones that delete a group: first for its offsets, including pending commits, and then for its
@@ -460,7 +483,7 @@ impl GroupStateMachine {
     pub(super) fn group_tombstones(
         &self,
         name: &str,
-        pending_commits: &UnappliedCommits,
+        pending_commits: &CommitsAwaitingDurability,
     ) -> Result<Vec<CoordinatorRecord>, Error> {
         let group = self.groups.get(name);
         if group.is_some_and(|group| !group.is_empty()) {
@@ -468,10 +491,10 @@ impl GroupStateMachine {
         }
         let stored = group.into_iter().flat_map(|group| group.offsets.keys().cloned());
         let pending_commits =
-            pending_commits.keys().filter(|(group, _)| *group == name).map(|(_, partition)| partition);
+            pending_commits.groups_and_partitions().filter(|(group, _)| *group == name).map(|(_, partition)| partition);
         let partitions: BTreeSet<_> = stored.chain(pending_commits).collect();
-        let topic_tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
-        let records: Vec<_> = topic_tombstones
+        let offset_tombstones = partitions.iter().map(|partition| offset_record(name, partition, None));
+        let records: Vec<_> = offset_tombstones
             .chain(group.map(|group| group.membership_tombstones(name)).into_iter().flatten())
             .collect();
         if records.is_empty() {
@@ -488,7 +511,7 @@ impl GroupStateMachine {
     /// Returns records that lower each committed offset past the log end to the log end. After a partition has lost its
     /// tail, the group would otherwise skip the records appended next. Offsets stay unchanged where `log_end` returns
     /// `None`.
-    pub(super) fn clamp_records(
+    pub(super) fn records_clamping_offsets_to_log_end(
         &self,
         log_end: impl Fn(&TopicPartition) -> Option<Offset>,
         now: Timestamp,

@@ -12,7 +12,7 @@ const RETENTION: Duration = Duration::from_millis(800);
 /// A test harness for the group state machine, with fake topics and a fake clock.
 struct TestMachine {
     machine: GroupStateMachine,
-    unsettled: UnappliedCommits,
+    unsettled: CommitsAwaitingDurability,
     topics: TestTopics,
     start: Instant,
 }
@@ -21,7 +21,7 @@ impl TestMachine {
     fn new() -> Self {
         let settings = BrokerConfig::new();
         let (machine, topics) = (GroupStateMachine::new(settings), TestTopics::new(&[("t", 2)]));
-        TestMachine { machine, unsettled: UnappliedCommits::default(), topics, start: SystemClock.instant() }
+        TestMachine { machine, unsettled: CommitsAwaitingDurability::default(), topics, start: SystemClock.instant() }
     }
 
     fn at(&self, timestamp: Timestamp) -> EventTime {
@@ -76,7 +76,13 @@ impl TestMachine {
     }
 
     fn commit(&mut self, member: Option<&MemberIdentity>, number: i32, now: Timestamp) -> Result<(), GroupError> {
-        let records = self.machine.commit("g", member, &[(partition(number), 7.into())], &self.topics, self.at(now))?;
+        let records = self.machine.validate_and_build_commit_records(
+            "g",
+            member,
+            &[(partition(number), 7.into())],
+            &self.topics,
+            self.at(now),
+        )?;
         self.apply(records, now);
         Ok(())
     }
@@ -105,7 +111,7 @@ impl TestMachine {
             member_epoch: epoch,
             rebalance_timeout: Some(Duration::from_secs(10)),
             topics: Some(vec!["t".to_owned()]),
-            owned: (epoch == 0).then(BTreeSet::new),
+            owned_partitions: (epoch == 0).then(BTreeSet::new),
             client_host: host.to_owned(),
             ..ConsumerHeartbeat::default()
         };
@@ -117,7 +123,9 @@ impl TestMachine {
     /// Runs the due timers of the KIP-848 group `g`.
     fn run_due_changes(&mut self, now: Timestamp) {
         let time = self.at(now);
-        let records = self.machine.change_modern("g", |group| group.due_records(&self.topics, time));
+        let records = self.machine.update_consumer_protocol_group("g", |group| {
+            group.records_for_timeouts_and_topic_changes(&self.topics, time)
+        });
         self.apply(records, now);
     }
 
@@ -151,8 +159,10 @@ fn active_group_expires_only_offsets_of_unsubscribed_topics() {
     let member = harness.join_and_sync("a", "t", 0);
     harness.commit(Some(&member), 0, 0).unwrap();
     let other = TopicPartition::new("u", 5);
-    let records =
-        harness.machine.commit("g", Some(&member), &[(other, 1.into())], &harness.topics, harness.at(0)).unwrap();
+    let records = harness
+        .machine
+        .validate_and_build_commit_records("g", Some(&member), &[(other, 1.into())], &harness.topics, harness.at(0))
+        .unwrap();
     harness.apply(records, 0);
     assert_eq!(harness.expired(9000), [5], "only the unsubscribed topic's offset must expire, not the group");
 }
@@ -210,9 +220,14 @@ fn one_invalid_offset_rejects_the_whole_commit() {
     let negative = (partition(0), OffsetAndMetadata::new(-1));
     let long = (partition(0), OffsetAndMetadata::new(1).with_metadata("x".repeat(4097)));
     let now = harness.at(0);
-    assert!(harness.machine.commit("g", None, &[good.clone(), negative], &harness.topics, now).is_err());
-    assert!(harness.machine.commit("g", None, &[good, long], &harness.topics, now).is_err());
-    assert!(harness.machine.names().is_empty(), "a rejected commit must not create the group");
+    assert!(
+        harness
+            .machine
+            .validate_and_build_commit_records("g", None, &[good.clone(), negative], &harness.topics, now)
+            .is_err()
+    );
+    assert!(harness.machine.validate_and_build_commit_records("g", None, &[good, long], &harness.topics, now).is_err());
+    assert!(harness.machine.group_names().is_empty(), "a rejected commit must not create the group");
 }
 
 #[test]
@@ -237,7 +252,7 @@ fn only_an_empty_group_can_be_deleted_and_it_leaves_no_state() {
 
 #[test]
 fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
-    for (host, is_kept) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
+    for (host, is_kept) in [(IN_PROCESS_CLIENT_HOST, false), ("/10.0.0.7", true)] {
         let member = MemberMetadata {
             member_id: "a".to_owned(),
             instance_id: None,
@@ -260,8 +275,8 @@ fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
         harness.apply(vec![CoordinatorRecord::GroupMetadata { group: "g".to_owned(), metadata: Some(metadata) }], 0);
         let now = harness.at(5);
         harness.machine.finish_replay(now);
-        assert_eq!(harness.machine.due_groups(now.instant), if is_kept { [].as_slice() } else { &["g"] });
-        let effects = harness.machine.expire("g", now);
+        assert_eq!(harness.machine.groups_with_due_timers(now.instant), if is_kept { [].as_slice() } else { &["g"] });
+        let effects = harness.machine.run_due_timers("g", now);
         harness.record(effects, now);
         assert_eq!(harness.delete().is_err(), is_kept, "{host}");
     }
@@ -271,12 +286,12 @@ fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
 fn only_offsets_past_the_log_end_are_clamped() {
     let mut harness = TestMachine::new();
     harness.commit(None, 0, 0).unwrap();
-    assert!(harness.machine.clamp_records(|_| Some(7), 0).is_empty());
+    assert!(harness.machine.records_clamping_offsets_to_log_end(|_| Some(7), 0).is_empty());
     assert!(
-        harness.machine.clamp_records(|_| None, 0).is_empty(),
+        harness.machine.records_clamping_offsets_to_log_end(|_| None, 0).is_empty(),
         "offsets of a missing partition must not be clamped"
     );
-    let records = harness.machine.clamp_records(|_| Some(4), 0);
+    let records = harness.machine.records_clamping_offsets_to_log_end(|_| Some(4), 0);
     assert_eq!(records.len(), 1);
     harness.apply(records.into_iter().map(|(_, record)| record).collect(), 0);
     assert_eq!(harness.machine.committed("g", &partition(0)).unwrap().offset(), 4);
@@ -284,7 +299,7 @@ fn only_offsets_past_the_log_end_are_clamped() {
 
 #[test]
 fn restart_removes_in_process_consumer_protocol_members_but_keeps_remote_ones() {
-    for (host, is_kept) in [(LOCAL_HOST, false), ("/10.0.0.7", true)] {
+    for (host, is_kept) in [(IN_PROCESS_CLIENT_HOST, false), ("/10.0.0.7", true)] {
         let mut harness = TestMachine::new();
         let epoch = harness.consumer_heartbeat("a", 0, host, 0).unwrap();
         harness.machine.finish_replay(harness.at(5));
@@ -305,7 +320,9 @@ fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
     assert!(matches!(harness.commit(Some(&late), 0, 1000), Err(GroupError::StaleMemberEpoch)));
     assert!(matches!(harness.commit(None, 0, 1000), Err(GroupError::UnknownMemberId)));
     let now = harness.at(1500);
-    let records = harness.machine.change_modern("g", |group| group.remove(&["a".to_owned()], &harness.topics, now));
+    let records = harness.machine.update_consumer_protocol_group("g", |group| {
+        group.member_removal_records(&["a".to_owned()], &harness.topics, now)
+    });
     harness.apply(records, 1500);
     assert!(harness.expired(2299).is_empty());
     assert_eq!(harness.expired(2300), [0, -1, -1], "the group's own records must expire with its last offset");
@@ -317,7 +334,7 @@ fn only_an_empty_group_switches_protocol_and_old_records_are_tombstoned_first() 
     let member = harness.join_and_sync("a", "t", 0);
     assert!(matches!(harness.consumer_heartbeat("b", 0, "", 1), Err(GroupError::GroupIdNotFound)));
     assert!(
-        harness.machine.other_protocol_tombstones("g", true).is_empty(),
+        harness.machine.tombstones_for_protocol_switch("g", true).is_empty(),
         "a group with members must keep its protocol"
     );
     harness.leave(&member, 2);
@@ -325,11 +342,11 @@ fn only_an_empty_group_switches_protocol_and_old_records_are_tombstoned_first() 
         matches!(harness.consumer_heartbeat("b", 0, "", 3), Err(GroupError::GroupIdNotFound)),
         "the group is still classic until its tombstone is written"
     );
-    let records = harness.machine.other_protocol_tombstones("g", true);
+    let records = harness.machine.tombstones_for_protocol_switch("g", true);
     harness.apply(records, 4);
     harness.consumer_heartbeat("b", 0, "", 5).unwrap();
     assert!(
-        harness.machine.other_protocol_tombstones("g", true).is_empty()
-            && harness.machine.other_protocol_tombstones("g", false).is_empty()
+        harness.machine.tombstones_for_protocol_switch("g", true).is_empty()
+            && harness.machine.tombstones_for_protocol_switch("g", false).is_empty()
     );
 }

@@ -40,47 +40,47 @@ pub(crate) struct MemberSettings {
 /// An in-process consumer's handle to its group, whether or not it has joined yet. Dropping it leaves the group
 /// immediately, also during a panic.
 #[derive(Debug)]
-pub(crate) struct LocalMember {
+pub(crate) struct InProcessMember {
     coordinator: Arc<GroupCoordinator>,
-    link: Arc<MemberLink>,
+    shared: Arc<MemberSharedWithCoordinator>,
     /// The member id for the consumer protocol, which stays the same for the member's lifetime (KIP-1082).
-    own_id: String,
+    client_generated_member_id: String,
 }
 
 /// The state that an in-process member shares with the coordinator.
 #[derive(Debug)]
-pub(super) struct MemberLink {
+pub(super) struct MemberSharedWithCoordinator {
     pub(super) settings: MemberSettings,
     /// Woken when the member must act or a response arrives.
     pub(super) waiter: Arc<Waiter>,
     /// Whether the member must check its group's state. The coordinator sets it and the member clears it. Reading a
     /// stale `false` is harmless, because a wake-up follows each store.
-    is_notified: AtomicBool,
+    has_group_change_notification: AtomicBool,
     /// The time of the member's next heartbeat or poll timeout check, as entered in the coordinator's schedule. Changed
     /// only under that schedule's lock.
-    pub(super) next_check: Mutex<Option<Instant>>,
-    state: Mutex<MemberLinkState>,
+    pub(super) next_liveness_check: Mutex<Option<Instant>>,
+    state: Mutex<MemberLivenessState>,
 }
 
 #[derive(Debug)]
-struct MemberLinkState {
+struct MemberLivenessState {
     /// `None` if the member has not joined, or is no longer in the group.
     identity: Option<MemberIdentity>,
     /// The member id used for the first join, until the response arrives.
-    joining_id: Option<String>,
+    member_id_of_pending_join: Option<String>,
     /// Whether the timer sends heartbeats for the member. True from a join response until the next join request.
-    sends_heartbeats: bool,
+    are_heartbeats_enabled: bool,
     heartbeat_interval: Duration,
     next_heartbeat: Instant,
     /// The number of heartbeats sent, and the time of the last one.
-    heartbeats: (u64, Option<Instant>),
+    heartbeat_count_and_last_time: (u64, Option<Instant>),
     /// The time at which the member exceeds `max.poll.interval.ms` unless it polls again.
     poll_deadline: Instant,
 }
 
-impl MemberLinkState {
+impl MemberLivenessState {
     fn record_heartbeat(&mut self, now: Instant) {
-        self.heartbeats = (self.heartbeats.0 + 1, Some(now));
+        self.heartbeat_count_and_last_time = (self.heartbeat_count_and_last_time.0 + 1, Some(now));
     }
 }
 
@@ -91,12 +91,16 @@ pub(crate) struct PendingResponse {
     /// Woken when the response arrives.
     waiter: Arc<Waiter>,
     /// The requesting member, if it is in this process.
-    pub(super) link: Option<Arc<MemberLink>>,
+    pub(super) in_process_member: Option<Arc<MemberSharedWithCoordinator>>,
 }
 
 impl PendingResponse {
-    pub(super) fn new(waiter: &Arc<Waiter>, link: Option<&Arc<MemberLink>>) -> Arc<Self> {
-        Arc::new(PendingResponse { response: Mutex::new(None), waiter: Arc::clone(waiter), link: link.cloned() })
+    pub(super) fn new(waiter: &Arc<Waiter>, link: Option<&Arc<MemberSharedWithCoordinator>>) -> Arc<Self> {
+        Arc::new(PendingResponse {
+            response: Mutex::new(None),
+            waiter: Arc::clone(waiter),
+            in_process_member: link.cloned(),
+        })
     }
 
     pub(super) fn complete(&self, response: GroupResponse) {
@@ -121,23 +125,23 @@ pub(super) enum MemberTimerAction {
 
 /// The maximum time by which a heartbeat is sent early, so that the heartbeats of many members are batched. A wake-up
 /// of the timer costs more than a heartbeat.
-pub(super) const HEARTBEAT_SLACK: Duration = Duration::from_millis(50);
+pub(super) const MAX_HEARTBEAT_EARLINESS: Duration = Duration::from_millis(50);
 
-impl MemberLink {
+impl MemberSharedWithCoordinator {
     /// Returns the action that is due at `now` and the time of the next check. The state is updated as if the action
     /// had been performed.
-    pub(super) fn take_due(&self, now: Instant) -> (MemberTimerAction, Option<Instant>) {
+    pub(super) fn take_due_timer_action(&self, now: Instant) -> (MemberTimerAction, Option<Instant>) {
         let mut state = self.state.lock();
-        let Some(identity) = state.identity.clone().filter(|_| state.sends_heartbeats) else {
+        let Some(identity) = state.identity.clone().filter(|_| state.are_heartbeats_enabled) else {
             return (MemberTimerAction::Nothing, None);
         };
         if state.poll_deadline <= now {
             state.identity = None;
-            state.sends_heartbeats = false;
+            state.are_heartbeats_enabled = false;
             return (MemberTimerAction::Eviction(identity), None);
         }
         let mut due = MemberTimerAction::Nothing;
-        if state.next_heartbeat <= now + HEARTBEAT_SLACK.min(state.heartbeat_interval / 32) {
+        if state.next_heartbeat <= now + MAX_HEARTBEAT_EARLINESS.min(state.heartbeat_interval / 32) {
             state.next_heartbeat = now + state.heartbeat_interval;
             state.record_heartbeat(now);
             due = MemberTimerAction::Heartbeat(identity);
@@ -150,7 +154,7 @@ impl MemberLink {
     pub(super) fn on_joined(&self, joined: &JoinGroupResponse, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         let known = state.identity.as_ref().map(|identity| &identity.member_id);
-        if known.or(state.joining_id.as_ref()) != Some(&joined.member_id) {
+        if known.or(state.member_id_of_pending_join.as_ref()) != Some(&joined.member_id) {
             return None;
         }
         state.identity = Some(MemberIdentity {
@@ -158,90 +162,94 @@ impl MemberLink {
             instance_id: self.settings.instance_id.clone(),
             generation: joined.generation,
         });
-        state.joining_id = None;
-        state.sends_heartbeats = true;
+        state.member_id_of_pending_join = None;
+        state.are_heartbeats_enabled = true;
         state.next_heartbeat = now + self.settings.heartbeat_interval;
         Some(state.next_heartbeat.min(state.poll_deadline))
     }
 
     /// Flags the member to check its group's state, and wakes it.
     pub(super) fn notify(&self) {
-        self.is_notified.store(true, Ordering::Release);
+        self.has_group_change_notification.store(true, Ordering::Release);
         self.waiter.wake_catching_panic();
     }
 }
 
-impl LocalMember {
+impl InProcessMember {
     pub(super) fn new(
         coordinator: &Arc<GroupCoordinator>,
         settings: MemberSettings,
         waiter: &Arc<Waiter>,
         now: Instant,
     ) -> Self {
-        let state = MemberLinkState {
+        let state = MemberLivenessState {
             identity: None,
-            joining_id: None,
-            sends_heartbeats: false,
+            member_id_of_pending_join: None,
+            are_heartbeats_enabled: false,
             heartbeat_interval: settings.heartbeat_interval,
             next_heartbeat: now,
-            heartbeats: (0, None),
+            heartbeat_count_and_last_time: (0, None),
             poll_deadline: now + settings.max_poll_interval,
         };
-        let own_id = fresh_member_id(&settings);
-        let link = MemberLink {
+        let client_generated_member_id = fresh_member_id(&settings);
+        let link = MemberSharedWithCoordinator {
             settings,
             waiter: Arc::clone(waiter),
-            is_notified: AtomicBool::new(false),
-            next_check: Mutex::default(),
+            has_group_change_notification: AtomicBool::new(false),
+            next_liveness_check: Mutex::default(),
             state: Mutex::new(state),
         };
-        LocalMember { coordinator: Arc::clone(coordinator), link: Arc::new(link), own_id }
+        InProcessMember { coordinator: Arc::clone(coordinator), shared: Arc::new(link), client_generated_member_id }
     }
 
     /// Restarts the `max.poll.interval.ms` timer.
     pub(crate) fn on_poll(&self, now: Instant) {
-        self.link.state.lock().poll_deadline = now + self.link.settings.max_poll_interval;
+        self.shared.state.lock().poll_deadline = now + self.shared.settings.max_poll_interval;
     }
 
     /// Returns the number of heartbeats sent, and the time of the last one.
-    pub(crate) fn heartbeats(&self) -> (u64, Option<Instant>) {
-        self.link.state.lock().heartbeats
+    pub(crate) fn heartbeat_count_and_last_time(&self) -> (u64, Option<Instant>) {
+        self.shared.state.lock().heartbeat_count_and_last_time
     }
 
     /// Returns whether the coordinator has notified the member since the last call, and clears that flag.
-    pub(crate) fn take_notification(&self) -> bool {
-        self.link.is_notified.load(Ordering::Relaxed) && self.link.is_notified.swap(false, Ordering::AcqRel)
+    pub(crate) fn take_group_change_notification(&self) -> bool {
+        self.shared.has_group_change_notification.load(Ordering::Relaxed)
+            && self.shared.has_group_change_notification.swap(false, Ordering::AcqRel)
     }
 
     /// Returns the member's identity, or `None` if it has not joined or was removed from the group.
     pub(crate) fn identity(&self) -> Option<MemberIdentity> {
-        self.link.state.lock().identity.clone()
+        self.shared.state.lock().identity.clone()
     }
 
     /// Returns whether the member believes that it is in the group.
     pub(crate) fn is_in_group(&self) -> bool {
-        self.link.state.lock().identity.is_some()
+        self.shared.state.lock().identity.is_some()
     }
 
-    /// Stops heartbeats and clears the member's identity. With `keeps_id`, only the generation is cleared.
-    pub(crate) fn reset(&self, keeps_id: bool) {
-        let mut state = self.link.state.lock();
-        state.sends_heartbeats = false;
-        state.identity =
-            state.identity.take().filter(|_| keeps_id).map(|identity| MemberIdentity { generation: -1, ..identity });
+    /// Stops heartbeats and clears the member's identity. With `keeps_member_id`, only the generation is cleared.
+    pub(crate) fn reset_membership(&self, keeps_member_id: bool) {
+        let mut state = self.shared.state.lock();
+        state.are_heartbeats_enabled = false;
+        state.identity = state
+            .identity
+            .take()
+            .filter(|_| keeps_member_id)
+            .map(|identity| MemberIdentity { generation: -1, ..identity });
     }
 
     /// Sends a classic `JoinGroup` request. Heartbeats pause until the response arrives.
     pub(crate) fn join(&self, protocols: Vec<Protocol>) -> Arc<PendingResponse> {
-        let settings = &self.link.settings;
+        let settings = &self.shared.settings;
         let (member_id, fresh_id) = {
-            let mut state = self.link.state.lock();
-            state.sends_heartbeats = false;
+            let mut state = self.shared.state.lock();
+            state.are_heartbeats_enabled = false;
             let member_id = state.identity.as_ref().map(|identity| identity.member_id.clone());
             // After a rejected join, retry with the same id, so that the coordinator keeps only one entry for this
             // member.
-            let fresh_id = state.joining_id.take().unwrap_or_else(|| fresh_member_id(settings));
-            state.joining_id = member_id.is_none().then(|| fresh_id.clone());
+            let fresh_id = state.member_id_of_pending_join.take().unwrap_or_else(|| fresh_member_id(settings));
+            state.member_id_of_pending_join = member_id.is_none().then(|| fresh_id.clone());
             (member_id, fresh_id)
         };
         let request = JoinGroup {
@@ -251,36 +259,36 @@ impl LocalMember {
             supports_skip_assignment: true,
             instance_id: settings.instance_id.clone(),
             client_id: settings.client_id.clone(),
-            client_host: LOCAL_HOST.to_owned(),
+            client_host: IN_PROCESS_CLIENT_HOST.to_owned(),
             session_timeout: settings.session_timeout,
             rebalance_timeout: settings.max_poll_interval,
             protocol_type: PROTOCOL_TYPE.to_owned(),
             protocols,
         };
-        self.register(request.member_id.as_ref().unwrap_or(&request.new_member_id));
+        self.register_with_coordinator(request.member_id.as_ref().unwrap_or(&request.new_member_id));
         self.coordinator.join(&settings.group, self.new_pending_response(), request)
     }
 
     /// Registers the member with the coordinator. This precedes the join, because the group may notify the member as
     /// soon as it is admitted.
-    fn register(&self, member_id: &str) {
-        self.coordinator.local_members.lock().insert(member_id.to_owned(), &self.link);
+    fn register_with_coordinator(&self, member_id: &str) {
+        self.coordinator.in_process_members.lock().insert(member_id.to_owned(), &self.shared);
     }
 
     fn new_pending_response(&self) -> Arc<PendingResponse> {
-        PendingResponse::new(&self.link.waiter, Some(&self.link))
+        PendingResponse::new(&self.shared.waiter, Some(&self.shared))
     }
 
     /// Sends a classic `SyncGroup` request. The leader passes the assignments of all members.
     pub(crate) fn sync(&self, joined: &JoinGroupResponse, assignments: Vec<(String, Vec<u8>)>) -> Arc<PendingResponse> {
         let member = MemberIdentity {
             member_id: joined.member_id.clone(),
-            instance_id: self.link.settings.instance_id.clone(),
+            instance_id: self.shared.settings.instance_id.clone(),
             generation: joined.generation,
         };
         let (protocol_type, protocol) = (Some(PROTOCOL_TYPE.to_owned()), joined.protocol.clone());
         let request = SyncGroup { member, protocol_type, protocol, assignments };
-        self.coordinator.sync(&self.link.settings.group, self.new_pending_response(), request)
+        self.coordinator.sync(&self.shared.settings.group, self.new_pending_response(), request)
     }
 
     /// Sends a KIP-848 heartbeat, which joins the group if necessary. `subscription` (topic names and pattern) and
@@ -292,10 +300,10 @@ impl LocalMember {
         owned: Option<&BTreeSet<TopicIdPartition>>,
         now: Instant,
     ) -> Result<Option<BTreeSet<TopicIdPartition>>, GroupError> {
-        let settings = &self.link.settings;
+        let settings = &self.shared.settings;
         let (topics, pattern) = subscription.unzip();
         let request = ConsumerHeartbeat {
-            member_id: self.own_id.clone(),
+            member_id: self.client_generated_member_id.clone(),
             member_epoch: self.next_heartbeat_epoch(),
             instance_id: settings.instance_id.clone(),
             rack_id: settings.rack.clone(),
@@ -303,12 +311,12 @@ impl LocalMember {
             topics: topics.map(|topics| topics.iter().map(|topic| topic.to_string()).collect()),
             pattern: pattern.flatten().map(str::to_owned),
             assignor: settings.assignor.clone(),
-            owned: owned.cloned(),
+            owned_partitions: owned.cloned(),
             client_id: settings.client_id.clone(),
-            client_host: LOCAL_HOST.to_owned(),
+            client_host: IN_PROCESS_CLIENT_HOST.to_owned(),
         };
         if request.member_epoch == 0 {
-            self.register(&request.member_id);
+            self.register_with_coordinator(&request.member_id);
         }
         let response = self.coordinator.consumer_heartbeat(&settings.group, &request)?;
         let identity = MemberIdentity {
@@ -317,34 +325,34 @@ impl LocalMember {
             generation: response.member_epoch,
         };
         let next_check = {
-            let mut state = self.link.state.lock();
+            let mut state = self.shared.state.lock();
             state.identity = Some(identity);
-            state.joining_id = None;
-            state.sends_heartbeats = true;
+            state.member_id_of_pending_join = None;
+            state.are_heartbeats_enabled = true;
             state.heartbeat_interval = response.heartbeat_interval;
             state.next_heartbeat = now + response.heartbeat_interval;
             state.record_heartbeat(now);
             state.next_heartbeat.min(state.poll_deadline)
         };
-        self.coordinator.schedule_member_check(&self.link, next_check);
+        self.coordinator.schedule_member_liveness_check(&self.shared, next_check);
         Ok(response.assignment)
     }
 
     /// Returns the member epoch for the next heartbeat. If the member has not joined, marks it as joining and returns
     /// 0.
     fn next_heartbeat_epoch(&self) -> i32 {
-        let mut state = self.link.state.lock();
+        let mut state = self.shared.state.lock();
         if let Some(identity) = &state.identity {
             return identity.generation;
         }
-        state.joining_id = Some(self.own_id.clone());
+        state.member_id_of_pending_join = Some(self.client_generated_member_id.clone());
         0
     }
 
     /// Sends a heartbeat now, to learn whether the member is still in the group and whether it must rejoin.
     pub(crate) fn heartbeat(&self) -> Result<(), GroupError> {
         let identity = self.identity().ok_or(GroupError::UnknownMemberId)?;
-        self.coordinator.heartbeat(&self.link.settings.group, &identity)
+        self.coordinator.heartbeat(&self.shared.settings.group, &identity)
     }
 
     /// Commits offsets as this member. The parameters are those of [`GroupCoordinator::commit`].
@@ -357,7 +365,7 @@ impl LocalMember {
     ) -> Result<PendingWrite, GroupError> {
         let identity = self.identity().ok_or(GroupError::UnknownMemberId)?;
         self.coordinator.commit(
-            &self.link.settings.group,
+            &self.shared.settings.group,
             Some(&identity),
             offsets,
             source_partitions,
@@ -367,37 +375,37 @@ impl LocalMember {
     }
 
     /// Returns whether the member has exceeded `max.poll.interval.ms`.
-    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
-        self.link.state.lock().poll_deadline <= now
+    pub(crate) fn has_exceeded_max_poll_interval(&self, now: Instant) -> bool {
+        self.shared.state.lock().poll_deadline <= now
     }
 
     /// Stops the heartbeats until the next join.
     #[cfg(feature = "simulation")]
     pub(crate) fn stop_heartbeats(&self) {
-        self.link.state.lock().sends_heartbeats = false;
+        self.shared.state.lock().are_heartbeats_enabled = false;
     }
 
     /// Leaves the group. Does nothing if the member has neither joined nor started to join.
     pub(crate) fn leave(&self) {
-        let joining = self.link.state.lock().joining_id.take();
+        let joining = self.shared.state.lock().member_id_of_pending_join.take();
         let joining = joining.map(|member_id| MemberIdentity { member_id, instance_id: None, generation: -1 });
         if let Some(identity) = self.take_identity().or(joining) {
-            self.coordinator.leave(&self.link.settings.group, &identity, false);
+            self.coordinator.leave(&self.shared.settings.group, &identity, false);
         }
     }
 
     fn take_identity(&self) -> Option<MemberIdentity> {
-        let mut state = self.link.state.lock();
-        state.sends_heartbeats = false;
+        let mut state = self.shared.state.lock();
+        state.are_heartbeats_enabled = false;
         state.identity.take()
     }
 
     /// Stops heartbeats without leaving, so that the group keeps the member until its session expires. A static member
     /// that returns in time gets its assignment back.
     pub(crate) fn leave_temporarily(&self) {
-        self.link.state.lock().joining_id = None;
+        self.shared.state.lock().member_id_of_pending_join = None;
         if let Some(identity) = self.take_identity() {
-            self.coordinator.leave(&self.link.settings.group, &identity, true);
+            self.coordinator.leave(&self.shared.settings.group, &identity, true);
         }
     }
 }
@@ -407,7 +415,7 @@ fn fresh_member_id(settings: &MemberSettings) -> String {
     format!("{}-{}", settings.instance_id.as_deref().unwrap_or(&settings.client_id), Uuid::new_v4())
 }
 
-impl Drop for LocalMember {
+impl Drop for InProcessMember {
     fn drop(&mut self) {
         self.leave();
     }
@@ -415,7 +423,7 @@ impl Drop for LocalMember {
 
 /// The client host name that is recorded for in-process members. Such members die with the process, so the next broker
 /// start removes them without waiting for their sessions to expire.
-pub(super) const LOCAL_HOST: &str = "embedded";
+pub(super) const IN_PROCESS_CLIENT_HOST: &str = "embedded";
 
 /// Kafka's protocol type for consumer groups.
 pub(super) const PROTOCOL_TYPE: &str = "consumer";

@@ -9,46 +9,49 @@ use super::group::GroupKind;
 use crate::sync::Mutex;
 
 /// The approximate memory of one member in bytes, excluding its names and metadata.
-const MEMBER_LEN: usize = 1024;
+const MEMBER_OVERHEAD_BYTES: usize = 1024;
 
 /// Requests larger than this many bytes can use only half of the budget, which leaves the rest for typical members.
-const SMALL_REQUEST_MAX: usize = 16 << 10;
+const SMALL_REQUEST_MAX_BYTES: usize = 16 << 10;
 
 /// The minimum time between two recounts of all groups.
-const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_MEMORY_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An estimate of the memory that group members use. Each request adds to it. When it exceeds the limit, it is replaced
 /// by a recount of the actual members.
 #[derive(Debug)]
-pub(crate) struct MemberMemory {
-    limit: usize,
+pub(crate) struct MemberMemoryBudget {
+    limit_bytes: usize,
     /// The estimate in bytes, and the time of the last recount.
-    used: Mutex<(usize, Option<Instant>)>,
+    used_bytes_and_recount_time: Mutex<(usize, Option<Instant>)>,
 }
 
-impl MemberMemory {
-    pub(crate) fn new(limit: usize) -> Self {
-        MemberMemory { limit, used: Mutex::default() }
+impl MemberMemoryBudget {
+    pub(crate) fn new(limit_bytes: usize) -> Self {
+        MemberMemoryBudget { limit_bytes, used_bytes_and_recount_time: Mutex::default() }
     }
 
     /// Charges a request of `len` bytes to the budget. If the budget is used up, fails with an error that makes the
     /// client retry.
-    pub(crate) fn reserve(&self, coordinator: &GroupCoordinator, len: usize) -> Result<(), GroupError> {
-        let limit = if len <= SMALL_REQUEST_MAX { self.limit } else { self.limit / 2 };
-        let ((used, counted_at), now) = (&mut *self.used.lock(), coordinator.clock.instant());
-        if limit < *used && counted_at.is_none_or(|at| at + RECOUNT_INTERVAL <= now) {
-            (*used, *counted_at) = (count_member_bytes(coordinator), Some(now));
-            if limit < *used {
+    pub(crate) fn reserve_bytes(&self, coordinator: &GroupCoordinator, len: usize) -> Result<(), GroupError> {
+        let limit_bytes = if len <= SMALL_REQUEST_MAX_BYTES { self.limit_bytes } else { self.limit_bytes / 2 };
+        let ((used_bytes_and_recount_time, counted_at), now) =
+            (&mut *self.used_bytes_and_recount_time.lock(), coordinator.clock.instant());
+        if limit_bytes < *used_bytes_and_recount_time
+            && counted_at.is_none_or(|at| at + MIN_MEMORY_RECOUNT_INTERVAL <= now)
+        {
+            (*used_bytes_and_recount_time, *counted_at) = (count_member_bytes(coordinator), Some(now));
+            if limit_bytes < *used_bytes_and_recount_time {
                 tracing::warn!(
-                    "the metadata of group members takes {used} bytes, which exceeds its memory budget; new \
+                    "the metadata of group members takes {used_bytes_and_recount_time} bytes, which exceeds its memory budget; new \
                      members are rejected until sessions expire; raise queued.max.request.bytes to admit more"
                 );
             }
         }
-        if limit < *used {
+        if limit_bytes < *used_bytes_and_recount_time {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        *used += len + MEMBER_LEN;
+        *used_bytes_and_recount_time += len + MEMBER_OVERHEAD_BYTES;
         Ok(())
     }
 }
@@ -56,13 +59,13 @@ impl MemberMemory {
 fn count_member_bytes(coordinator: &GroupCoordinator) -> usize {
     let of_group = |name: &String| match coordinator.state().machine.group(name).map(|group| &group.kind) {
         Some(GroupKind::Classic(group)) if 0 < group.size() => {
-            name.len() + group.size() * MEMBER_LEN + group.member_data_len()
+            name.len() + group.size() * MEMBER_OVERHEAD_BYTES + group.member_data_bytes()
         }
         Some(GroupKind::Modern(group)) if 0 < group.size() => {
-            name.len() + group.size() * MEMBER_LEN + group.member_data_len()
+            name.len() + group.size() * MEMBER_OVERHEAD_BYTES + group.member_data_bytes()
         }
         _ => 0,
     };
-    let names = coordinator.state().machine.names();
+    let names = coordinator.state().machine.group_names();
     names.iter().map(of_group).sum()
 }

@@ -33,20 +33,20 @@ mod topic_index;
 
 pub(crate) use coordinator::GroupCoordinator;
 pub(crate) use coordinator::administration::SHARE_PROTOCOL_TYPE;
-pub(crate) use coordinator::start_offsets::is_start_placeholder;
+pub(crate) use coordinator::start_offsets::is_placeholder_for_new_partition;
 pub(crate) use coordinator::transactional::TransactionalCommit;
 #[cfg(feature = "server")]
 pub(crate) use coordinator::wire;
 pub use description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 pub(crate) use event::{GroupError, GroupResponse, JoinGroupResponse, JoinedMember, MemberIdentity, Protocol};
-pub(crate) use member::{LocalMember, MemberSettings, PendingResponse};
+pub(crate) use member::{InProcessMember, MemberSettings, PendingResponse};
 pub(crate) use protocol::{Assignment, Subscription};
 pub(crate) use read_only::GroupsSnapshot;
-pub(crate) use record::{SharedTopic, TopicIdPartition};
+pub(crate) use record::{TopicIdPartition, TopicWithShareState};
 
 /// Fuzz target: decodes a record and, if it can be encoded, checks that it round-trips.
 #[cfg(feature = "_fuzzing")]
-pub(crate) fn decode_offsets_record(key: &[u8], value: Option<&[u8]>) {
+pub(crate) fn fuzz_offsets_record_round_trip(key: &[u8], value: Option<&[u8]>) {
     use record::CoordinatorRecord;
     let Ok(record) = CoordinatorRecord::decode(key, value) else { return };
     let (mut key, mut value) = (Vec::new(), Vec::new());

@@ -8,7 +8,7 @@ use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched};
-use crate::record::{BatchBuilder, Compression, ProducerEpoch, Record};
+use crate::record::{BatchBuilder, Compression, ProducerIdAndEpoch, Record};
 use crate::sync::Arc;
 use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp};
@@ -22,10 +22,10 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub(super) const RECORD_BYTES_MAX: usize = 256 << 20;
 
 /// The size at which a list of records is split into another batch: half of the default maximum batch size.
-const BATCH_BYTES: usize = 512 << 10;
+const BATCH_SPLIT_THRESHOLD_BYTES: usize = 512 << 10;
 
 /// The initial buffer capacity for a key or a value, which is enough for most offset commits.
-const COMMIT_BYTES: usize = 128;
+const TYPICAL_OFFSET_COMMIT_BYTES: usize = 128;
 
 /// The writer and reader of the group records in `__consumer_offsets`.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct OffsetsLog {
     topic: InternalTopic,
     durability: Durability,
     /// The partitions that could not be replayed. Their groups fail with the stored error.
-    failed: HashMap<i32, Error>,
+    replay_errors_by_partition: HashMap<i32, Error>,
 }
 
 impl OffsetsLog {
@@ -43,12 +43,12 @@ impl OffsetsLog {
         let durability = settings.get_offsets_topic_durability();
         let (partitions, config) =
             (settings.get_offsets_topic_num_partitions(), topic_config(durability, SEGMENT_BYTES));
-        let topic = InternalTopic::on_demand(&topics, OFFSETS_TOPIC, partitions, config);
-        OffsetsLog { topics, clock, topic, durability, failed: HashMap::new() }
+        let topic = InternalTopic::with_on_demand_partitions(&topics, OFFSETS_TOPIC, partitions, config);
+        OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: HashMap::new() }
     }
 
     /// Passes each record and its timestamp to `apply`, in log order within each partition. Records of aborted and open
-    /// transactions are skipped. Returns the offsets in the open transactions of the `resumed` producers.
+    /// transactions are skipped. Returns the offsets in the open transactions of the `resumed_producer_ids` producers.
     ///
     /// A corrupt partition fails only its own groups. The other partitions still load.
     ///
@@ -58,19 +58,23 @@ impl OffsetsLog {
     /// because committed offsets that point past a tail lost in a crash could then no longer be detected.
     pub(super) fn replay(
         &mut self,
-        resumed: &HashSet<i64>,
+        resumed_producer_ids: &HashSet<i64>,
         mut apply: impl FnMut(CoordinatorRecord, Timestamp),
     ) -> Result<PendingTxnOffsets> {
         let mut pending = PendingTxnOffsets::default();
-        let Some(topic) = self.topic.existing_for_replay()? else { return Ok(pending) };
+        let Some(topic) = self.topic.get_for_replay_if_readable()? else { return Ok(pending) };
         for partition in topic.partitions() {
-            if partition.log().is_ok_and(|log| log.unstable_producers().iter().any(|id| !resumed.contains(id))) {
+            if partition
+                .log()
+                .is_ok_and(|log| log.producers_holding_back_lso().iter().any(|id| !resumed_producer_ids.contains(id)))
+            {
                 let reason = "a transaction with offset commits could not be ended when the broker was opened, so it is \
                  unknown whether they are valid: fix the error that was logged, and reopen the broker";
-                self.failed.insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
+                self.replay_errors_by_partition
+                    .insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
             }
-            let replayed =
-                replay(partition, &mut apply).and_then(|()| replay_pending(partition, resumed, &mut pending));
+            let replayed = replay(partition, &mut apply)
+                .and_then(|()| replay_pending_txn_offsets(partition, resumed_producer_ids, &mut pending));
             let Err(error) = replayed else { continue };
             if partition.log().is_ok() && !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) {
                 return Err(error);
@@ -79,24 +83,24 @@ impl OffsetsLog {
                 "the groups in {} are unavailable, because their state is unreadable: {error}",
                 partition.name()
             );
-            self.failed.insert(partition.name().partition(), error);
+            self.replay_errors_by_partition.insert(partition.name().partition(), error);
         }
         Ok(pending)
     }
 
     /// Returns whether every partition could be replayed.
     pub(super) fn is_fully_loaded(&self) -> bool {
-        self.failed.is_empty() && self.topic.existing().is_ok()
+        self.replay_errors_by_partition.is_empty() && self.topic.get_if_exists().is_ok()
     }
 
     /// Resets the configuration of `__consumer_offsets` to the one that this release uses for a new topic, because
     /// another release or Kafka may have created the topic.
     pub(super) fn reset_topic_config(&self) {
-        let Ok(Some(topic)) = self.topic.existing() else { return };
+        let Ok(Some(topic)) = self.topic.get_if_exists() else { return };
         let segment_bytes = topic.config().get_segment_bytes();
-        let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `ensure_record_fits`
+        let has_grown = u64::try_from(topic.config().get_max_message_bytes()) == Ok(segment_bytes); // see `raise_size_limits_to_fit_record`
         let segment_bytes = if has_grown { segment_bytes } else { SEGMENT_BYTES };
-        self.topic.apply_other_config(&topic_config(self.durability, segment_bytes));
+        self.topic.apply_given_config(&topic_config(self.durability, segment_bytes));
     }
 
     /// Returns the partition that stores the records of `group`, creating it if necessary.
@@ -110,13 +114,13 @@ impl OffsetsLog {
     ///
     /// Fails if the topic is unavailable or the partition could not be replayed.
     pub(super) fn existing_partition(&self, group: &str) -> Result<Option<Arc<Partition>>> {
-        let Some(topic) = self.topic.existing()? else { return Ok(None) };
-        Ok(Some(self.partition_for(group, &topic)?).filter(|partition| partition.is_materialized()))
+        let Some(topic) = self.topic.get_if_exists()? else { return Ok(None) };
+        Ok(Some(self.partition_for(group, &topic)?).filter(|partition| partition.has_directory()))
     }
 
     fn partition_for(&self, group: &str, topic: &Topic) -> Result<Arc<Partition>> {
         let number = partition_for_group(group, topic.partition_count());
-        match self.failed.get(&number) {
+        match self.replay_errors_by_partition.get(&number) {
             Some(error) => Err(error.clone()),
             None => topic.partition(number).cloned(),
         }
@@ -126,11 +130,11 @@ impl OffsetsLog {
     ///
     /// The caller must not hold a lock. Altering a topic waits for topic deletions, which wait for the coordinator's
     /// lock.
-    pub(super) fn ensure_record_fits(&self, len: usize) -> Result<()> {
-        if len <= BATCH_BYTES {
+    pub(super) fn raise_size_limits_to_fit_record(&self, len: usize) -> Result<()> {
+        if len <= BATCH_SPLIT_THRESHOLD_BYTES {
             return Ok(());
         }
-        let Some(topic) = self.topic.existing()? else { return Ok(()) };
+        let Some(topic) = self.topic.get_if_exists()? else { return Ok(()) };
         let segment_bytes = (2 * len.min(RECORD_BYTES_MAX) as u64).next_power_of_two(); // leave headroom, so that not every new member alters the topic
         if topic.config().get_segment_bytes() < segment_bytes {
             self.topics.alter(OFFSETS_TOPIC, topic_config(self.durability, segment_bytes))?;
@@ -149,13 +153,13 @@ impl OffsetsLog {
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
     ) -> (Vec<Offset>, Result<()>) {
-        self.append_as(None, partition, records, synced_by_caller)
+        self.append_in_optional_transaction(None, partition, records, synced_by_caller)
     }
 
     /// Like [`append`](OffsetsLog::append), but inside the transaction of `producer` if one is given.
-    pub(super) fn append_as(
+    pub(super) fn append_in_optional_transaction(
         &self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
@@ -165,12 +169,12 @@ impl OffsetsLog {
         while !left.is_empty() {
             let mut bytes = 0;
             let fits = |record: &&CoordinatorRecord| {
-                bytes += record.len_max();
-                bytes <= BATCH_BYTES
+                bytes += record.max_encoded_len();
+                bytes <= BATCH_SPLIT_THRESHOLD_BYTES
             };
             let (batch, rest) = left.split_at(left.iter().take_while(fits).count().max(1));
             match self.append_batch(producer, partition, batch, synced_by_caller) {
-                Ok(appended) => offsets.extend(appended.base_offset..appended.end),
+                Ok(appended) => offsets.extend(appended.base_offset..appended.end_offset),
                 Err(error) => return (offsets, Err(error)),
             }
             left = rest;
@@ -180,16 +184,17 @@ impl OffsetsLog {
 
     fn append_batch(
         &self,
-        producer: Option<ProducerEpoch>,
+        producer: Option<ProducerIdAndEpoch>,
         partition: &Arc<Partition>,
         records: &[CoordinatorRecord],
         synced_by_caller: bool,
     ) -> Result<AppendInfo> {
-        partition.log()?.check_failure()?;
+        partition.log()?.check_not_failed()?;
         let now = self.clock.now();
         let mut batch = BatchBuilder::new();
-        batch.reserve(records.iter().map(CoordinatorRecord::len_max).sum());
-        let (mut key, mut value) = (Vec::with_capacity(COMMIT_BYTES), Vec::with_capacity(COMMIT_BYTES));
+        batch.reserve(records.iter().map(CoordinatorRecord::max_encoded_len).sum());
+        let (mut key, mut value) =
+            (Vec::with_capacity(TYPICAL_OFFSET_COMMIT_BYTES), Vec::with_capacity(TYPICAL_OFFSET_COMMIT_BYTES));
         for record in records {
             key.clear();
             value.clear();
@@ -209,8 +214,8 @@ impl OffsetsLog {
     }
 
     /// Creates the topic with `partitions` partitions, none of which has a directory yet, unless it exists.
-    pub(super) fn create(&self, partitions: i32) -> Result<()> {
-        self.topic.create_on_demand(partitions, None).map(drop)
+    pub(super) fn create_topic(&self, partitions: i32) -> Result<()> {
+        self.topic.get_or_create(partitions, None).map(drop)
     }
 }
 
@@ -235,15 +240,15 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
     let (mut offset, mut pass_start) = (partition.log_start()?, None);
     loop {
         let end = partition.high_watermark()?;
-        let active_base = partition.log()?.active_base();
+        let active_base = partition.log()?.active_segment_base_offset();
         if end <= offset || pass_start.is_some_and(|pass_start| active_base <= pass_start) {
-            return partition.log()?.check_end();
+            return partition.log()?.check_log_end_intact();
         }
         pass_start = Some(offset);
         topic::replay(
             partition,
             &mut offset,
-            &mut CommittedRecords(|decoded, record: &Record<'_>| apply(decoded, record.timestamp())),
+            &mut CommittedRecordVisitor(|decoded, record: &Record<'_>| apply(decoded, record.timestamp())),
         )?;
         if offset < end {
             return Ok(()); // No visible record is left.
@@ -251,41 +256,46 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
     }
 }
 
-/// Adds to `pending` the offsets that the `resumed` producers committed in transactions that are still open. Offsets
+/// Adds to `pending` the offsets that the `resumed_producer_ids` producers committed in transactions that are still open. Offsets
 /// that a later commit has replaced are skipped.
-fn replay_pending(partition: &Partition, resumed: &HashSet<i64>, pending: &mut PendingTxnOffsets) -> Result<()> {
+fn replay_pending_txn_offsets(
+    partition: &Partition,
+    resumed_producer_ids: &HashSet<i64>,
+    pending: &mut PendingTxnOffsets,
+) -> Result<()> {
     let (log, unstable) = (partition.log()?, partition.last_stable_offset()?..partition.high_watermark()?);
     let mut open = Vec::new();
     log.for_each_batch(unstable.clone(), |batch| {
-        if let Some(id) = batch.producer_id().filter(|id| resumed.contains(id))
-            && log.transaction_start(id).is_some_and(|start| start <= batch.base_offset())
+        if let Some(id) = batch.producer_id().filter(|id| resumed_producer_ids.contains(id))
+            && log.open_transaction_first_offset(id).is_some_and(|start| start <= batch.base_offset())
         {
-            open.push((batch.base_offset(), ProducerEpoch { id, epoch: batch.producer_epoch() }));
+            open.push((batch.base_offset(), ProducerIdAndEpoch { id, epoch: batch.producer_epoch() }));
         }
     })?;
     let mut found = Vec::new();
     for (offset, producer) in open {
-        let one_batch = FetchBudget { bytes_max: 0, at_least_one: true, crosses_segments: false };
+        let one_batch = FetchBudget { bytes_max: 0, at_least_one_batch: true, may_cross_segments: false };
         for record in &log.fetch(offset, one_batch)?.decode(true)? {
             found.push((record.offset(), Some(producer), decode(partition, &record)?));
         }
     }
-    let mut committed = CommittedRecords(|decoded, record: &Record<'_>| found.push((record.offset(), None, decoded)));
+    let mut committed =
+        CommittedRecordVisitor(|decoded, record: &Record<'_>| found.push((record.offset(), None, decoded)));
     topic::replay(partition, &mut { unstable.start }, &mut committed)?;
     found.sort_unstable_by_key(|(offset, ..)| *offset);
     for (_, producer, record) in found {
         match producer {
             Some(producer) => pending.add(producer, record),
-            None => pending.supersede(&record),
+            None => pending.remove_offsets_superseded_by(&record),
         }
     }
     Ok(())
 }
 
 /// Passes each record that is not part of an aborted or open transaction to a function, in decoded and in raw form.
-struct CommittedRecords<F>(F);
+struct CommittedRecordVisitor<F>(F);
 
-impl<F: FnMut(CoordinatorRecord, &Record<'_>)> Replay for CommittedRecords<F> {
+impl<F: FnMut(CoordinatorRecord, &Record<'_>)> Replay for CommittedRecordVisitor<F> {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let decoded = CoordinatorRecord::decode(record.key().unwrap_or_default(), record.value());
         decoded.map(|decoded| (self.0)(decoded, record)).map_err(|malformed| malformed.to_string())
@@ -293,7 +303,7 @@ impl<F: FnMut(CoordinatorRecord, &Record<'_>)> Replay for CommittedRecords<F> {
 
     fn fetch(&self, partition: &Partition, offset: Offset) -> Result<Fetched> {
         let bytes_max = partition.fetch_limits().bytes_max.min(SEGMENT_BYTES as usize);
-        partition.log()?.fetch_committed_so_far(offset, bytes_max)
+        partition.log()?.fetch_committed_ignoring_lso(offset, bytes_max)
     }
 }
 

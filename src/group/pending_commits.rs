@@ -14,8 +14,8 @@ use crate::types::{Offset, TopicPartition};
 /// partition of `__consumer_offsets`. If a log has failed, its commits stay queued, and the next open determines
 /// whether they were stored.
 #[derive(Debug, Default)]
-pub(super) struct UnappliedCommits {
-    queues: BTreeMap<i32, CommitQueue>,
+pub(super) struct CommitsAwaitingDurability {
+    queue_by_offsets_partition: BTreeMap<i32, CommitQueue>,
     /// Commits that wait for their transaction to end instead of for a sync.
     pub(super) transactional: PendingTxnOffsets,
 }
@@ -26,7 +26,7 @@ struct CommitQueue {
     records: VecDeque<(Offset, CoordinatorRecord)>,
 }
 
-impl UnappliedCommits {
+impl CommitsAwaitingDurability {
     /// Registers appended records with their offsets. [`Offset::MAX`] marks a record whose append failed.
     ///
     /// Commits that are already durable are applied to `machine` immediately, and the rest are queued. Appended
@@ -39,28 +39,28 @@ impl UnappliedCommits {
         now: EventTime,
     ) {
         let number = partition.name().partition();
-        let is_first = !self.queues.contains_key(&number);
-        let durable = if is_first { durable_end(partition) } else { Offset::MIN }; // earlier queued records must be applied first
+        let is_first = !self.queue_by_offsets_partition.contains_key(&number);
+        let durable = if is_first { durable_end_offset(partition) } else { Offset::MIN }; // earlier queued records must be applied first
         for (offset, record) in records {
-            self.transactional.supersede(&record);
+            self.transactional.remove_offsets_superseded_by(&record);
             let is_commit = matches!(record, CoordinatorRecord::OffsetCommit { .. });
             if offset < durable || !is_commit && offset < Offset::MAX {
                 machine.apply(record, now);
                 continue;
             }
             let queue = || CommitQueue { partition: Arc::clone(partition), records: VecDeque::new() };
-            self.queues.entry(number).or_insert_with(queue).records.push_back((offset, record));
+            self.queue_by_offsets_partition.entry(number).or_insert_with(queue).records.push_back((offset, record));
         }
     }
 
     /// Applies the queued commits that have become durable to `machine`.
-    pub(super) fn apply_durable(&mut self, machine: &mut GroupStateMachine, now: impl FnOnce() -> EventTime) {
-        if self.queues.is_empty() {
+    pub(super) fn apply_durable_commits(&mut self, machine: &mut GroupStateMachine, now: impl FnOnce() -> EventTime) {
+        if self.queue_by_offsets_partition.is_empty() {
             return;
         }
         let now = now();
-        self.queues.retain(|_, queue| {
-            let durable = durable_end(&queue.partition);
+        self.queue_by_offsets_partition.retain(|_, queue| {
+            let durable = durable_end_offset(&queue.partition);
             while queue.records.front().is_some_and(|(offset, _)| *offset < durable)
                 && let Some((_, record)) = queue.records.pop_front()
             {
@@ -71,25 +71,25 @@ impl UnappliedCommits {
     }
 
     /// Returns a handle that waits for the last queued commit of `group`, or `None` if it has none.
-    pub(super) fn last_write_of(&self, group: &str) -> Option<PendingWrite> {
+    pub(super) fn last_pending_write_of_group(&self, group: &str) -> Option<PendingWrite> {
         let is_of_group =
-            |record: &CoordinatorRecord| record.committed_partition().is_some_and(|(name, _)| name == group);
-        self.queues.values().find_map(|queue| {
+            |record: &CoordinatorRecord| record.group_and_partition_of_commit().is_some_and(|(name, _)| name == group);
+        self.queue_by_offsets_partition.values().find_map(|queue| {
             let (offset, _) = queue.records.iter().rev().find(|(_, record)| is_of_group(record))?;
             Some(PendingWrite::new(Arc::clone(&queue.partition), offset.saturating_add(1)))
         })
     }
 
     /// Returns the group and partition of each commit that has not taken effect, including those in open transactions.
-    pub(super) fn keys(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
-        let records = self.queues.values().flat_map(|queue| &queue.records);
+    pub(super) fn groups_and_partitions(&self) -> impl Iterator<Item = (&str, TopicPartition)> {
+        let records = self.queue_by_offsets_partition.values().flat_map(|queue| &queue.records);
         let transactional = self.transactional.keys().map(|(group, partition)| (group, partition.clone()));
-        records.filter_map(|(_, record)| record.committed_partition()).chain(transactional)
+        records.filter_map(|(_, record)| record.group_and_partition_of_commit()).chain(transactional)
     }
 }
 
 /// Returns the offset below which records meet the topic's durability setting, or `Offset::MIN` if the partition is
 /// offline.
-fn durable_end(partition: &Partition) -> Offset {
+fn durable_end_offset(partition: &Partition) -> Offset {
     partition.log().map_or(Offset::MIN, |log| log.high_watermark())
 }

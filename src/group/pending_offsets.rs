@@ -6,35 +6,35 @@
 use std::collections::HashMap;
 
 use super::record::CoordinatorRecord;
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
 /// The offset commits of open transactions, by group and partition. Each list has producers and their records, in log
 /// order.
 #[derive(Debug, Default)]
-pub(super) struct PendingTxnOffsets(HashMap<(String, TopicPartition), Vec<(ProducerEpoch, CoordinatorRecord)>>);
+pub(super) struct PendingTxnOffsets(HashMap<(String, TopicPartition), Vec<(ProducerIdAndEpoch, CoordinatorRecord)>>);
 
 impl PendingTxnOffsets {
     /// Adds a record that was appended in a producer's transaction, replacing that producer's earlier one for the same
     /// key.
-    pub(super) fn add(&mut self, producer: ProducerEpoch, record: CoordinatorRecord) {
-        let Some((group, partition)) = record.committed_partition() else { return };
+    pub(super) fn add(&mut self, producer: ProducerIdAndEpoch, record: CoordinatorRecord) {
+        let Some((group, partition)) = record.group_and_partition_of_commit() else { return };
         let records = self.0.entry((group.to_owned(), partition)).or_default();
         records.retain(|(other, _)| other.id != producer.id);
         records.push((producer, record));
     }
 
     /// Drops the pending offsets that the non-transactional `record` supersedes.
-    pub(super) fn supersede(&mut self, record: &CoordinatorRecord) {
+    pub(super) fn remove_offsets_superseded_by(&mut self, record: &CoordinatorRecord) {
         if !self.0.is_empty()
-            && let Some((group, partition)) = record.committed_partition()
+            && let Some((group, partition)) = record.group_and_partition_of_commit()
         {
             self.0.remove(&(group.to_owned(), partition));
         }
     }
 
     /// Ends a producer's transaction. Returns the records that take effect, which is none for an abort.
-    pub(super) fn end(&mut self, producer_id: i64, is_commit: bool) -> Vec<CoordinatorRecord> {
+    pub(super) fn end_transaction(&mut self, producer_id: i64, is_commit: bool) -> Vec<CoordinatorRecord> {
         let mut effective = Vec::new();
         self.0.retain(|_, records| {
             match records.iter().position(|(producer, _)| producer.id == producer_id) {
@@ -50,7 +50,7 @@ impl PendingTxnOffsets {
     }
 
     /// Returns each record with its producer.
-    pub(super) fn records(&self) -> impl Iterator<Item = &(ProducerEpoch, CoordinatorRecord)> {
+    pub(super) fn records(&self) -> impl Iterator<Item = &(ProducerIdAndEpoch, CoordinatorRecord)> {
         self.0.values().flatten()
     }
 

@@ -3,13 +3,15 @@
 use std::cell::LazyCell;
 use std::collections::HashMap;
 
-use super::coordinator::administration::{SHARE_PROTOCOL_TYPE, describe, fill_log_offsets, group_not_found, listing};
+use super::coordinator::administration::{
+    SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, group_not_found, listing,
+};
 use super::description::{GroupDescription, GroupListing, GroupState};
 use super::event::EventTime;
 use super::group::GroupKind;
 use super::machine::GroupStateMachine;
 use super::offsets_log::replay;
-use super::record::SharedTopic;
+use super::record::TopicWithShareState;
 use crate::config::BrokerConfig;
 use crate::error::{ErrorKind, Result};
 use crate::sync::Arc;
@@ -37,7 +39,10 @@ impl<'p> GroupsSnapshot<'p> {
         })
     }
 
-    fn read(layout: &'p DirectoryLayout, numbers: impl FnOnce(i32) -> std::ops::Range<i32>) -> Result<Self> {
+    fn read(
+        layout: &'p DirectoryLayout,
+        select_offsets_partitions: impl FnOnce(i32) -> std::ops::Range<i32>,
+    ) -> Result<Self> {
         let mut machine = GroupStateMachine::new(BrokerConfig::new());
         let count = match layout.describe(OFFSETS_TOPIC) {
             Ok(topic) => topic.partitions(),
@@ -47,7 +52,7 @@ impl<'p> GroupsSnapshot<'p> {
             Err(error) => return Err(error),
         };
         let instant = layout.clock.instant();
-        for number in numbers(count) {
+        for number in select_offsets_partitions(count) {
             let partition = layout.open_read_only(&TopicPartition::new(OFFSETS_TOPIC, number))?;
             replay(&partition, &mut |record, timestamp| machine.apply(record, EventTime { instant, timestamp }))?;
         }
@@ -57,35 +62,38 @@ impl<'p> GroupsSnapshot<'p> {
 
     /// Returns the groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
-        let names = self.machine.names();
+        let names = self.machine.group_names();
         names
             .iter()
-            .filter_map(|name| Some(with_unknown_share_state(listing(name, self.machine.group(name)?))))
+            .filter_map(|name| Some(mark_share_group_state_unknown(listing(name, self.machine.group(name)?))))
             .collect()
     }
 
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         let group = self.machine.group(name).ok_or_else(|| group_not_found(name))?;
-        let names = LazyCell::new(|| self.layout.names_by_id().unwrap_or_default());
+        let names = LazyCell::new(|| self.layout.topic_names_by_id().unwrap_or_default());
         let mut description = describe(name, group, &names);
-        description.listing = with_unknown_share_state(description.listing);
+        description.listing = mark_share_group_state_unknown(description.listing);
         for offset in &mut description.offsets {
-            fill_log_offsets(offset, self.layout.open_read_only(&offset.partition));
+            fill_log_start_and_end_offsets(offset, self.layout.open_read_only(&offset.partition));
         }
         Ok(description)
     }
 
     /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
-        let names = LazyCell::new(|| self.layout.names_by_id().unwrap_or_default());
+        let names = LazyCell::new(|| self.layout.topic_names_by_id().unwrap_or_default());
         let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::new();
         let listed = self.list().into_iter().filter(|listing| listing.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = listed.filter_map(|listing| {
             let mut group = describe(&listing.group, self.machine.group(&listing.group)?, &names);
             for offset in &mut group.offsets {
                 let open = || self.layout.open_read_only(&offset.partition);
-                fill_log_offsets(offset, opened.entry(offset.partition.clone()).or_insert_with(open).clone());
+                fill_log_start_and_end_offsets(
+                    offset,
+                    opened.entry(offset.partition.clone()).or_insert_with(open).clone(),
+                );
             }
             Some(group)
         });
@@ -103,16 +111,16 @@ impl<'p> GroupsSnapshot<'p> {
     /// # Errors
     ///
     /// `GroupIdNotFound` if `name` is not a share group.
-    pub(crate) fn shared_topics(&self, name: &str) -> Result<&[SharedTopic]> {
+    pub(crate) fn topics_with_share_state(&self, name: &str) -> Result<&[TopicWithShareState]> {
         match self.machine.group(name).map(|group| &group.kind) {
-            Some(GroupKind::Share(group)) => Ok(group.shared_topics()),
+            Some(GroupKind::Share(group)) => Ok(group.topics_with_share_state()),
             _ => Err(group_not_found(name)),
         }
     }
 }
 
 /// Sets the state of a share group to `Unknown`, because its members are not stored in the log.
-fn with_unknown_share_state(listing: GroupListing) -> GroupListing {
+fn mark_share_group_state_unknown(listing: GroupListing) -> GroupListing {
     let state = if listing.protocol_type == SHARE_PROTOCOL_TYPE { GroupState::Unknown } else { listing.state };
     GroupListing { state, ..listing }
 }

@@ -54,7 +54,7 @@ pub(super) struct ErrorCollector {
     /// The most recent connection error. It is cleared by a successful metadata request or a new transaction.
     pub(super) connection_error: Mutex<Option<String>>,
     /// Number of log lines received. A poll that handles a log line returns `None`, even if more events are queued.
-    log_lines: AtomicU64,
+    log_line_count: AtomicU64,
 }
 
 impl ClientContext for ErrorCollector {
@@ -63,7 +63,7 @@ impl ClientContext for ErrorCollector {
     /// `[thrd:host:1/bootstrap]: host:1/bootstrap: Connect to ipv4#127.0.0.1:1 failed: Connection refused (after 0ms in state ..)`
     fn log(&self, level: RDKafkaLogLevel, kind: &str, text: &str) {
         tracing::debug!(?level, "librdkafka: {text}");
-        self.log_lines.fetch_add(1, Ordering::Relaxed);
+        self.log_line_count.fetch_add(1, Ordering::Relaxed);
         if kind == "FAIL" {
             let text = text.split_once("]: ").map_or(text, |(_, text)| text);
             let text = text.split(" (after ").next().unwrap_or(text);
@@ -136,7 +136,7 @@ impl ClusterAdmin {
     /// starts with "could not {operation}".
     pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // Connection errors are delivered by polling. Drain the queue to get the most recent one.
-        let lines = || self.consumer.context().log_lines.load(Ordering::Relaxed);
+        let lines = || self.consumer.context().log_line_count.load(Ordering::Relaxed);
         loop {
             let before = lines();
             if !matches!(self.consumer.poll(Duration::ZERO), Some(Err(_))) && before == lines() {
@@ -193,13 +193,13 @@ impl ClusterAdmin {
 
     /// Returns those settings of a cluster topic that also apply to local topics.
     pub(super) fn topic_config(&self, name: &str) -> ClusterResult<TopicConfig> {
-        Self::parse_topic_config(&self.settings(name)?)
+        Self::parse_topic_config(&self.describe_topic_config_with_retry(name)?)
     }
 
     /// Returns a topic's settings without retrying, or the defaults if the cluster does not disclose them. Returns
     /// `None` if the topic no longer exists.
     pub(super) fn topic_config_or_default(&self, name: &str) -> ClusterResult<Option<TopicConfig>> {
-        match self.describe(name) {
+        match self.describe_topic_config_once(name) {
             Ok(entries_by_key) if !entries_by_key.is_empty() => Self::parse_topic_config(&entries_by_key).map(Some),
             _ if matches!(self.partition_count(name), Ok(None)) => Ok(None),
             described => described.map(|_| Some(TopicConfig::new())),
@@ -207,7 +207,7 @@ impl ClusterAdmin {
     }
 
     fn parse_topic_config(entries_by_key: &HashMap<String, String>) -> ClusterResult<TopicConfig> {
-        const KEYS: [&str; 6] = [
+        const COPIED_TOPIC_CONFIG_KEYS: [&str; 6] = [
             "cleanup.policy",
             "max.message.bytes",
             "message.timestamp.type",
@@ -215,22 +215,23 @@ impl ClusterAdmin {
             "retention.ms",
             "segment.ms",
         ];
-        let settings = KEYS.iter().filter_map(|key| Some((*key, entries_by_key.get(*key)?.as_str())));
+        let settings =
+            COPIED_TOPIC_CONFIG_KEYS.iter().filter_map(|key| Some((*key, entries_by_key.get(*key)?.as_str())));
         TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
     }
 
     /// Returns the timestamp of the first record at or after `offset`. The caller must have exclusive use of the
     /// consumer.
     pub(super) fn timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> ClusterResult<Timestamp> {
-        let classify_error = |error: KafkaError| self.classify_error("read a record", &error);
+        let to_failure = |error: KafkaError| self.classify_error("read a record", &error);
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(classify_error)?;
-        self.consumer.assign(&list).map_err(classify_error)?;
+            .map_err(to_failure)?;
+        self.consumer.assign(&list).map_err(to_failure)?;
         let found = match self.consumer.poll(REQUEST_TIMEOUT) {
             Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(NO_TIMESTAMP),
-            Some(Err(error)) => Err(classify_error(error)),
+            Some(Err(error)) => Err(to_failure(error)),
             None => Err(ClusterFailure::Transient(cluster_error("timed out while reading a record", true))),
         };
         self.unassign()?;
@@ -245,12 +246,12 @@ impl ClusterAdmin {
         offset: Offset,
         record: &Record<'_>,
     ) -> ClusterResult<Option<bool>> {
-        let classify_error = |error: KafkaError| self.classify_error("compare a record", &error);
+        let to_failure = |error: KafkaError| self.classify_error("compare a record", &error);
         let mut assignment = TopicPartitionList::new();
         assignment
             .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
-            .map_err(classify_error)?;
-        self.consumer.assign(&assignment).map_err(classify_error)?;
+            .map_err(to_failure)?;
+        self.consumer.assign(&assignment).map_err(to_failure)?;
         let is_same = match self.consumer.poll(REQUEST_TIMEOUT) {
             None => {
                 return Err(ClusterFailure::Transient(cluster_error(
@@ -260,7 +261,7 @@ impl ClusterAdmin {
             }
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
-                let found = found.map_err(classify_error)?;
+                let found = found.map_err(to_failure)?;
                 let time = found.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
                 let local = (record.timestamp(), record.key(), record.value());
                 (found.offset() == offset).then(|| local == (time, found.key(), found.payload()))
@@ -275,7 +276,7 @@ impl ClusterAdmin {
         if let Some(existing) = self.partition_count(name)? {
             return Ok(existing);
         }
-        if self.create(name, partition_count, config)? {
+        if self.create_topic(name, partition_count, config)? {
             Ok(partition_count)
         } else {
             Ok(self.partition_count(name)?.unwrap_or(partition_count))
@@ -283,7 +284,7 @@ impl ClusterAdmin {
     }
 
     /// Creates a topic. Returns `false` if it already exists.
-    pub(super) fn create(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<bool> {
+    pub(super) fn create_topic(&self, name: &str, partition_count: i32, config: &TopicConfig) -> ClusterResult<bool> {
         // Pass only settings that every Kafka cluster supports. The retention settings must be included: replicated
         // records keep their timestamps, so a shorter default retention on the cluster would delete them on arrival.
         let kept = ["cleanup.policy", "max.message.bytes", "message.timestamp.type", "retention.bytes", "retention.ms"];
@@ -316,7 +317,7 @@ impl ClusterAdmin {
         let _ = retry_until(REQUEST_TIMEOUT, |_| self.partition_count(name), |found| !matches!(found, Ok(None)));
     }
 
-    pub(super) fn delete(&self, name: &str) -> ClusterResult<()> {
+    pub(super) fn delete_topic(&self, name: &str) -> ClusterResult<()> {
         let options =
             AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
         let deleted = pollster::block_on(self.admin.delete_topics(&[name], &options));
@@ -327,10 +328,10 @@ impl ClusterAdmin {
     }
 
     /// Returns all settings of a topic, retrying briefly while the response is empty.
-    pub(super) fn settings(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+    pub(super) fn describe_topic_config_with_retry(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
         let found = retry_until(
             STALE_METADATA_TIMEOUT,
-            |_| self.describe(name),
+            |_| self.describe_topic_config_once(name),
             |found| !found.as_ref().is_ok_and(HashMap::is_empty),
         )?;
         if found.is_empty() {
@@ -345,7 +346,7 @@ impl ClusterAdmin {
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops
     /// that error.
-    fn describe(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
+    fn describe_topic_config_once(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
         let (topic, options) =
             (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT)));
         let described = pollster::block_on(self.admin.describe_configs([&topic], &options));

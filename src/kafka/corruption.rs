@@ -14,11 +14,11 @@ use crate::error::{Error, ErrorKind};
 use crate::types::{Offset, TopicPartition};
 
 /// Returns whether `error` reports a batch that the client or the broker cannot read.
-pub(super) fn is_unreadable(error: &KafkaError) -> bool {
-    reason(error).is_some()
+pub(super) fn is_unreadable_batch_error(error: &KafkaError) -> bool {
+    corruption_reason(error).is_some()
 }
 
-fn reason(error: &KafkaError) -> Option<&'static str> {
+fn corruption_reason(error: &KafkaError) -> Option<&'static str> {
     let KafkaError::MessageConsumption(code) = error else { return None };
     match code {
         RDKafkaErrorCode::BadMessage => Some("the cluster sent a batch with a wrong checksum or structure"),
@@ -45,7 +45,7 @@ impl ClusterAdmin {
                 Err(ClusterFailure::Transient(cluster_error("timed out while checking a batch for corruption", true)))
             }
             Some(Ok(_) | Err(KafkaError::PartitionEOF(_))) => Ok(None),
-            Some(Err(error)) => match reason(&error).map(str::to_owned) {
+            Some(Err(error)) => match corruption_reason(&error).map(str::to_owned) {
                 Some(reason) => {
                     Ok(Some(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition)))
                 }

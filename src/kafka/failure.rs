@@ -2,7 +2,7 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::corruption::is_unreadable;
+use super::corruption::is_unreadable_batch_error;
 use crate::error::{Error, ErrorKind};
 
 /// A failed cluster operation, classified by how the mirror should react.
@@ -81,7 +81,7 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
         TransactionalIdAuthorizationFailed,
         UnsupportedFeature,
     ];
-    if is_unreadable(error) {
+    if is_unreadable_batch_error(error) {
         return ClusterFailure::Permanent(cluster_error(
             format!("could not {operation}: a batch is corrupt or unreadable: {error}"),
             false,

@@ -82,7 +82,7 @@ impl TimerThread {
         let timer = Arc::<Timer>::default();
         let deadlines = Deadlines::new(&timer);
         let own = Arc::clone(&timer);
-        timer.start();
+        timer.mark_thread_started();
         spawn("thalweg-kafka-timer", move || own.run(&SystemClock))?;
         Ok(TimerThread { timer, deadlines })
     }

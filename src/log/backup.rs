@@ -23,12 +23,12 @@ use super::flush::checkpoint::Checkpoint;
 use super::log::Log;
 use super::producer::snapshot::{encode_snapshot, snapshot_name};
 use super::producer::state::ProducerStates;
-use super::producer::txn_index::copy_aborted_index;
+use super::producer::txn_index::copy_txn_index;
 use super::recovery::decision::DamageClassifier;
 use super::recovery::quarantine::copy_file;
 use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
-use crate::segment::{ScanOffsets, Segment, SegmentEnd, SegmentFile, scan_valid_prefix, segment_path};
+use crate::segment::{ExpectedOffsets, Segment, SegmentEnd, SegmentFile, scan_valid_prefix, segment_path};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset};
@@ -40,9 +40,9 @@ const COPY_CHUNK_BYTES: FilePos = 1 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BackupStats {
     /// Number of segments that were hard-linked.
-    pub(crate) linked: usize,
+    pub(crate) linked_segments: usize,
     /// Number of segments that were copied.
-    pub(crate) copied: usize,
+    pub(crate) copied_segments: usize,
     /// Bytes of record batches in the hard-linked segments.
     pub(crate) linked_bytes: u64,
     /// Bytes of record batches in the copied segments.
@@ -56,12 +56,12 @@ impl Log {
     /// # Errors
     ///
     /// The error that made this log fail, because the content of its files is then unknown, or an I/O error.
-    pub(crate) fn copy_to(&self, target: &Path) -> Result<BackupStats> {
-        self.check_failure()?;
-        let _copying = self.copying.lock();
-        self.seal_rolled()?;
+    pub(crate) fn back_up_to(&self, target: &Path) -> Result<BackupStats> {
+        self.check_not_failed()?;
+        let _copying = self.backup_lock.lock();
+        self.seal_rolled_segments()?;
         let recovery_point = self.checkpointer.recovery_point();
-        self.copy_latest(self.view.load_full(), recovery_point, target)
+        self.back_up_with_retry(self.view.load_full(), recovery_point, target)
     }
 
     /// Verifies every batch of the copy of a log in `dir`. `source` is the directory of the original, which the error names.
@@ -69,22 +69,33 @@ impl Log {
     /// # Errors
     ///
     /// `CorruptRecord` at the first batch that is corrupt or missing, or an error of the operating system.
-    pub(crate) fn verify_copy(disk: &dyn Disk, dir: &Path, source: &Path) -> Result<()> {
+    pub(crate) fn verify_backup(disk: &dyn Disk, dir: &Path, source: &Path) -> Result<()> {
         let io_error = |error| Error::io("verify the backup in", dir, error);
         let checkpoint = Checkpoint::load(disk, dir).map_err(io_error)?.0;
-        let judge = DamageClassifier(checkpoint);
-        let mut bases: Vec<_> =
-            disk.names(dir).map_err(io_error)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
+        let classifier = DamageClassifier(checkpoint);
+        let mut bases: Vec<_> = disk
+            .names(dir)
+            .map_err(io_error)?
+            .iter()
+            .filter_map(|name| SegmentFile::Log.parse_base_offset(name))
+            .collect();
         bases.sort_unstable();
-        for (index, base) in bases.iter().copied().enumerate().skip(judge.count_below_start(bases.iter().copied())) {
+        for (index, base) in
+            bases.iter().copied().enumerate().skip(classifier.count_segments_below_log_start(bases.iter().copied()))
+        {
             let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read).map_err(io_error)?;
             let len = FilePos::try_from(file.len().map_err(io_error)?).unwrap_or(FilePos::MAX);
-            let offsets = ScanOffsets { base, from: base, gaps_below: judge.gaps_below() };
+            let offsets = ExpectedOffsets {
+                segment_base_offset: base,
+                first_batch_offset: base,
+                offset_gaps_allowed_below: classifier.offset_gaps_allowed_below(),
+            };
             let scan = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {}).map_err(io_error)?;
-            let (offset, next) = (scan.next_offset, bases.get(index + 1).copied().unwrap_or(judge.guaranteed_end()));
+            let (offset, next) =
+                (scan.next_offset, bases.get(index + 1).copied().unwrap_or(classifier.checkpointed_end_offset()));
             let damage = match scan.damage {
                 Some(damage) => damage.to_string(),
-                None if judge.is_valid_successor(offset, next) => continue,
+                None if classifier.is_valid_next_segment_base(offset, next) => continue,
                 None => format!("the segment ends at offset {offset}, but it should end at offset {next}"),
             };
             let reason = format!(
@@ -101,9 +112,14 @@ impl Log {
 
     /// Backs up the segments of `view`, and retries with the current list if retention has deleted some of them. Each
     /// retry starts at a later offset, so the loop terminates.
-    fn copy_latest(&self, mut view: Arc<SegmentList>, recovery_point: Offset, target: &Path) -> Result<BackupStats> {
+    fn back_up_with_retry(
+        &self,
+        mut view: Arc<SegmentList>,
+        recovery_point: Offset,
+        target: &Path,
+    ) -> Result<BackupStats> {
         loop {
-            let copied = self.copy_view(&view, recovery_point, target);
+            let copied = self.back_up_segment_list(&view, recovery_point, target);
             let latest = self.view.load_full();
             let first_base = |view: &SegmentList| view.segments().first().map(|segment| segment.base());
             match copied {
@@ -118,8 +134,8 @@ impl Log {
         }
     }
 
-    fn copy_view(&self, view: &SegmentList, recovery_point: Offset, target: &Path) -> Result<BackupStats> {
-        let (end_base, end) = backup_end(view);
+    fn back_up_segment_list(&self, view: &SegmentList, recovery_point: Offset, target: &Path) -> Result<BackupStats> {
+        let (end_base, end) = last_backup_segment_and_end(view);
         let first_base = view.segments().first().map_or(end_base, |segment| segment.base());
         let log_start = self.log_start().min(end.offset).max(first_base);
         let count = view.segments().partition_point(|segment| segment.base() <= end_base);
@@ -128,14 +144,14 @@ impl Log {
         let mut copied = BackupStats::default();
         for (index, segment) in segments.iter().enumerate() {
             let may_link = segments.get(index + 1).is_some_and(|next| next.base() <= recovery_point);
-            let len = if segment.base() == end_base { end.file_pos } else { segment.visible().file_pos };
+            let len = if segment.base() == end_base { end.file_pos } else { segment.visible_end().file_pos };
             self.copy_segment(segment, len, target, may_link, &mut copied)
-                .and_then(|()| copy_aborted_index(&self.context, segment.base(), end.offset, target))
+                .and_then(|()| copy_txn_index(&self.context, segment.base(), end.offset, target))
                 .map_err(|error| {
                     Error::io("copy the segment", &segment.path(), error).in_partition(self.partition())
                 })?;
         }
-        self.copy_snapshot(target, first_base, end.offset).map_err(|error| {
+        self.copy_producer_snapshot(target, first_base, end.offset).map_err(|error| {
             Error::io("copy the producer snapshot to", target, error).in_partition(self.partition())
         })?;
         self.write_backup_checkpoint(target, log_start, end_base, end)
@@ -149,17 +165,17 @@ impl Log {
         len: FilePos,
         target: &Path,
         may_link: bool,
-        copied: &mut BackupStats,
+        stats: &mut BackupStats,
     ) -> io::Result<()> {
         let disk = &*self.context.disk;
         let to = segment_path(target, segment.base(), SegmentFile::Log);
-        if may_link && link(disk, &segment.path(), &to, len)? {
-            copied.linked += 1;
-            copied.linked_bytes += u64::from(len);
+        if may_link && try_hard_link_segment(disk, &segment.path(), &to, len)? {
+            stats.linked_segments += 1;
+            stats.linked_bytes += u64::from(len);
         } else {
-            copy_content(disk, segment, len, &to)?;
-            copied.copied += 1;
-            copied.copied_bytes += u64::from(len);
+            copy_segment_bytes(disk, segment, len, &to)?;
+            stats.copied_segments += 1;
+            stats.copied_bytes += u64::from(len);
         }
         if may_link {
             for index in [SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
@@ -176,9 +192,9 @@ impl Log {
     /// rebuilt by replaying the batches. If the log has producers but no such snapshot, this writes an empty snapshot
     /// at `first_base`, which forces a replay of the whole log. The snapshot is not synced: its directory entry becomes
     /// durable with the backup's checkpoint, and its checksum detects torn content.
-    fn copy_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
+    fn copy_producer_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
         let disk = &*self.context.disk;
-        let (newest, is_needed) = self.writer.lock().producers().snapshot_for_backup(first_base, end);
+        let (newest, is_needed) = self.writer.lock().producers().backup_snapshot_offset_and_is_needed(first_base, end);
         if let Some(offset) = newest {
             let [from, to] = [&*self.context.dir, target].map(|dir| dir.join(snapshot_name(offset)));
             if copy_file(disk, &from, &to)? {
@@ -197,11 +213,11 @@ impl Log {
         let checkpoint = Checkpoint {
             recovery_point: end.offset,
             log_start,
-            cleaner_offset: self.cleaner_state.offset().min(end.offset),
-            gaps_below: self.gaps_below().min(end.offset),
+            cleaner_offset: self.cleaner_state.first_dirty_offset().min(end.offset),
+            offset_gaps_allowed_below: self.offset_gaps_allowed_below().min(end.offset),
             log_end: end.offset,
-            active_base: base,
-            active_size: end.file_pos,
+            active_segment_base_offset: base,
+            active_segment_size: end.file_pos,
         };
         checkpoint.store(&*self.context.disk, dir)
     }
@@ -211,8 +227,8 @@ impl Log {
 ///
 /// If an empty segment starts at the high watermark, it becomes the last one: after an offset gap, only its file name
 /// records the log end offset.
-fn backup_end(view: &SegmentList) -> (Offset, SegmentEnd) {
-    let (base, end) = view.high_watermark();
+fn last_backup_segment_and_end(view: &SegmentList) -> (Offset, SegmentEnd) {
+    let (base, end) = view.high_watermark_segment_and_end();
     let has_next = view.segments().iter().any(|segment| base < segment.base() && segment.base() == end.offset);
     if has_next { (end.offset, SegmentEnd { offset: end.offset, file_pos: 0 }) } else { (base, end) }
 }
@@ -221,7 +237,7 @@ fn backup_end(view: &SegmentList) -> (Offset, SegmentEnd) {
 fn remove_segments(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let files = [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex];
     for name in disk.names(dir)? {
-        if files.iter().any(|file| file.base_of(&name).is_some()) {
+        if files.iter().any(|file| file.parse_base_offset(&name).is_some()) {
             disk.remove_file(&dir.join(name))?;
         }
     }
@@ -230,7 +246,7 @@ fn remove_segments(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Hard-links a segment file; the link is durable once the directory is synced. Returns `false` if linking fails, or if
 /// `from` no longer names a file of `len` bytes.
-fn link(disk: &dyn Disk, from: &Path, to: &Path, len: FilePos) -> io::Result<bool> {
+fn try_hard_link_segment(disk: &dyn Disk, from: &Path, to: &Path, len: FilePos) -> io::Result<bool> {
     if disk.hard_link(from, to).is_err() {
         return Ok(false); // another file system, or deleted: the caller falls back to copying
     }
@@ -245,7 +261,7 @@ fn link(disk: &dyn Disk, from: &Path, to: &Path, len: FilePos) -> io::Result<boo
 
 /// Copies the first `len` bytes of a segment, even if its file has been unlinked. The copy is durable once the
 /// directory is synced.
-fn copy_content(disk: &dyn Disk, segment: &Arc<Segment>, len: FilePos, to: &Path) -> io::Result<()> {
+fn copy_segment_bytes(disk: &dyn Disk, segment: &Arc<Segment>, len: FilePos, to: &Path) -> io::Result<()> {
     if len == 0 {
         return disk.open(to, OpenMode::Create)?.sync(SyncPoint::Backup); // there is nothing to map
     }
@@ -274,12 +290,12 @@ mod tests {
             partition: TopicPartition::new("t", 0),
             dir: dir.into(),
             disk: Arc::new(RealDisk::default()),
-            usage: Arc::default(),
-            reserve: Arc::default(),
-            uses_reserve: false,
+            disk_usage: Arc::default(),
+            disk_space_reserve: Arc::default(),
+            may_use_disk_space_reserve: false,
             open_files: OpenFiles::new(4, 4),
             config: TopicConfig::new().internal_segment_bytes(300),
-            gaps_below: Offset::MAX,
+            offset_gaps_allowed_below: Offset::MAX,
         };
         Log::open(context, LastShutdown::Close).unwrap().0
     }
@@ -298,14 +314,15 @@ mod tests {
         let (view, recovery_point) = (log.view.load_full(), log.checkpointer.recovery_point());
         std::fs::write(segment_path(target.path(), 0, SegmentFile::Log), "left by the first attempt").unwrap();
         log.delete_records(20, 0).unwrap();
-        assert!(log.copy_view(&view, recovery_point, target.path()).unwrap_err().is_not_found());
-        let copied = log.copy_latest(view, recovery_point, target.path()).unwrap();
-        assert!(copied.linked > 0, "{copied:?}");
+        assert!(log.back_up_segment_list(&view, recovery_point, target.path()).unwrap_err().is_not_found());
+        let copied = log.back_up_with_retry(view, recovery_point, target.path()).unwrap();
+        assert!(copied.linked_segments > 0, "{copied:?}");
         let copy = open(target.path());
         assert_eq!((copy.log_start(), copy.log_end()), (20, 30));
         assert!(!segment_path(target.path(), 0, SegmentFile::Log).exists());
-        let error = log.copy_view(&log.view.load_full(), recovery_point, Path::new("/nowhere/at/all")).unwrap_err();
+        let error =
+            log.back_up_segment_list(&log.view.load_full(), recovery_point, Path::new("/nowhere/at/all")).unwrap_err();
         assert!(error.is_not_found(), "{error}");
-        log.copy_to(Path::new("/nowhere/at/all")).unwrap_err(); // must not retry forever
+        log.back_up_to(Path::new("/nowhere/at/all")).unwrap_err(); // must not retry forever
     }
 }

@@ -5,7 +5,8 @@
 use std::ops::Range;
 
 use super::clean::{
-    self, CleanableRange, Cleaner, CleanerMemory, CleanerStats, CleanerThrottle, ReclaimUrgency, UnfinishedOffsets,
+    self, CleanableRange, Cleaner, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency,
+    UnfinishedJobOffsets,
 };
 use super::flush::group_commit::SyncLeader;
 use super::log::Log;
@@ -25,67 +26,67 @@ impl Log {
 
     /// Joins or leads a group commit, and waits for its fsync.
     ///
-    /// See [`GroupCommit::commit_group`](super::flush::group_commit::GroupCommit::commit_group).
+    /// See [`GroupCommit::join_and_wait_for_sync`](super::flush::group_commit::GroupCommit::join_and_wait_for_sync).
     #[inline]
-    pub(crate) fn commit_group(
+    pub(crate) fn join_group_commit(
         &self,
         target: Option<Offset>,
         write: impl FnOnce(),
-        delegate: impl FnOnce() -> bool,
+        try_hand_off_next_sync: impl FnOnce() -> bool,
     ) -> Result<()> {
-        self.group_commit.commit_group(self, target, write, delegate)
+        self.group_commit.join_and_wait_for_sync(self, target, write, try_hand_off_next_sync)
     }
 
     /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
     #[inline]
-    pub(crate) fn try_lead_sync(&self) -> Option<SyncLeader<'_>> {
-        self.group_commit.try_lead(self)
+    pub(crate) fn try_become_sync_leader(&self) -> Option<SyncLeader<'_>> {
+        self.group_commit.try_become_sync_leader(self)
     }
 
     /// Becomes the sync leader of the group that is waiting for the next fsync, if there is one.
     #[inline]
-    pub(crate) fn take_over_sync(&self) -> Option<SyncLeader<'_>> {
-        self.group_commit.take_over(self)
+    pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
+        self.group_commit.take_over_as_sync_leader(self)
     }
 
     /// Returns whether a group of threads is waiting for the next fsync to start.
     #[cfg(test)]
-    pub(crate) fn has_waiting_sync_group(&self) -> bool {
-        self.group_commit.has_waiting_group()
+    pub(crate) fn has_threads_waiting_for_sync(&self) -> bool {
+        self.group_commit.has_threads_waiting_for_sync()
     }
 
     /// Syncs the logs of all `leaders` concurrently, and returns one result for each, in the same order.
     #[inline]
-    pub(crate) fn sync_together(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
-        SyncLeader::sync_together(leaders)
+    pub(crate) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
+        SyncLeader::sync_concurrently(leaders)
     }
 
     /// Syncs and indexes the rolled segments, and advances the recovery point.
     ///
-    /// See [`Checkpointer::seal_rolled`](super::flush::seal::Checkpointer::seal_rolled) for the errors.
+    /// See [`Checkpointer::seal_rolled_segments`](super::flush::seal::Checkpointer::seal_rolled_segments) for the errors.
     #[inline]
-    pub(crate) fn seal_rolled(&self) -> Result<()> {
-        self.checkpointer.seal_rolled(self)
+    pub(crate) fn seal_rolled_segments(&self) -> Result<()> {
+        self.checkpointer.seal_rolled_segments(self)
     }
 
-    /// Returns whether rolled segments are waiting for [`seal_rolled`](Log::seal_rolled).
+    /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
     #[inline]
-    pub(crate) fn has_unsealed(&self) -> bool {
-        self.checkpointer.has_unsealed(self)
+    pub(crate) fn has_unsealed_rolled_segments(&self) -> bool {
+        self.checkpointer.has_unsealed_rolled_segments(self)
     }
 
     /// Syncs the log and writes a checkpoint if enough was appended since the last one.
     ///
-    /// See [`Checkpointer::checkpoint`](super::flush::seal::Checkpointer::checkpoint).
+    /// See [`Checkpointer::checkpoint_if_due`](super::flush::seal::Checkpointer::checkpoint_if_due).
     #[inline]
-    pub(crate) fn checkpoint(&self) -> Result<()> {
-        self.checkpointer.checkpoint(self)
+    pub(crate) fn checkpoint_if_due(&self) -> Result<()> {
+        self.checkpointer.checkpoint_if_due(self)
     }
 
     /// Returns whether the log has data from a killed process that has not yet been verified to be on disk.
     #[inline]
     pub(crate) fn has_unverified_tail(&self) -> bool {
-        self.unverified_tail.is_pending()
+        self.unverified_tail.is_verification_pending()
     }
 
     /// Returns whether another thread is verifying the data from a killed process, which can take seconds.
@@ -110,16 +111,16 @@ impl Log {
 
     /// Returns the first segment if it may be evicted.
     ///
-    /// See [`Retention::oldest_segment`](super::retention::delete_segments::Retention::oldest_segment).
+    /// See [`Retention::oldest_evictable_segment`](super::retention::delete_segments::Retention::oldest_evictable_segment).
     #[inline]
-    pub(crate) fn oldest_segment(&self, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
-        self.retention.oldest_segment(self, is_active, now)
+    pub(crate) fn oldest_evictable_segment(&self, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
+        self.retention.oldest_evictable_segment(self, is_active, now)
     }
 
-    /// Deletes a segment that [`oldest_segment`](Log::oldest_segment) returned, unless it has been deleted since.
+    /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since.
     #[inline]
-    pub(crate) fn remove_oldest(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
-        self.retention.remove_oldest(self, oldest, now)
+    pub(crate) fn remove_oldest_segment(&self, oldest: OldestSegment, now: Timestamp) -> Result<RetentionStats> {
+        self.retention.remove_oldest_segment(self, oldest, now)
     }
 
     /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
@@ -131,8 +132,8 @@ impl Log {
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
     /// retention deletes nothing beyond that offset.
     #[inline]
-    pub(crate) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
-        self.retention.record_share_progress(unfinished);
+    pub(crate) fn record_share_group_progress(&self, unfinished: &UnfinishedJobOffsets) {
+        self.retention.record_share_group_progress(unfinished);
     }
 
     /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
@@ -143,14 +144,14 @@ impl Log {
 
     /// Returns the number of times that a share group has started or been reset on this log.
     #[inline]
-    pub(crate) fn share_rewinds(&self) -> u64 {
-        self.retention.share_rewinds()
+    pub(crate) fn share_group_reset_count(&self) -> u64 {
+        self.retention.share_group_reset_count()
     }
 
     /// Returns the range that compaction may clean at `now`, or `None` if the log is not compacted or not writable.
     #[inline]
-    pub(crate) fn cleanable(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
-        clean::cleanable(self, now)
+    pub(crate) fn cleanable_range(&self, now: Timestamp) -> Result<Option<CleanableRange>> {
+        clean::cleanable_range(self, now)
     }
 
     /// Compacts the log, unless cleaning has been stopped.
@@ -159,30 +160,30 @@ impl Log {
     #[inline]
     pub(crate) fn clean(
         &self,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         now: Timestamp,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<CleanerStats> {
-        Cleaner::begin(self).map_or(Ok(CleanerStats::default()), |cleaner| cleaner.clean(memory, now, throttle))
+        Cleaner::acquire(self).map_or(Ok(CleanerStats::default()), |cleaner| cleaner.clean(memory, now, throttle))
     }
 
     /// Rewrites a queue's segments without their finished jobs, and returns the bytes freed.
     ///
-    /// See [`clean::remove_finished`].
+    /// See [`clean::remove_finished_jobs`].
     #[inline]
-    pub(crate) fn remove_finished(
+    pub(crate) fn remove_finished_jobs(
         &self,
-        unfinished: &UnfinishedOffsets,
-        urgency: ReclaimUrgency,
+        unfinished: &UnfinishedJobOffsets,
+        urgency: SpaceReclaimUrgency,
         now: Timestamp,
     ) -> Result<u64> {
-        clean::remove_finished(self, unfinished, urgency, now)
+        clean::remove_finished_jobs(self, unfinished, urgency, now)
     }
 
-    /// Drops the state of producers that have been idle for at least `limit` milliseconds, and returns their number.
+    /// Drops the state of producers that have been idle for at least `idle_ms` milliseconds, and returns their number.
     #[inline]
-    pub(crate) fn expire_producers(&self, now: Timestamp, limit: i64) -> usize {
-        self.writer.lock().producers().expire_producers(now, limit)
+    pub(crate) fn expire_producers(&self, now: Timestamp, idle_ms: i64) -> usize {
+        self.writer.lock().producers().expire_producers(now, idle_ms)
     }
 
     /// Returns the state of every known producer, sorted by producer id.
@@ -193,8 +194,8 @@ impl Log {
 
     /// Returns the producer state as the entries that a snapshot would contain.
     #[cfg(test)]
-    pub(crate) fn known_producers(&self) -> Vec<super::ProducerEntry> {
-        self.writer.lock().producers().known_producers(self)
+    pub(crate) fn producer_snapshot_entries(&self) -> Vec<super::ProducerEntry> {
+        self.writer.lock().producers().snapshot_entries(self)
     }
 
     /// Registers a transaction that an earlier process left open, so that it holds back the last stable offset.
@@ -205,19 +206,19 @@ impl Log {
 
     /// Returns the first offset of the producer's transaction, unless its marker has been appended.
     #[inline]
-    pub(crate) fn transaction_start(&self, producer_id: i64) -> Option<Offset> {
-        self.open_transactions.transaction_start(producer_id)
+    pub(crate) fn open_transaction_first_offset(&self, producer_id: i64) -> Option<Offset> {
+        self.open_transactions.open_transaction_first_offset(producer_id)
     }
 
     /// Returns the producers whose transactions hold back the last stable offset.
     #[inline]
-    pub(crate) fn unstable_producers(&self) -> Vec<i64> {
-        self.open_transactions.unstable_producers(self)
+    pub(crate) fn producers_holding_back_lso(&self) -> Vec<i64> {
+        self.open_transactions.producers_holding_back_lso(self)
     }
 
     /// Returns whether no record of the producer's open transaction is missing or corrupt within `offsets`.
     #[inline]
-    pub(crate) fn has_transaction_records(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
-        self.open_transactions.has_transaction_records(self, producer_id, offsets)
+    pub(crate) fn is_open_transaction_intact(&self, producer_id: i64, offsets: Range<Offset>) -> Result<bool> {
+        self.open_transactions.is_open_transaction_intact(self, producer_id, offsets)
     }
 }

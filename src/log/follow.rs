@@ -19,11 +19,11 @@ use std::io;
 
 use super::flush::checkpoint::Checkpoint;
 use super::log::{Log, LogContext, RecoveredState};
-use super::recovery::swap_files::LeftoverPlan;
+use super::recovery::swap_files::SwapRecoveryPlan;
 use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::{
-    SWAP, ScanOffsets, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
+    ExpectedOffsets, SWAP_SUFFIX, Segment, SegmentEnd, SegmentFile, SegmentFollower, scan_valid_prefix, with_suffix,
 };
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
@@ -31,13 +31,13 @@ use crate::types::{Durability, FilePos, Offset};
 
 /// The state of a log that another process writes.
 #[derive(Debug)]
-pub(super) struct FollowerState {
+pub(super) struct ReadOnlyLogState {
     /// Tracks the batches that the writing process appends to the active segment.
-    follower: SegmentFollower,
+    active_segment_follower: SegmentFollower,
     /// The segment files that existed when the segment list was built.
     known_files: Vec<SegmentFileId>,
     /// The content of `partition.metadata`, which distinguishes this directory from a later one with the same name.
-    identity: Vec<u8>,
+    partition_metadata_bytes: Vec<u8>,
 }
 
 /// A segment file in a directory listing.
@@ -53,7 +53,7 @@ struct SegmentFileId {
     base: Offset,
     inode: u64,
     /// Whether the file has the `.swap` suffix of a replacement.
-    is_swap: bool,
+    has_swap_suffix: bool,
 }
 
 impl Log {
@@ -63,20 +63,23 @@ impl Log {
     ///
     /// An I/O error if the directory or a segment cannot be read.
     pub(crate) fn open_read_only(mut context: LogContext) -> Result<Self> {
-        let identity = identity(&context)?;
-        let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_stable(&context, None)?;
-        context.gaps_below = gaps_below;
+        let identity = read_partition_metadata(&context)?;
+        let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_listing_is_stable(&context, None)?;
+        context.offset_gaps_allowed_below = gaps_below;
         let (view, Some(follower)) = scanned else {
             return Err(Error::illegal_state("internal error: the read-only log has no active segment to follow")
                 .in_partition(&context.partition));
         };
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         let active = Arc::clone(view.active());
-        let mut log = Log::new(context, sealed, active, RecoveredState::empty()); // `refresh` loads the rest
-        log.follower_state = Some(FollowerState { follower, known_files, identity }.into());
-        log.fail(Error::illegal_state("the directory was opened for reading only"));
-        log.refresh()?;
-        if let Err(error) = log.check_end() {
+        let mut log = Log::new(context, sealed, active, RecoveredState::empty()); // `refresh_from_disk` loads the rest
+        log.read_only_state = Some(
+            ReadOnlyLogState { active_segment_follower: follower, known_files, partition_metadata_bytes: identity }
+                .into(),
+        );
+        log.mark_failed(Error::illegal_state("the directory was opened for reading only"));
+        log.refresh_from_disk()?;
+        if let Err(error) = log.check_log_end_intact() {
             tracing::warn!(
                 "the end of the partition is unknown, so only the records before the damage can be read: {error}"
             );
@@ -85,24 +88,24 @@ impl Log {
     }
 
     /// Raises the log start offset for readers to `offset`, for a log whose start is recorded outside its checkpoint.
-    pub(crate) fn hide_below(&self, offset: Offset) {
+    pub(crate) fn hide_records_below(&self, offset: Offset) {
         self.view.raise_log_start(offset.min(self.high_watermark()));
     }
 
     /// Returns the base offset of the active segment as of the last refresh. Compaction does not touch later offsets.
-    pub(crate) fn active_base(&self) -> Offset {
+    pub(crate) fn active_segment_base_offset(&self) -> Offset {
         self.view.load().active().base()
     }
 
     /// Fails if the log ends at corrupt data or before its recovery point, for callers that need all records. A last
     /// batch that is still being written, or that its process never finished, is not an error. Does nothing for a log
     /// that this process owns.
-    pub(crate) fn check_end(&self) -> Result<()> {
-        let Some(follower_state) = &self.follower_state else { return Ok(()) };
-        let durable = checkpoint(&self.context).map_or(0, |checkpoint| checkpoint.recovery_point);
-        self.refresh()?;
-        let follower = &mut follower_state.lock().follower;
-        let is_damaged = follower.ends_in_damage(shows_durable_only(&self.context));
+    pub(crate) fn check_log_end_intact(&self) -> Result<()> {
+        let Some(follower_state) = &self.read_only_state else { return Ok(()) };
+        let durable = load_checkpoint(&self.context).map_or(0, |checkpoint| checkpoint.recovery_point);
+        self.refresh_from_disk()?;
+        let follower = &mut follower_state.lock().active_segment_follower;
+        let is_damaged = follower.ends_in_corrupt_batch(exposes_only_durable_records(&self.context));
         let is_damaged = is_damaged.map_err(|error| read_error(&self.context, follower.segment().base(), error))?;
         let offset = self.log_end();
         let reason = if is_damaged {
@@ -115,7 +118,7 @@ impl Log {
         } else {
             return Ok(());
         };
-        let path = self.context.segment(follower.segment().base()).path(SegmentFile::Log);
+        let path = self.context.segment_context(follower.segment().base()).path(SegmentFile::Log);
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
@@ -125,28 +128,30 @@ impl Log {
     /// # Errors
     ///
     /// An I/O error. The records that were visible before remain readable.
-    pub(crate) fn refresh(&self) -> Result<()> {
-        let Some(follower_state) = &self.follower_state else { return Ok(()) };
+    pub(crate) fn refresh_from_disk(&self) -> Result<()> {
+        let Some(follower_state) = &self.read_only_state else { return Ok(()) };
         let follower_state = &mut *follower_state.lock();
         // Read the checkpoint before listing the directory, so that the segments which the checkpoint declares sealed
         // were already sealed when they were listed.
-        let checkpoint = checkpoint(&self.context);
-        let listed = list(&self.context)?;
+        let checkpoint = load_checkpoint(&self.context);
+        let listed = list_segment_files(&self.context)?;
         let view = self.view.load_full();
-        if ids(&listed) == follower_state.known_files && !follower_state.is_outgrown(&listed) {
-            catch_up(&self.context, &mut follower_state.follower, checkpoint)?;
+        if segment_file_ids(&listed) == follower_state.known_files
+            && !follower_state.has_last_file_outgrown_map(&listed)
+        {
+            catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?;
         } else {
             let ((view, follower), known_files, gaps_below) =
-                DirectoryScan::scan_until_stable(&self.context, Some((&view, follower_state)))?;
+                DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)))?;
             // Check the directory's identity before applying any change, so that either all changes are applied or
             // none. The directory name may now belong to another log.
-            check_identity(&self.context, follower_state)?;
+            check_partition_metadata_unchanged(&self.context, follower_state)?;
             follower_state.known_files = known_files;
             match follower {
-                Some(follower) => follower_state.follower = follower,
-                None => catch_up(&self.context, &mut follower_state.follower, checkpoint)?,
+                Some(follower) => follower_state.active_segment_follower = follower,
+                None => catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?,
             }
-            self.view.allow_gaps_below(gaps_below); // before publishing segments with gaps
+            self.view.allow_offset_gaps_below(gaps_below); // before publishing segments with gaps
             self.view.replace(&self.writer.lock(), view);
         }
         let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
@@ -157,23 +162,23 @@ impl Log {
 
     /// Checks that the directory still belongs to this log, and not to a recreated topic. Segments are opened by name
     /// on first read, so they could otherwise come from the new topic.
-    pub(super) fn check_directory_identity(&self) -> Result<()> {
-        self.follower_state
+    pub(super) fn check_partition_not_recreated(&self) -> Result<()> {
+        self.read_only_state
             .as_ref()
-            .map_or(Ok(()), |follower_state| check_identity(&self.context, &follower_state.lock()))
+            .map_or(Ok(()), |follower_state| check_partition_metadata_unchanged(&self.context, &follower_state.lock()))
     }
 }
 
-impl FollowerState {
+impl ReadOnlyLogState {
     /// Returns the segment in `view` that corresponds to a listed file, if there is one.
-    fn segment(&self, listed: &ListedSegment, view: &SegmentList) -> Option<Arc<Segment>> {
+    fn find_open_segment(&self, listed: &ListedSegment, view: &SegmentList) -> Option<Arc<Segment>> {
         let same = view.segments().iter().find(|segment| segment.base() == listed.id.base);
         same.filter(|_| self.known_files.contains(&listed.id)).map(Arc::clone)
     }
 
     /// Returns whether the last file has outgrown its memory map.
-    fn is_outgrown(&self, listed: &[ListedSegment]) -> bool {
-        listed.last().is_some_and(|last| self.follower.is_too_small_for(last.len))
+    fn has_last_file_outgrown_map(&self, listed: &[ListedSegment]) -> bool {
+        listed.last().is_some_and(|last| self.active_segment_follower.is_too_small_for(last.len))
     }
 }
 
@@ -192,34 +197,35 @@ impl DirectoryScan<'_> {
     /// Builds the segment list from a directory listing, and starts over if a new file has meanwhile appeared before
     /// the last listed segment. This is needed because a listing takes several system calls, and can miss files that
     /// are renamed concurrently. Also returns the listed files, and the offset below which there may be offset gaps.
-    fn scan_until_stable(
+    fn scan_until_listing_is_stable(
         context: &LogContext,
-        before: Option<(&SegmentList, &FollowerState)>,
+        previous: Option<(&SegmentList, &ReadOnlyLogState)>,
     ) -> Result<(ScannedSegments, Vec<SegmentFileId>, Offset)> {
         loop {
-            let checkpoint = checkpoint(context);
-            let listed = list(context)?;
+            let checkpoint = load_checkpoint(context);
+            let listed = list_segment_files(context)?;
             // Read `gaps_below` after listing the directory. The writing process raises it in the checkpoint before
             // compaction creates an offset gap, so this value covers all listed segments.
-            let gaps_below = self::checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
-            let context = LogContext { gaps_below, ..context.clone() };
-            let Some(files) = without_replaced(&context, &listed, checkpoint)? else { continue };
-            let scanned = DirectoryScan { context: &context, checkpoint }.build_view(&files, before);
-            let now = list(&context)?;
+            let gaps_below =
+                load_checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
+            let context = LogContext { offset_gaps_allowed_below: gaps_below, ..context.clone() };
+            let Some(files) = without_replaced_segments(&context, &listed, checkpoint)? else { continue };
+            let scanned = DirectoryScan { context: &context, checkpoint }.build_segment_list(&files, previous);
+            let now = list_segment_files(&context)?;
             let last_base = listed.last().map_or(0, |last| last.id.base);
             let is_known =
                 |file: &ListedSegment| last_base < file.id.base || listed.iter().any(|listed| listed.id == file.id);
             if now.iter().all(is_known) {
-                return Ok((scanned?, ids(&listed), gaps_below));
+                return Ok((scanned?, segment_file_ids(&listed), gaps_below));
             }
         }
     }
 
-    /// Builds the segment list for these files, and reuses the open segments from `before`.
-    fn build_view(
+    /// Builds the segment list for these files, and reuses the open segments from `previous`.
+    fn build_segment_list(
         &self,
         listed: &[ListedSegment],
-        before: Option<(&SegmentList, &FollowerState)>,
+        previous: Option<(&SegmentList, &ReadOnlyLogState)>,
     ) -> Result<ScannedSegments> {
         let Some((last, others)) = listed.split_last() else {
             let reason = "the directory of the partition has no segment";
@@ -227,15 +233,19 @@ impl DirectoryScan<'_> {
         };
         let next_bases = others.iter().skip(1).map(|listed| listed.id.base).chain([last.id.base]);
         let sealed = others.iter().zip(next_bases).map(|(listed, next_base)| {
-            let known_files = before.and_then(|(view, follower_state)| {
-                follower_state.segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
+            let reused = previous.and_then(|(view, follower_state)| {
+                follower_state.find_open_segment(listed, view).filter(|segment| !Arc::ptr_eq(segment, view.active()))
             });
-            known_files.map_or_else(|| self.open_sealed(listed, next_base), Ok)
+            reused.map_or_else(|| self.open_sealed_segment(listed, next_base), Ok)
         });
         let sealed = sealed.collect::<Result<Vec<_>>>()?;
-        let followed = before.and_then(|(view, follower_state)| {
-            let is_followed = |segment: &Arc<Segment>| Arc::ptr_eq(segment, follower_state.follower.segment());
-            follower_state.segment(last, view).filter(is_followed).filter(|_| !follower_state.is_outgrown(listed))
+        let followed = previous.and_then(|(view, follower_state)| {
+            let is_followed =
+                |segment: &Arc<Segment>| Arc::ptr_eq(segment, follower_state.active_segment_follower.segment());
+            follower_state
+                .find_open_segment(last, view)
+                .filter(is_followed)
+                .filter(|_| !follower_state.has_last_file_outgrown_map(listed))
         });
         if let Some(active) = followed {
             return Ok((SegmentList::new(sealed, active), None));
@@ -243,32 +253,32 @@ impl DirectoryScan<'_> {
         // Map twice the size of a file that exceeds `segment.bytes`, so that it is not remapped after every append.
         let capacity = self.context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
-        let mut follower = SegmentFollower::new(self.context.segment(last.id.base), capacity, durable_below)
+        let mut follower = SegmentFollower::new(self.context.segment_context(last.id.base), capacity, durable_below)
             .map_err(|error| read_error(self.context, last.id.base, error))?;
-        catch_up(self.context, &mut follower, self.checkpoint)?;
+        catch_up_with_writer(self.context, &mut follower, self.checkpoint)?;
         Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
 
     /// Opens a segment that has a successor. It was completely written before the successor was created.
-    fn open_sealed(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
-        let SegmentFileId { base, inode, is_swap } = listed.id;
-        let segment_context = self.context.segment(base);
+    fn open_sealed_segment(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
+        let SegmentFileId { base, inode, has_swap_suffix } = listed.id;
+        let segment_context = self.context.segment_context(base);
         let (disk, path) = (&self.context.disk, segment_context.path(SegmentFile::Log));
-        let path = if is_swap { with_suffix(&path, SWAP) } else { path };
-        let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_base);
+        let path = if has_swap_suffix { with_suffix(&path, SWAP_SUFFIX) } else { path };
+        let finished_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.active_segment_base_offset);
         let measure = || -> io::Result<FilePos> {
             let len = FilePos::try_from(disk.entry(&path)?.len).unwrap_or(FilePos::MAX); // the listed size may be outdated
-            if is_swap || base < finished_below {
+            if has_swap_suffix || base < finished_below {
                 return Ok(len); // durable, and without a preallocated tail
             }
             let file = disk.open(&path, OpenMode::Read)?;
-            let offsets = ScanOffsets {
-                base: segment_context.base,
-                from: segment_context.base,
-                gaps_below: segment_context.gaps_below,
+            let offsets = ExpectedOffsets {
+                segment_base_offset: segment_context.base,
+                first_batch_offset: segment_context.base,
+                offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
             };
             let batches = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {})?;
-            if shows_durable_only(self.context) {
+            if exposes_only_durable_records(self.context) {
                 file.sync(SyncPoint::FollowedSegment)?;
                 disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
             }
@@ -280,40 +290,51 @@ impl DirectoryScan<'_> {
         };
         // Assume that the segment ends at the next base offset. If its batches end earlier, a fetch reports the missing
         // records.
-        Ok(Arc::new(Segment::open_file(segment_context, SegmentEnd { offset: next_base, file_pos }, inode, is_swap)))
+        Ok(Arc::new(Segment::open_with_expected_inode(
+            segment_context,
+            SegmentEnd { offset: next_base, file_pos },
+            inode,
+            has_swap_suffix,
+        )))
     }
 }
 
 /// Exposes the batches that the owner has appended so far. With durability `fsync`, syncs them first.
-fn catch_up(context: &LogContext, follower: &mut SegmentFollower, checkpoint: Option<Checkpoint>) -> Result<()> {
+fn catch_up_with_writer(
+    context: &LogContext,
+    follower: &mut SegmentFollower,
+    checkpoint: Option<Checkpoint>,
+) -> Result<()> {
     let base = follower.segment().base();
     follower.set_durable_end(
         checkpoint
-            .filter(|known_files| known_files.active_base == base)
-            .and_then(|known_files| known_files.recovery_position()),
+            .filter(|checkpoint| checkpoint.active_segment_base_offset == base)
+            .and_then(|checkpoint| checkpoint.recovery_point_position()),
     );
-    follower.catch_up(shows_durable_only(context)).map_err(|error| read_error(context, base, error))
+    follower
+        .catch_up_with_writer(exposes_only_durable_records(context))
+        .map_err(|error| read_error(context, base, error))
 }
 
-fn shows_durable_only(context: &LogContext) -> bool {
+fn exposes_only_durable_records(context: &LogContext) -> bool {
     context.config.get_durability() == Durability::Fsync
 }
 
 fn read_error(context: &LogContext, base: Offset, error: io::Error) -> Error {
-    let path = context.segment(base).path(SegmentFile::Log);
+    let path = context.segment_context(base).path(SegmentFile::Log);
     Error::io("read the segment", &path, error).in_partition(&context.partition)
 }
 
-fn checkpoint(context: &LogContext) -> Option<Checkpoint> {
+fn load_checkpoint(context: &LogContext) -> Option<Checkpoint> {
     Checkpoint::load(&*context.disk, &context.dir).ok()?.0
 }
 
 /// Name of Kafka's file with the topic id, which never changes during the life of a partition.
-pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
+pub(crate) const PARTITION_METADATA_FILE: &str = "partition.metadata";
 
-fn identity(context: &LogContext) -> Result<Vec<u8>> {
+fn read_partition_metadata(context: &LogContext) -> Result<Vec<u8>> {
     let read = || -> io::Result<Vec<u8>> {
-        let file = context.disk.open(&context.dir.join(PARTITION_METADATA), OpenMode::Read)?;
+        let file = context.disk.open(&context.dir.join(PARTITION_METADATA_FILE), OpenMode::Read)?;
         let mut content = vec![0; 256]; // longer than any `partition.metadata`
         let read = file.read_at(&mut content, 0)?;
         content.truncate(read);
@@ -327,8 +348,8 @@ fn identity(context: &LogContext) -> Result<Vec<u8>> {
     .map_err(|error| directory_error(context, error))
 }
 
-fn check_identity(context: &LogContext, follower_state: &FollowerState) -> Result<()> {
-    if identity(context)? == follower_state.identity {
+fn check_partition_metadata_unchanged(context: &LogContext, follower_state: &ReadOnlyLogState) -> Result<()> {
+    if read_partition_metadata(context)? == follower_state.partition_metadata_bytes {
         return Ok(());
     }
     Err(unknown_partition(context))
@@ -347,27 +368,27 @@ fn unknown_partition(context: &LogContext) -> Error {
     Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: Some(partition) })
 }
 
-fn list(context: &LogContext) -> Result<Vec<ListedSegment>> {
+fn list_segment_files(context: &LogContext) -> Result<Vec<ListedSegment>> {
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
-    let base_of = |name: &str, suffix| SegmentFile::Log.base_of(name.strip_suffix(suffix)?);
+    let base_of = |name: &str, suffix| SegmentFile::Log.parse_base_offset(name.strip_suffix(suffix)?);
     let segments = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| {
-        let swapped = base_of(&entry.name, SWAP);
-        let base = SegmentFile::Log.base_of(&entry.name).or(swapped)?;
-        let id = SegmentFileId { base, inode: entry.inode, is_swap: swapped.is_some() };
+        let swapped = base_of(&entry.name, SWAP_SUFFIX);
+        let base = SegmentFile::Log.parse_base_offset(&entry.name).or(swapped)?;
+        let id = SegmentFileId { base, inode: entry.inode, has_swap_suffix: swapped.is_some() };
         Some(ListedSegment { id, len: FilePos::try_from(entry.len).ok()? })
     });
     let mut listed: Vec<_> = segments.collect();
-    listed.sort_unstable_by_key(|listed| (listed.id.base, listed.id.is_swap));
+    listed.sort_unstable_by_key(|listed| (listed.id.base, listed.id.has_swap_suffix));
     Ok(listed)
 }
 
 /// Returns the files that recovery would keep as segments, or `None` if the owner has renamed or removed one meanwhile.
-fn without_replaced(
+fn without_replaced_segments(
     context: &LogContext,
     listed: &[ListedSegment],
     checkpoint: Option<Checkpoint>,
 ) -> Result<Option<Vec<ListedSegment>>> {
-    if !listed.iter().any(|file| file.id.is_swap) {
+    if !listed.iter().any(|file| file.id.has_swap_suffix) {
         return Ok(Some(listed.to_vec()));
     }
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
@@ -375,23 +396,23 @@ fn without_replaced(
     // The decision which files are replaced must be based on the same files as the directory listing, so check that
     // they are unchanged.
     let is_listed = |file: &ListedSegment| {
-        let name = format!("{:020}.log{}", file.id.base, if file.id.is_swap { SWAP } else { "" });
+        let name = format!("{:020}.log{}", file.id.base, if file.id.has_swap_suffix { SWAP_SUFFIX } else { "" });
         names.binary_search(&name).is_ok()
     };
     if !listed.iter().all(is_listed) {
         return Ok(None);
     }
-    let plan = match LeftoverPlan::examine(&*context.disk, &context.dir, &names, checkpoint) {
+    let plan = match SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &names, checkpoint) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         plan => plan.map_err(|error| directory_error(context, error))?,
     };
     let is_current = |file: &&ListedSegment| match file.id {
-        SegmentFileId { base, is_swap: true, .. } => plan.installs(base),
-        SegmentFileId { base, .. } => !plan.replaces(base) && !plan.superseded.contains(&base),
+        SegmentFileId { base, has_swap_suffix: true, .. } => plan.installs_swap_file_at(base),
+        SegmentFileId { base, .. } => !plan.replaces_segment_at(base) && !plan.superseded_base_offsets.contains(&base),
     };
     Ok(Some(listed.iter().filter(is_current).copied().collect()))
 }
 
-fn ids(listed: &[ListedSegment]) -> Vec<SegmentFileId> {
+fn segment_file_ids(listed: &[ListedSegment]) -> Vec<SegmentFileId> {
     listed.iter().map(|listed| listed.id).collect()
 }

@@ -12,7 +12,7 @@ use crate::sys::{Disk, OpenMode, SyncPoint, write_atomically};
 use crate::types::Offset;
 
 /// Name of the leader epoch file in a partition's directory.
-pub(crate) const LEADER_EPOCHS: &str = "leader-epoch-checkpoint";
+pub(crate) const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 
 /// Maximum number of bytes to read, which suffices for hundreds of thousands of truncations.
 const FILE_BYTES_MAX: usize = 1 << 24;
@@ -31,7 +31,7 @@ pub(crate) struct LeaderEpochs {
 }
 
 /// The problem reported for an empty file, which Kafka creates before the first epoch.
-pub(super) const EMPTY_FILE_PROBLEM: &str = "it is empty";
+pub(super) const EMPTY_FILE_MESSAGE: &str = "it is empty";
 
 impl LeaderEpochs {
     /// Reads the leader epoch file. If it is missing or invalid, returns the default epochs, because no record is lost
@@ -59,7 +59,7 @@ impl LeaderEpochs {
     /// Parses the content of the file, or describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
         if text.is_empty() {
-            return Err(EMPTY_FILE_PROBLEM.to_owned());
+            return Err(EMPTY_FILE_MESSAGE.to_owned());
         }
         let mut lines = text.lines();
         if lines.next() != Some("0") {
@@ -117,7 +117,7 @@ impl LeaderEpochs {
     /// epoch beyond this offset has read truncated data. Returns `None` if `epoch` is later than all epochs of the log.
     ///
     /// Follows KIP-320 and Kafka's `LeaderEpochFileCache.endOffsetFor`.
-    pub(crate) fn end_of(&self, epoch: i32, log_end: Offset) -> Option<(i32, Offset)> {
+    pub(crate) fn end_offset_for_epoch(&self, epoch: i32, log_end: Offset) -> Option<(i32, Offset)> {
         if self.latest() < epoch {
             return None;
         }
@@ -149,7 +149,7 @@ impl LeaderEpochs {
 }
 
 fn path(dir: &Path) -> PathBuf {
-    dir.join(LEADER_EPOCHS)
+    dir.join(LEADER_EPOCH_FILE)
 }
 
 #[cfg(test)]
@@ -176,9 +176,9 @@ mod tests {
     #[test]
     fn epoch_ends_at_start_of_next_epoch() {
         let epochs = LeaderEpochs::from_text("0\n3\n1 0\n3 100\n4 150\n").unwrap();
-        let ends = [0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_of(epoch, 170));
+        let ends = [0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_offset_for_epoch(epoch, 170));
         assert_eq!(ends, [Some((0, 0)), Some((1, 100)), Some((1, 100)), Some((3, 150)), Some((4, 170)), None]);
-        assert_eq!(LeaderEpochs::starting_at(0, 0).end_of(0, 7), Some((0, 7)));
+        assert_eq!(LeaderEpochs::starting_at(0, 0).end_offset_for_epoch(0, 7), Some((0, 7)));
     }
 
     #[test]

@@ -39,14 +39,14 @@ impl<T> RankedMutex<T> {
 
     #[inline]
     pub(super) fn lock(&self) -> RankedGuard<'_, T> {
-        let held = HeldRank::check_and_record(self.rank); // checked before blocking, which could deadlock
+        let held = HeldLockRank::check_and_record(self.rank); // checked before blocking, which could deadlock
         RankedGuard { content: self.lock.lock(), _held: held }
     }
 
     /// Takes the lock if it is free. This never blocks, so it may be called in any order.
     pub(super) fn try_lock(&self) -> Option<RankedGuard<'_, T>> {
         let content = self.lock.try_lock()?;
-        Some(RankedGuard { content, _held: HeldRank::record(self.rank) })
+        Some(RankedGuard { content, _held: HeldLockRank::record(self.rank) })
     }
 }
 
@@ -54,7 +54,7 @@ impl<T> RankedMutex<T> {
 #[derive(Debug)]
 pub(super) struct RankedGuard<'a, T> {
     content: MutexGuard<'a, T>,
-    _held: HeldRank,
+    _held: HeldLockRank,
 }
 
 impl<T> Deref for RankedGuard<'_, T> {
@@ -75,7 +75,7 @@ impl<T> DerefMut for RankedGuard<'_, T> {
 
 /// A token that records that this thread holds a lock. It is zero-sized without debug assertions.
 #[derive(Debug)]
-struct HeldRank {
+struct HeldLockRank {
     #[cfg(debug_assertions)]
     rank: LockRank,
 }
@@ -83,44 +83,44 @@ struct HeldRank {
 #[cfg(debug_assertions)]
 thread_local! {
     /// One bit for each rank whose lock this thread holds.
-    static HELD_RANKS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+    static HELD_LOCK_RANKS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
 #[cfg(debug_assertions)]
-impl HeldRank {
+impl HeldLockRank {
     fn check_and_record(rank: LockRank) -> Self {
-        let held = HELD_RANKS.get();
+        let held = HELD_LOCK_RANKS.get();
         assert!(
             held >> rank as u32 == 0,
             "lock order violated: {rank:?} was requested by a thread that holds the ranks {held:#b}; see \
              `log::lock_order`"
         );
-        HeldRank::record(rank)
+        HeldLockRank::record(rank)
     }
 
     fn record(rank: LockRank) -> Self {
-        HELD_RANKS.set(HELD_RANKS.get() | 1 << rank as u32);
-        HeldRank { rank }
+        HELD_LOCK_RANKS.set(HELD_LOCK_RANKS.get() | 1 << rank as u32);
+        HeldLockRank { rank }
     }
 }
 
 #[cfg(debug_assertions)]
-impl Drop for HeldRank {
+impl Drop for HeldLockRank {
     fn drop(&mut self) {
-        HELD_RANKS.set(HELD_RANKS.get() & !(1 << self.rank as u32));
+        HELD_LOCK_RANKS.set(HELD_LOCK_RANKS.get() & !(1 << self.rank as u32));
     }
 }
 
 #[cfg(not(debug_assertions))]
-impl HeldRank {
+impl HeldLockRank {
     #[inline]
     fn check_and_record(_rank: LockRank) -> Self {
-        HeldRank {}
+        HeldLockRank {}
     }
 
     #[inline]
     fn record(_rank: LockRank) -> Self {
-        HeldRank {}
+        HeldLockRank {}
     }
 }
 

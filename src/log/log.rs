@@ -6,15 +6,15 @@ use std::path::Path;
 use super::clean::CleanerState;
 use super::counts::LogCounts;
 use super::flush::group_commit::GroupCommit;
-use super::flush::seal::{Checkpointer, RecoveryPosition, SealScope};
-use super::follow::FollowerState;
+use super::flush::seal::{Checkpointer, RecoveryPointPosition, SegmentSealScope};
+use super::follow::ReadOnlyLogState;
 use super::leader_epochs::LeaderEpochs;
 use super::lock_order::{LockRank, RankedMutex};
 use super::producer::aborted_txns::TransactionTracker;
 use super::producer::manager::ProducerStateManager;
 use super::producer::ongoing_txns::OpenTransactions;
 use super::reader_view::ReaderView;
-use super::recovery::unverified_tail::UnverifiedTail;
+use super::recovery::unverified_tail::UnverifiedLogTail;
 use super::retention::delete_segments::Retention;
 use super::retention::usage::DiskUsage;
 use super::view::SegmentList;
@@ -23,7 +23,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::segment::{Segment, SegmentContext, SegmentEnd};
 use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
-use crate::sys::{Disk, OpenFiles, Reserve, is_out_of_handles};
+use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
 /// The log of one partition. One thread at a time appends to it, and any number read it without the writer lock.
@@ -43,18 +43,18 @@ pub(crate) struct Log {
     pub(super) retention: Retention,
     pub(super) cleaner_state: CleanerState,
     /// Held during a backup and while compaction replaces segments, because a backup accesses the segments by file name.
-    pub(super) copying: RankedMutex<()>,
+    pub(super) backup_lock: RankedMutex<()>,
     /// The leader epochs. Appended batches get the latest one.
-    pub(super) epochs: LeaderEpochs,
+    pub(super) leader_epochs: LeaderEpochs,
     /// Data that a killed process wrote, and that may be only in the page cache.
-    pub(super) unverified_tail: UnverifiedTail,
+    pub(super) unverified_tail: UnverifiedLogTail,
     /// The state for following the owning process, if this process only reads the log.
-    pub(super) follower_state: Option<Mutex<FollowerState>>,
+    pub(super) read_only_state: Option<Mutex<ReadOnlyLogState>>,
     /// The uncommitted transactions, built when a reader first needs them.
     pub(super) aborted_transactions: TransactionTracker,
     pub(super) open_transactions: OpenTransactions,
     /// The reason why appends are rejected. Set once, for example by damage, a failed sync, a torn write or a panic.
-    pub(super) failure: OnceLock<Error>,
+    pub(super) fatal_error: OnceLock<Error>,
 }
 
 /// The directory of a log, the resources that it shares with other logs, and its topic's settings when it was opened.
@@ -66,16 +66,16 @@ pub(crate) struct LogContext {
     pub(crate) open_files: Arc<OpenFiles>,
     /// The total size of all logs in the data directory. This log's [`size`](Log::size) counts towards it until the log
     /// is abandoned for deletion.
-    pub(crate) usage: Arc<DiskUsage>,
+    pub(crate) disk_usage: Arc<DiskUsage>,
     /// Disk space reserved for writes that must succeed on a full disk.
-    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) disk_space_reserve: Arc<DiskSpaceReserve>,
     /// Whether appends to this log may use the disk space reserve when the disk is full.
-    pub(crate) uses_reserve: bool,
+    pub(crate) may_use_disk_space_reserve: bool,
     pub(crate) config: TopicConfig,
-    /// The value of [`Checkpoint::gaps_below`](super::Checkpoint) when the log was opened, or `Offset::MAX` until the
+    /// The value of [`Checkpoint::offset_gaps_allowed_below`](super::Checkpoint) when the log was opened, or `Offset::MAX` until the
     /// checkpoint has been read. Data imported from another writer, such as a Kafka broker, can exist only below this
     /// offset. Such data can include transactions that never end.
-    pub(crate) gaps_below: Offset,
+    pub(crate) offset_gaps_allowed_below: Offset,
 }
 
 /// The state that recovery determines for a log, apart from its segments.
@@ -86,10 +86,10 @@ pub(super) struct RecoveredState {
     /// All offsets below this one have been compacted.
     pub(super) cleaner_offset: Offset,
     /// The file position of the recovery point, if the checkpoint records one.
-    pub(super) recovery_position: Option<RecoveryPosition>,
+    pub(super) recovery_point_position: Option<RecoveryPointPosition>,
     /// The leader epochs, which are never empty. New batches get the latest one.
     pub(super) epochs: LeaderEpochs,
-    pub(super) damaged: Vec<DamagedRange>,
+    pub(super) damaged_ranges: Vec<DamagedRange>,
     pub(super) producers: ProducerStateManager,
 }
 
@@ -100,9 +100,9 @@ impl RecoveredState {
             log_start: 0,
             recovery_point: 0,
             cleaner_offset: 0,
-            recovery_position: None,
+            recovery_point_position: None,
             epochs: LeaderEpochs::starting_at(0, 0),
-            damaged: Vec::new(),
+            damaged_ranges: Vec::new(),
             producers: ProducerStateManager::empty(),
         }
     }
@@ -119,39 +119,45 @@ pub(super) struct DamagedRange {
 
 impl Log {
     /// Creates a log from recovered segments. They are treated as intact and durable, except for the damaged ranges in
-    /// `start`. After a process kill, the caller must still register the unverified tail.
+    /// `recovered`. After a process kill, the caller must still register the unverified tail.
     pub(super) fn new(
         context: LogContext,
         sealed: Vec<Arc<Segment>>,
         active: Arc<Segment>,
-        start: RecoveredState,
+        recovered: RecoveredState,
     ) -> Self {
-        let end = active.written();
-        let failure = start.damaged.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
+        let end = active.written_end();
+        let failure =
+            recovered.damaged_ranges.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
         Log {
             config: ArcSwap::from_pointee(context.config.clone()),
-            writer: RankedMutex::new(LockRank::Writing, LogWriter::new(Arc::clone(&active), start.producers)),
-            view: ReaderView::new(SegmentList::new(sealed, active), start.log_start, context.gaps_below, start.damaged),
+            writer: RankedMutex::new(LockRank::Writing, LogWriter::new(Arc::clone(&active), recovered.producers)),
+            view: ReaderView::new(
+                SegmentList::new(sealed, active),
+                recovered.log_start,
+                context.offset_gaps_allowed_below,
+                recovered.damaged_ranges,
+            ),
             group_commit: GroupCommit::new(end.offset),
-            checkpointer: Checkpointer::new(start.recovery_point, start.recovery_position),
+            checkpointer: Checkpointer::new(recovered.recovery_point, recovered.recovery_point_position),
             retention: Retention::new(),
-            cleaner_state: CleanerState::new(start.cleaner_offset),
-            copying: RankedMutex::new(LockRank::Copying, ()),
-            unverified_tail: UnverifiedTail::default(),
-            epochs: start.epochs,
-            follower_state: None,
+            cleaner_state: CleanerState::new(recovered.cleaner_offset),
+            backup_lock: RankedMutex::new(LockRank::Copying, ()),
+            unverified_tail: UnverifiedLogTail::default(),
+            leader_epochs: recovered.epochs,
+            read_only_state: None,
             aborted_transactions: TransactionTracker::default(),
             open_transactions: OpenTransactions::new(end.offset),
-            failure,
+            fatal_error: failure,
             context,
         }
     }
 
     /// Creates an empty log whose directory does not exist yet. It can be read, but appends need a log from
     /// [`open`](Log::open), which creates the files.
-    pub(crate) fn without_files(mut context: LogContext) -> Self {
-        context.gaps_below = 0;
-        let segment = Segment::open(context.segment(0), SegmentEnd { offset: 0, file_pos: 0 });
+    pub(crate) fn empty_without_directory(mut context: LogContext) -> Self {
+        context.offset_gaps_allowed_below = 0;
+        let segment = Segment::open(context.segment_context(0), SegmentEnd { offset: 0, file_pos: 0 });
         Log::new(context, Vec::new(), Arc::new(segment), RecoveredState::empty())
     }
 
@@ -167,58 +173,58 @@ impl Log {
 
     /// Returns the high watermark: the end (exclusive) of the records that readers can see.
     pub(crate) fn high_watermark(&self) -> Offset {
-        self.extend_past_damage(self.view.load().high_watermark().1.offset)
+        self.skip_past_damaged_ranges(self.view.load().high_watermark_segment_and_end().1.offset)
     }
 
     /// Returns the log end offset, which the next record will get.
     pub(crate) fn log_end(&self) -> Offset {
-        self.extend_past_damage(self.view.load().log_end())
+        self.skip_past_damaged_ranges(self.view.load().log_end())
     }
 
     /// Raises `end` past all damaged ranges. Their records were durable once, so their offsets count as used.
-    pub(super) fn extend_past_damage(&self, end: Offset) -> Offset {
-        self.view.damaged().iter().map(|damaged| damaged.to).fold(end, Offset::max)
+    pub(super) fn skip_past_damaged_ranges(&self, end: Offset) -> Offset {
+        self.view.damaged_ranges().iter().map(|damaged| damaged.to).fold(end, Offset::max)
     }
 
     /// Returns the offset below which all records are known to be durable.
-    pub(crate) fn durable(&self) -> Offset {
-        self.group_commit.durable()
+    pub(crate) fn durable_offset(&self) -> Offset {
+        self.group_commit.durable_offset()
     }
 
     /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
-    pub(super) fn gaps_below(&self) -> Offset {
-        self.view.gaps_below()
+    pub(super) fn offset_gaps_allowed_below(&self) -> Offset {
+        self.view.offset_gaps_allowed_below()
     }
 
     /// Returns the leader epoch in which the record at `offset` was appended, if it is known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
-        self.epochs.epoch_at(offset)
+        self.leader_epochs.epoch_at(offset)
     }
 
     /// Returns the latest leader epoch up to `epoch`, and the offset at which it ends. Returns `None` if the log has
     /// not reached `epoch`.
-    pub(crate) fn end_of_epoch(&self, epoch: i32) -> Option<(i32, Offset)> {
-        self.epochs.end_of(epoch, self.log_end())
+    pub(crate) fn end_offset_for_epoch(&self, epoch: i32) -> Option<(i32, Offset)> {
+        self.leader_epochs.end_offset_for_epoch(epoch, self.log_end())
     }
 
     /// Returns the total size of the record batches in all segments, in bytes.
     pub(crate) fn size(&self) -> u64 {
-        self.view.load().segments().iter().map(|segment| u64::from(segment.written().file_pos)).sum()
+        self.view.load().segments().iter().map(|segment| u64::from(segment.written_end().file_pos)).sum()
     }
 
     /// Returns the error with which this log rejects appends, if it has failed.
-    pub(crate) fn check_failure(&self) -> Result<()> {
-        self.failure.get().map_or(Ok(()), |error| Err(error.clone()))
+    pub(crate) fn check_not_failed(&self) -> Result<()> {
+        self.fatal_error.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
     /// Marks the log as failed, so that it rejects all further appends. Keeps and returns the first such error.
-    pub(crate) fn fail(&self, error: Error) -> Error {
-        self.context.open_files.running.remove(); // forces full recovery at the next open
+    pub(crate) fn mark_failed(&self, error: Error) -> Error {
+        self.context.open_files.running_marker.remove(); // forces full recovery at the next open
         self.reject_appends(error)
     }
 
     fn reject_appends(&self, error: Error) -> Error {
-        self.failure.get_or_init(|| error.in_partition(self.partition())).clone()
+        self.fatal_error.get_or_init(|| error.in_partition(self.partition())).clone()
     }
 
     /// Tells a running compaction to stop and prevents later ones, without waiting. Its throttle should return promptly
@@ -231,30 +237,34 @@ impl Log {
     pub(crate) fn close(&self) -> Result<()> {
         self.retention.close();
         self.cleaner_state.stop();
-        if !self.view.damaged().is_empty() || self.follower_state.is_some() {
+        if !self.view.damaged_ranges().is_empty() || self.read_only_state.is_some() {
             return Ok(()); // a damaged or read-only log has not been modified
         }
         if self.writer.lock().close() {
             return Ok(());
         }
         self.sync_to(self.log_end())?;
-        self.checkpointer.seal(self, SealScope::All)
+        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::All)
     }
 
     /// Stops all access to the log's directory by path, because the directory is about to be deleted and another log
     /// may then get its name. Later operations fail with `reason`, and running ones have finished on return. Existing
     /// slices stay readable. Must be called only once.
-    pub(crate) fn abandon(&self, reason: Error, now: Timestamp) {
+    pub(crate) fn abandon_before_deletion(&self, reason: Error, now: Timestamp) {
         self.reject_appends(reason);
         self.retention.close();
         self.cleaner_state.stop();
         self.writer.lock().close();
-        drop(self.checkpointer.lock_sealing());
+        drop(self.checkpointer.lock_for_sealing());
         self.writer.lock().release_file(); // Windows cannot rename a directory with open files
         for segment in self.view.load().segments() {
-            self.context.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
+            self.context.disk_usage.track_deleted_segment_in_use(
+                segment.mark_removed(),
+                u64::from(segment.written_end().file_pos),
+                now,
+            );
         }
-        self.context.usage.remove(self.size());
+        self.context.disk_usage.remove(self.size());
     }
 
     /// Returns whether the log has been closed.
@@ -268,10 +278,10 @@ impl Log {
         let segments = view.segments();
         LogCounts {
             segments: segments.len(),
-            mapped: segments.iter().filter(|segment| segment.is_mapped()).count(),
-            bytes: segments.iter().map(|segment| u64::from(segment.written().file_pos)).sum(),
-            end: view.log_end(),
-            is_read_only: self.failure.get().is_some(),
+            open_segments: segments.iter().filter(|segment| segment.is_open_for_reading()).count(),
+            bytes: segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum(),
+            log_end_offset: view.log_end(),
+            is_read_only: self.fatal_error.get().is_some(),
         }
     }
 
@@ -280,24 +290,24 @@ impl Log {
         if is_out_of_handles(&error) {
             return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
         }
-        self.fail(sync_failed(&segment.path(), error))
+        self.mark_failed(sync_failure_error(&segment.path(), error))
     }
 
     /// Returns whether a transaction that starts at `first` was written by thalweg, rather than imported with the log.
-    pub(crate) fn is_local_transaction(&self, first: Offset) -> bool {
-        self.context.gaps_below <= first
+    pub(crate) fn is_transaction_not_imported(&self, first: Offset) -> bool {
+        self.context.offset_gaps_allowed_below <= first
     }
 }
 
 impl LogContext {
     /// Returns the location and settings of the segment with base offset `base`.
-    pub(super) fn segment(&self, base: Offset) -> SegmentContext {
+    pub(super) fn segment_context(&self, base: Offset) -> SegmentContext {
         SegmentContext {
             disk: Arc::clone(&self.disk),
             open_files: Arc::clone(&self.open_files),
             dir: Arc::clone(&self.dir),
             base,
-            gaps_below: self.gaps_below,
+            offset_gaps_allowed_below: self.offset_gaps_allowed_below,
             index_interval: u32::try_from(self.config.get_index_interval_bytes()).unwrap_or(u32::MAX),
         }
     }
@@ -309,7 +319,7 @@ impl LogContext {
 }
 
 /// Builds the error for a failed fsync, after which the file's content on disk is unknown.
-pub(super) fn sync_failed(file: &Path, error: io::Error) -> Error {
+pub(super) fn sync_failure_error(file: &Path, error: io::Error) -> Error {
     Error::storage(
         "a sync failed, so unacknowledged records may be lost and the partition accepts no more writes; close \
          the broker and open it again to recover what is on disk",

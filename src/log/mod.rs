@@ -69,33 +69,33 @@ mod view;
 mod writer;
 
 pub(crate) use clean::{
-    CleanableRange, CleanerMemory, CleanerStats, CleanerThrottle, ReclaimUrgency, UnfinishedOffsets,
+    CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 pub(crate) use counts::LogCounts;
 pub(crate) use decode::buffer_pool::PooledDecompressor;
 pub(crate) use decode::completed_fetch::CompletedFetch;
 #[cfg(feature = "kafka")]
-pub(crate) use decode::memory_records::ReceivedRecords;
+pub(crate) use decode::memory_records::ReceivedRecordsBuilder;
 pub use decode::record_batches::{BatchRecords, RecordBatches};
 pub use decode::records::{Records, RecordsIter};
 #[cfg(feature = "server")]
 pub(crate) use fetch::file_region::FileRegion;
 pub use fetch::list_offsets::{OffsetSpec, TimestampOffset};
 pub use fetch::read::Fetched;
-pub(crate) use fetch::read::{FetchBudget, FetchStop};
+pub(crate) use fetch::read::{FetchBudget, FetchStopReason};
 pub(crate) use fetch::read_ahead::ReadAhead;
-pub(crate) use flush::checkpoint::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint};
+pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint};
 pub(crate) use flush::group_commit::SyncLeader;
-pub(crate) use follow::PARTITION_METADATA;
-pub(crate) use leader_epochs::{LEADER_EPOCHS, LeaderEpochs};
+pub(crate) use follow::PARTITION_METADATA_FILE;
+pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
-pub(crate) use recovery::quarantine::{CORRUPT, copy_file, quarantine_file, quarantine_range};
+pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, copy_file, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
-pub(crate) use recovery::swap_files::LeftoverPlan;
+pub(crate) use recovery::swap_files::SwapRecoveryPlan;
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::usage::DiskUsage;
 pub(crate) use writer::AppendInfo;

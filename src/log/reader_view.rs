@@ -18,9 +18,9 @@ pub(super) struct ReaderView {
     /// Below this offset, compaction may have left offset gaps. At or above it, a gap means damage. Compaction raises
     /// the value before it creates a gap. A reader loads the value after the segment list, so that the value covers the
     /// gaps in those segments.
-    gaps_below: AtomicI64,
+    offset_gaps_allowed_below: AtomicI64,
     /// The unreadable offset ranges that recovery found.
-    damaged: Vec<DamagedRange>,
+    damaged_ranges: Vec<DamagedRange>,
 }
 
 impl ReaderView {
@@ -28,8 +28,8 @@ impl ReaderView {
         ReaderView {
             segments: ArcSwap::from_pointee(view),
             log_start: AtomicI64::new(log_start),
-            gaps_below: AtomicI64::new(gaps_below),
-            damaged,
+            offset_gaps_allowed_below: AtomicI64::new(gaps_below),
+            damaged_ranges: damaged,
         }
     }
 
@@ -64,24 +64,24 @@ impl ReaderView {
 
     /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
     #[inline]
-    pub(super) fn gaps_below(&self) -> Offset {
-        self.gaps_below.load(Ordering::Acquire)
+    pub(super) fn offset_gaps_allowed_below(&self) -> Offset {
+        self.offset_gaps_allowed_below.load(Ordering::Acquire)
     }
 
     /// Allows offset gaps below `end`, and returns the previous limit.
-    pub(super) fn allow_gaps_below(&self, end: Offset) -> Offset {
-        self.gaps_below.fetch_max(end, Ordering::AcqRel)
+    pub(super) fn allow_offset_gaps_below(&self, end: Offset) -> Offset {
+        self.offset_gaps_allowed_below.fetch_max(end, Ordering::AcqRel)
     }
 
-    /// Restores the limit that [`allow_gaps_below`](ReaderView::allow_gaps_below) returned. No gap may have been
+    /// Restores the limit that [`allow_offset_gaps_below`](ReaderView::allow_offset_gaps_below) returned. No gap may have been
     /// created since.
-    pub(super) fn forbid_gaps_from(&self, before: Offset) {
-        self.gaps_below.store(before, Ordering::Release);
+    pub(super) fn forbid_offset_gaps_from(&self, previous_limit: Offset) {
+        self.offset_gaps_allowed_below.store(previous_limit, Ordering::Release);
     }
 
     /// Returns the unreadable offset ranges.
     #[inline]
-    pub(super) fn damaged(&self) -> &[DamagedRange] {
-        &self.damaged
+    pub(super) fn damaged_ranges(&self) -> &[DamagedRange] {
+        &self.damaged_ranges
     }
 }

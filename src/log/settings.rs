@@ -18,8 +18,8 @@ impl Log {
     }
 
     /// Returns the total size of all logs in the data directory.
-    pub(crate) fn usage(&self) -> &DiskUsage {
-        &self.context.usage
+    pub(crate) fn disk_usage(&self) -> &DiskUsage {
+        &self.context.disk_usage
     }
 
     /// Replaces the settings. Fetches, retention and all appends that start after this call use the new ones.
@@ -27,7 +27,7 @@ impl Log {
     /// Visible records stay visible. After a change to `fsync`, new records become visible once they are durable. After
     /// a change from `fsync`, records that were waiting for a sync become visible immediately, unless a sync has
     /// failed.
-    pub(crate) fn alter(&self, config: &Arc<TopicConfig>) {
+    pub(crate) fn alter_config(&self, config: &Arc<TopicConfig>) {
         // Publish all segments under the lock, before the next append. A segment must not expose any record until all
         // earlier segments are fully visible.
         let mut writer = self.writer.lock();
@@ -36,22 +36,22 @@ impl Log {
         if config.get_durability() != Durability::Os {
             self.require_sync_before_close();
         }
-        if !self.shows_durable_only() && self.check_failure().is_ok() {
+        if !self.exposes_only_durable_records() && self.check_not_failed().is_ok() {
             for segment in self.view.load().segments() {
-                segment.advance_visible(segment.written());
+                segment.advance_visible_end(segment.written_end());
             }
         }
     }
 
     /// Requires every segment that is not yet durable to be synced before its file is closed.
     pub(crate) fn require_sync_before_close(&self) {
-        for segment in self.view.load().segments_from(self.durable()) {
+        for segment in self.view.load().segments_from(self.durable_offset()) {
             segment.require_sync_before_close();
         }
     }
 
     /// Returns whether records become visible only after they are durable.
-    pub(super) fn shows_durable_only(&self) -> bool {
+    pub(super) fn exposes_only_durable_records(&self) -> bool {
         self.config().get_durability() == Durability::Fsync
     }
 
@@ -73,7 +73,8 @@ impl Log {
     /// Returns the location and current settings for a new segment with base offset `base`.
     pub(super) fn new_segment_context(&self, base: Offset) -> SegmentContext {
         let config = TopicConfig::clone(&self.config());
-        LogContext { config, gaps_below: self.gaps_below(), ..self.context.clone() }.segment(base)
+        LogContext { config, offset_gaps_allowed_below: self.offset_gaps_allowed_below(), ..self.context.clone() }
+            .segment_context(base)
     }
 }
 
@@ -98,11 +99,11 @@ mod tests {
             dir: dir.into(),
             disk: Arc::new(disk),
             open_files: OpenFiles::new(4, 4),
-            usage: Arc::default(),
-            reserve: Arc::default(),
-            uses_reserve: false,
+            disk_usage: Arc::default(),
+            disk_space_reserve: Arc::default(),
+            may_use_disk_space_reserve: false,
             config,
-            gaps_below: Offset::MAX,
+            offset_gaps_allowed_below: Offset::MAX,
         };
         (Log::open(context, LastShutdown::Crash).unwrap().0, faults)
     }
@@ -128,7 +129,7 @@ mod tests {
         let (log, _) = open(dir.path(), config_with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap()); // over several segments
         assert_eq!(visible(&log), (0, 0));
-        log.alter(&Arc::new(config_with(Durability::Os)));
+        log.alter_config(&Arc::new(config_with(Durability::Os)));
         assert_eq!(visible(&log), (20, 20));
         append(&log, 50).unwrap();
         assert_eq!(visible(&log), (21, 21));
@@ -140,12 +141,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), config_with(Durability::Os));
         (0..20).for_each(|_| append(&log, 50).unwrap());
-        log.alter(&Arc::new(config_with(Durability::Fsync)));
+        log.alter_config(&Arc::new(config_with(Durability::Fsync)));
         assert_eq!(visible(&log), (20, 20));
         (0..10).for_each(|_| append(&log, 50).unwrap());
-        assert_eq!((visible(&log), log.durable(), log.log_end()), ((20, 20), 0, 30));
+        assert_eq!((visible(&log), log.durable_offset(), log.log_end()), ((20, 20), 0, 30));
         log.sync_to(30).unwrap();
-        assert_eq!((visible(&log), log.durable()), ((30, 30), 30));
+        assert_eq!((visible(&log), log.durable_offset()), ((30, 30), 30));
     }
 
     #[test]
@@ -153,9 +154,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
         append(&log, 50).unwrap();
-        *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+        *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
         log.sync_to(1).unwrap_err();
-        log.alter(&Arc::new(config_with(Durability::Os)));
+        log.alter_config(&Arc::new(config_with(Durability::Os)));
         assert_eq!(visible(&log), (0, 0));
     }
 
@@ -164,11 +165,11 @@ mod tests {
         for records in [0, 1] {
             let dir = tempfile::tempdir().unwrap();
             let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
-            *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
+            *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
             append(&log, 50).unwrap_err(); // the segment is open and empty
             (0..records).for_each(|_| append(&log, 50).unwrap());
             append(&log, 5000).unwrap_err();
-            log.alter(&Arc::new(config_with(Durability::Fsync).internal_segment_bytes(10_000)));
+            log.alter_config(&Arc::new(config_with(Durability::Fsync).internal_segment_bytes(10_000)));
             let segments = log.view.load().segments().len();
             append(&log, 5000).unwrap();
             let more = log.view.load().segments().len() - segments;
@@ -189,7 +190,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), config_with(Durability::Os).internal_segment_bytes(10_000));
         append(&log, 500).unwrap();
-        log.alter(&Arc::new(config_with(Durability::Os)));
+        log.alter_config(&Arc::new(config_with(Durability::Os)));
         append(&log, 500).unwrap_err();
         append(&log, 50).unwrap();
         assert_eq!(log.view.load().segments().len(), 2);
@@ -200,12 +201,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), config_with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap());
-        log.abandon(Error::illegal_state("the log was abandoned"), 0);
+        log.abandon_before_deletion(Error::illegal_state("the log was abandoned"), 0);
         std::fs::remove_dir_all(dir.path()).unwrap();
         std::fs::create_dir(dir.path()).unwrap();
         append(&log, 50).unwrap_err();
         log.sync_to(20).unwrap_err();
-        log.seal_rolled().unwrap_err();
+        log.seal_rolled_segments().unwrap_err();
         log.delete_records(0, 0).unwrap_err();
         log.enforce_retention(1000, true).unwrap_err();
         log.close().unwrap();

@@ -11,42 +11,46 @@ pub(super) struct SegmentList {
     segments: Vec<Arc<Segment>>,
     /// The last of `segments`, which receives appends.
     active: Arc<Segment>,
-    /// The [position](SegmentList::position) of the active segment's first byte.
-    active_position: i64,
+    /// The [position](SegmentList::log_byte_position) of the active segment's first byte.
+    active_start_byte_position: i64,
 }
 
 impl SegmentList {
     /// Creates a list of the `sealed` segments, which are sorted by base offset, followed by `active`.
     pub(super) fn new(sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
-        let active_position = sealed.iter().map(|segment| i64::from(segment.written().file_pos)).sum();
-        SegmentList::with_position(active_position, sealed, active)
+        let active_start_byte_position = sealed.iter().map(|segment| i64::from(segment.written_end().file_pos)).sum();
+        SegmentList::with_active_byte_position(active_start_byte_position, sealed, active)
     }
 
-    fn with_position(active_position: i64, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
+    fn with_active_byte_position(
+        active_start_byte_position: i64,
+        sealed: Vec<Arc<Segment>>,
+        active: Arc<Segment>,
+    ) -> Self {
         let mut segments = sealed;
         segments.push(Arc::clone(&active));
         debug_assert!(segments.is_sorted_by(|a, b| a.base() < b.base()));
-        SegmentList { segments, active, active_position }
+        SegmentList { segments, active, active_start_byte_position }
     }
 
     /// Returns the list after a roll to the new segment `active`.
-    pub(super) fn rolled_to(&self, active: Arc<Segment>) -> Self {
-        let position = self.active_position + i64::from(self.active.written().file_pos);
-        SegmentList::with_position(position, self.segments.clone(), active)
+    pub(super) fn with_new_active_segment(&self, active: Arc<Segment>) -> Self {
+        let position = self.active_start_byte_position + i64::from(self.active.written_end().file_pos);
+        SegmentList::with_active_byte_position(position, self.segments.clone(), active)
     }
 
     /// Returns a list with other `sealed` segments. `active` must start where the current active segment does.
     pub(super) fn with_segments(&self, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
-        SegmentList::with_position(self.active_position, sealed, active)
+        SegmentList::with_active_byte_position(self.active_start_byte_position, sealed, active)
     }
 
     /// Converts a position in the segment at `base` to a byte position in the whole log. The difference between two
     /// such positions is the size of the batches in between, across any number of segments. The origin is arbitrary,
     /// but positions stay stable across rolls and deletions while the log is open.
-    pub(super) fn position(&self, base: Offset, file_pos: FilePos) -> i64 {
+    pub(super) fn log_byte_position(&self, base: Offset, file_pos: FilePos) -> i64 {
         let preceding = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
-        let between: i64 = preceding.map(|segment| i64::from(segment.written().file_pos)).sum();
-        self.active_position - between + i64::from(file_pos)
+        let between: i64 = preceding.map(|segment| i64::from(segment.written_end().file_pos)).sum();
+        self.active_start_byte_position - between + i64::from(file_pos)
     }
 
     pub(super) fn segments(&self) -> &[Arc<Segment>] {
@@ -66,15 +70,15 @@ impl SegmentList {
 
     /// Returns the log end offset, which the next record will get.
     pub(super) fn log_end(&self) -> Offset {
-        self.active.written().offset
+        self.active.written_end().offset
     }
 
     /// Returns the base offset of the segment that contains the high watermark, and the end of its visible data.
     ///
     /// A segment has visible data only if all earlier ones are fully visible, so the last segment with visible data
     /// determines it.
-    pub(super) fn high_watermark(&self) -> (Offset, SegmentEnd) {
-        let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible());
+    pub(super) fn high_watermark_segment_and_end(&self) -> (Offset, SegmentEnd) {
+        let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible_end());
         self.segments
             .iter()
             .rev()

@@ -15,7 +15,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::topic::OpenBatches;
+use crate::topic::UnwrittenProducerBatches;
 use crate::types::{Durability, Timestamp};
 #[cfg(feature = "kafka")]
 use crate::wait::OneShot;
@@ -43,7 +43,7 @@ pub struct Ack {
 enum AckState {
     BatchedRecord(BatchedRecord),
     /// The record was appended directly, and already met its durability requirement when `send` returned.
-    Written(DirectAppend, RecordInfo),
+    Written(DirectAppend, RecordSizesAndTimestamp),
     Rejected(Error),
     /// The record was sent to a Kafka cluster, whose delivery report completes it.
     #[cfg(feature = "kafka")]
@@ -56,7 +56,7 @@ pub(crate) type DeliveryReport = OneShot<Result<RecordMetadata>>;
 
 /// The parts of a record's metadata that are known when it is sent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RecordInfo {
+pub(super) struct RecordSizesAndTimestamp {
     pub(super) sizes: RecordSizes,
     pub(super) timestamp: Timestamp,
 }
@@ -73,8 +73,8 @@ pub(super) struct RecordSizes {
 pub(super) struct BatchedRecord {
     pub(super) batch: Arc<SentBatch>,
     /// The record's offset delta within the batch.
-    pub(super) delta: i32,
-    pub(super) info: RecordInfo,
+    pub(super) offset_delta: i32,
+    pub(super) info: RecordSizesAndTimestamp,
     pub(super) requested_durability: Durability,
 }
 
@@ -93,31 +93,31 @@ impl RecordSizes {
         usize::try_from(self.value).ok()
     }
 
-    /// Computes the metadata of a record with these key and value sizes from `before`, the result of the preceding
+    /// Computes the metadata of a record with these key and value sizes from `previous`, the result of the preceding
     /// record. Both records must have the same timestamp and be in the same batch, which must not have been split.
-    pub(super) fn result_after(self, before: &Result<RecordMetadata>) -> Result<RecordMetadata> {
-        let before = before.as_ref().map_err(Error::clone)?;
+    pub(super) fn result_from_previous_record(self, previous: &Result<RecordMetadata>) -> Result<RecordMetadata> {
+        let previous = previous.as_ref().map_err(Error::clone)?;
         Ok(RecordMetadata {
-            partition: before.partition.clone(),
-            offset: if before.offset < 0 { before.offset } else { before.offset + 1 }, // unknown with acks=0
+            partition: previous.partition.clone(),
+            offset: if previous.offset < 0 { previous.offset } else { previous.offset + 1 }, // unknown with acks=0
             key_size: self.key(),
             value_size: self.value(),
-            ..*before
+            ..*previous
         })
     }
 }
 
 impl Ack {
-    pub(super) fn sent(sent: BatchedRecord) -> Self {
+    pub(super) fn from_batched_record(sent: BatchedRecord) -> Self {
         Ack { state: AckState::BatchedRecord(sent), waiter: None }
     }
 
-    pub(super) fn written(direct: DirectAppend, info: RecordInfo) -> Self {
+    pub(super) fn from_direct_append(direct: DirectAppend, info: RecordSizesAndTimestamp) -> Self {
         Ack { state: AckState::Written(direct, info), waiter: None }
     }
 
     #[cfg(feature = "kafka")]
-    pub(super) fn cluster(delivery: Arc<DeliveryReport>) -> Self {
+    pub(super) fn from_cluster_delivery(delivery: Arc<DeliveryReport>) -> Self {
         Ack { state: AckState::Cluster(delivery), waiter: None }
     }
 
@@ -127,17 +127,17 @@ impl Ack {
 
     /// Returns the acknowledgement of the record `distance` positions later in the same batch, which must have the same
     /// timestamp.
-    pub(super) fn for_later_record(&self, distance: i32, sizes: RecordSizes) -> Self {
+    pub(super) fn for_later_record_in_batch(&self, distance: i32, sizes: RecordSizes) -> Self {
         let mut ack = self.duplicate();
         if let AckState::BatchedRecord(sent) = &mut ack.state {
-            (sent.delta, sent.info.sizes) = (sent.delta + distance, sizes);
+            (sent.offset_delta, sent.info.sizes) = (sent.offset_delta + distance, sizes);
         }
         ack
     }
 
     /// Returns whether the record's batch was split, so that its records can have different results. Call it after the
     /// batch has completed.
-    pub(super) fn is_split(&self) -> bool {
+    pub(super) fn is_batch_split(&self) -> bool {
         matches!(&self.state, AckState::BatchedRecord(BatchedRecord { batch, .. }) if batch.is_split())
     }
 
@@ -174,38 +174,39 @@ impl Ack {
     #[inline]
     pub fn wait(self) -> Result<RecordMetadata> {
         if let AckState::Written(direct, info) = &self.state {
-            sync_sender::mark_waited();
+            sync_sender::mark_thread_waited_for_single_record();
             return Ok(direct.metadata(*info));
         }
-        self.resolve()
+        self.wait_for_metadata()
     }
 
     /// Implements [`wait`](Ack::wait) without consuming the acknowledgement.
-    pub(super) fn resolve(&self) -> Result<RecordMetadata> {
+    pub(super) fn wait_for_metadata(&self) -> Result<RecordMetadata> {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state
             && !is_in_callback()
         {
             return delivery.wait_until(None).unwrap_or_else(|| Err(missing_result_error()));
         }
-        let Some(sent) = self.unresolved_sent()? else { return self.metadata() };
-        let BatchedRecord { batch, requested_durability, delta, .. } = sent;
+        let Some(sent) = self.batched_record_to_await()? else { return self.metadata() };
+        let BatchedRecord { batch, requested_durability, offset_delta: delta, .. } = sent;
         let partition = &batch.partition;
         if is_in_callback() {
             return self.try_metadata().and_then(|found| found.ok_or_else(callback_deadlock_error));
         }
         let waits_for_sync = batch.acks == Acks::All;
         if waits_for_sync && !batch.is_completed() && partition.requires_fsync(*requested_durability)? {
-            let queue: Arc<dyn OpenBatches> = Arc::clone(&batch.queue) as _;
+            let queue: Arc<dyn UnwrittenProducerBatches> = Arc::clone(&batch.queue) as _;
             partition.write_and_sync(&queue)?;
         }
         batch.queue.wait(batch, None);
-        let (_, appended) = batch.appended(*delta).unwrap_or_else(|| Err(missing_result_error()))?;
-        if appended.end == appended.base_offset + 1 {
-            sync_sender::mark_waited();
+        let (_, appended) =
+            batch.record_offset_and_append_info(*delta).unwrap_or_else(|| Err(missing_result_error()))?;
+        if appended.end_offset == appended.base_offset + 1 {
+            sync_sender::mark_thread_waited_for_single_record();
         }
-        if waits_for_sync && !partition.meets_durability(appended.end, *requested_durability)? {
-            partition.sync_to(appended.end)?;
+        if waits_for_sync && !partition.meets_durability(appended.end_offset, *requested_durability)? {
+            partition.sync_to(appended.end_offset)?;
         }
         self.metadata()
     }
@@ -218,7 +219,7 @@ impl Ack {
     ///
     /// The errors of [`wait`](Ack::wait), and [`Timeout`](crate::ErrorKind::Timeout) without a cause if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<RecordMetadata> {
-        self.write_now();
+        self.write_batch_now();
         if let Some(found) = self.try_metadata()? {
             return Ok(found);
         }
@@ -247,9 +248,9 @@ impl Ack {
         match &self.state {
             AckState::Rejected(error) => {
                 let error = error.clone();
-                super::local::callbacks::call_or_defer("a producer callback", move || callback(Err(error)));
+                super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(Err(error)));
             }
-            AckState::BatchedRecord(BatchedRecord { batch, delta, .. }) => {
+            AckState::BatchedRecord(BatchedRecord { batch, offset_delta: delta, .. }) => {
                 let (queue, send_order) = (Arc::clone(&batch.queue), (batch.number, *delta));
                 queue.callbacks.add(send_order, self, Box::new(callback));
                 queue.callbacks.run(&queue);
@@ -261,7 +262,7 @@ impl Ack {
             }
             #[cfg(feature = "kafka")]
             AckState::Cluster(delivery) => delivery.on_complete(Box::new(move |outcome| {
-                super::local::callbacks::call_or_defer("a producer callback", move || callback(outcome));
+                super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(outcome));
             })),
         }
     }
@@ -271,14 +272,14 @@ impl Ack {
 
     /// Returns the batched record whose result must be awaited, or `None` if there is no local batch to wait for. Fails
     /// if the record was rejected.
-    fn unresolved_sent(&self) -> Result<Option<&BatchedRecord>> {
+    fn batched_record_to_await(&self) -> Result<Option<&BatchedRecord>> {
         match &self.state {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(..) => Ok(None),
             #[cfg(feature = "kafka")]
             AckState::Cluster(_) => Ok(None),
             AckState::BatchedRecord(sent) if sent.batch.acks == Acks::None => Ok(None),
-            AckState::BatchedRecord(sent) => sent.batch.partition.check_process().map(|()| Some(sent)),
+            AckState::BatchedRecord(sent) => sent.batch.partition.check_not_forked().map(|()| Some(sent)),
         }
     }
 
@@ -300,22 +301,24 @@ impl Ack {
         if let AckState::Cluster(delivery) = &self.state {
             return delivery.try_get().transpose();
         }
-        let Some(BatchedRecord { batch, delta, requested_durability, .. }) = self.unresolved_sent()? else {
+        let Some(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
+            self.batched_record_to_await()?
+        else {
             return self.metadata().map(Some);
         };
-        let Some(appended) = batch.appended(*delta) else { return Ok(None) };
+        let Some(appended) = batch.record_offset_and_append_info(*delta) else { return Ok(None) };
         let (_, appended) = appended?;
         let partition = &batch.partition;
-        if batch.acks == Acks::Leader || partition.meets_durability(appended.end, *requested_durability)? {
+        if batch.acks == Acks::Leader || partition.meets_durability(appended.end_offset, *requested_durability)? {
             return self.metadata().map(Some);
         }
-        partition.log()?.check_failure().map(|()| None)
+        partition.log()?.check_not_failed().map(|()| None)
     }
 
     /// Ends the linger time of the record's batch and writes it, unless it has already completed.
-    pub(super) fn write_now(&self) {
+    pub(super) fn write_batch_now(&self) {
         if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state
-            && batch.partition.check_process().is_ok()
+            && batch.partition.check_not_forked().is_ok()
             && batch.acks != Acks::None
             && !batch.is_completed()
         {
@@ -325,19 +328,21 @@ impl Ack {
 
     /// Registers `waiter` for the record's next stage: the append of its batch, or else the sync. The caller must check
     /// the result again afterwards.
-    fn register_for_next_stage(&self, waiter: &Arc<Waiter>) {
+    fn register_for_append_or_sync(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
             delivery.register(waiter);
         }
-        let AckState::BatchedRecord(BatchedRecord { batch, delta, requested_durability, .. }) = &self.state else {
+        let AckState::BatchedRecord(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
+            &self.state
+        else {
             return;
         };
-        match batch.appended(*delta) {
+        match batch.record_offset_and_append_info(*delta) {
             None => batch.add_waiter(waiter),
             Some(Ok((_, appended))) => {
-                batch.partition.waiters().add(appended.end, waiter);
-                batch.partition.expedite_sync(*requested_durability);
+                batch.partition.waiters().add(appended.end_offset, waiter);
+                batch.partition.request_immediate_sync_if_needed(*requested_durability);
             }
             Some(Err(_)) => {}
         }
@@ -375,10 +380,10 @@ impl Completion for Ack {
         let is_completed =
             || matches!(&self.state, AckState::BatchedRecord(BatchedRecord { batch, .. }) if batch.is_completed());
         let was_completed = is_completed();
-        self.register_for_next_stage(waiter);
+        self.register_for_append_or_sync(waiter);
         if !was_completed && is_completed() {
             // The batch was appended meanwhile, so the next wake-up comes from the partition instead of the batch.
-            self.register_for_next_stage(waiter);
+            self.register_for_append_or_sync(waiter);
         }
     }
 
@@ -388,7 +393,7 @@ impl Completion for Ack {
             delivery.unregister(waiter);
         }
         if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state
-            && batch.partition.check_process().is_ok()
+            && batch.partition.check_not_forked().is_ok()
         {
             batch.remove_waiter(waiter);
             batch.partition.waiters().remove(waiter);
@@ -398,15 +403,20 @@ impl Completion for Ack {
 
 impl BatchedRecord {
     fn metadata(&self) -> Result<Option<RecordMetadata>> {
-        let BatchedRecord { batch, delta, info: RecordInfo { sizes, timestamp }, requested_durability } = self;
+        let BatchedRecord {
+            batch,
+            offset_delta,
+            info: RecordSizesAndTimestamp { sizes, timestamp },
+            requested_durability,
+        } = self;
         let partition = &batch.partition;
         let (offset, timestamp, durability) = match batch.acks {
             Acks::None => (-1, *timestamp, Durability::Os),
             Acks::Leader | Acks::All => {
-                let Some(appended) = batch.appended(*delta) else { return Ok(None) };
+                let Some(appended) = batch.record_offset_and_append_info(*offset_delta) else { return Ok(None) };
                 let (offset, appended) = appended?;
                 let timestamp = appended.log_append_time.unwrap_or(*timestamp);
-                (offset, timestamp, partition.durability_reached(appended.end, *requested_durability)?)
+                (offset, timestamp, partition.durability_reached(appended.end_offset, *requested_durability)?)
             }
         };
         Ok(Some(RecordMetadata {
@@ -419,7 +429,7 @@ impl BatchedRecord {
             // With `acks=0`, a failure of the partition is not reported.
             durable_offset: partition.log().map_or_else(
                 |error| if batch.acks == Acks::None { Ok(0) } else { Err(error) },
-                |log| Ok(log.durable()),
+                |log| Ok(log.durable_offset()),
             )?,
         }))
     }
@@ -427,7 +437,7 @@ impl BatchedRecord {
 
 impl DirectAppend {
     #[inline]
-    fn metadata(&self, RecordInfo { sizes, timestamp }: RecordInfo) -> RecordMetadata {
+    fn metadata(&self, RecordSizesAndTimestamp { sizes, timestamp }: RecordSizesAndTimestamp) -> RecordMetadata {
         RecordMetadata {
             partition: self.queue.name.clone(),
             offset: self.offset,
@@ -457,7 +467,7 @@ impl Future for Ack {
     type Output = Result<RecordMetadata>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.write_now();
+        self.write_batch_now();
         self.poll_without_flushing(context)
     }
 }

@@ -54,7 +54,7 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     fn transact(&self, step: TxnOperation<'_>, timeout: Duration) -> Result<()>;
 
     /// Fails all records that have no delivery report yet.
-    fn purge(&self);
+    fn fail_undelivered_records(&self);
 
     /// Returns the timer that wakes async tasks at their deadlines.
     fn deadlines(&self) -> &Deadlines;
@@ -78,8 +78,8 @@ pub(super) struct ClusterProducer {
     created_at: Instant,
     /// Only the transaction timings are recorded in these counters.
     counters: ProducerCounters,
-    sent: Arc<DeliveryCounts>,
-    writer: Box<dyn ProducerTransport>,
+    delivery_counts: Arc<DeliveryCounts>,
+    transport: Box<dyn ProducerTransport>,
 }
 
 #[derive(Debug, Default)]
@@ -130,8 +130,8 @@ impl Producer {
                 first_rejection: Mutex::default(),
                 created_at: SystemClock.instant(),
                 counters: ProducerCounters::new(SystemClock.instant()),
-                sent: Arc::default(),
-                writer,
+                delivery_counts: Arc::default(),
+                transport: writer,
             })),
         }
     }
@@ -162,7 +162,7 @@ impl ClusterProducer {
     }
 
     pub(super) fn partitions_for(&self, name: &str) -> Result<Vec<TopicPartition>> {
-        let topic = pollster::block_on(self.topic(name, None, self.deadline()))?;
+        let topic = pollster::block_on(self.topic(name, None, self.max_block_deadline()))?;
         Ok((0..topic.partitions).map(|number| TopicPartition::new(name, number)).collect())
     }
 
@@ -178,7 +178,7 @@ impl ClusterProducer {
             return Err(abortable_error(error));
         }
         let started = SystemClock.instant();
-        let outcome = self.writer.transact(step, self.config.get_max_block());
+        let outcome = self.transport.transact(step, self.config.get_max_block());
         self.counters.record_txn_operation(step, SystemClock.instant().saturating_duration_since(started));
         outcome?;
         if let TxnOperation::Begin | TxnOperation::Abort = step {
@@ -194,17 +194,17 @@ impl ClusterProducer {
     }
 
     pub(super) fn schemas(&self) -> Arc<dyn Schemas> {
-        self.writer.schemas()
+        self.transport.schemas()
     }
 
     /// Returns the statistics. Values that only a local producer can measure are 0.
     pub(super) fn stats(&self) -> ProducerStats {
         let elapsed = SystemClock.instant().saturating_duration_since(self.created_at).as_secs_f64().max(1e-9);
-        let records = self.sent.records.load(Ordering::Relaxed);
+        let records = self.delivery_counts.records.load(Ordering::Relaxed);
         ProducerStats {
             record_send_total: records,
             record_send_rate: records as f64 / elapsed,
-            record_error_total: self.sent.errors.load(Ordering::Relaxed),
+            record_error_total: self.delivery_counts.errors.load(Ordering::Relaxed),
             buffer_total_bytes: self.config.get_buffer_memory(),
             ..self.counters.snapshot(self.created_at, 0, 0)
         }
@@ -214,7 +214,7 @@ impl ClusterProducer {
         if is_in_callback() {
             return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
-        self.writer.flush(None);
+        self.transport.flush(None);
         Ok(())
     }
 
@@ -231,22 +231,22 @@ impl ClusterProducer {
             return Ok(());
         }
         let deadline = if is_in_callback() { Some(SystemClock.instant()) } else { deadline };
-        if self.writer.flush(deadline) {
+        if self.transport.flush(deadline) {
             return Ok(());
         }
-        self.writer.purge();
+        self.transport.fail_undelivered_records();
         let what = "the producer was closed before the cluster acknowledged all records; the remaining records failed"
             .to_owned();
         Err(Error::new(ErrorKind::Timeout { what }))
     }
 
     fn check_open(&self) -> Result<()> {
-        self.writer.check_open()?;
+        self.transport.check_open()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
 
     /// Returns the time at which `max.block.ms` expires for a call that starts now, or `None` if it never does.
-    fn deadline(&self) -> Option<Instant> {
+    fn max_block_deadline(&self) -> Option<Instant> {
         SystemClock.instant().checked_add(self.config.get_max_block())
     }
 
@@ -278,7 +278,7 @@ impl ClusterProducer {
                     ErrorKind::Closed | ErrorKind::IllegalArgument { .. } | ErrorKind::IllegalState { .. }
                 ) =>
             {
-                self.sent.errors.fetch_add(1, Ordering::Relaxed);
+                self.delivery_counts.errors.fetch_add(1, Ordering::Relaxed);
                 Ok(self.reject(error))
             }
             sent => sent,
@@ -297,16 +297,16 @@ impl ClusterProducer {
         if let Some(timestamp) = record.timestamp.filter(|timestamp| *timestamp < 0) {
             return Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")));
         }
-        let deadline = if may_wait { self.deadline() } else { Some(SystemClock.instant()) };
+        let deadline = if may_wait { self.max_block_deadline() } else { Some(SystemClock.instant()) };
         let topic = self.topic(record.topic, record.partition, deadline).await?;
         let choice = choose_partition(record, &self.config, &topic.sticky, topic.partitions)?;
         let delivery = Arc::<DeliveryReport>::default();
-        let sent = Arc::clone(&self.sent);
+        let sent = Arc::clone(&self.delivery_counts);
         delivery.on_complete(Box::new(move |outcome| {
             let count = if outcome.is_ok() { &sent.records } else { &sent.errors };
             count.fetch_add(1, Ordering::Relaxed);
         }));
-        while !self.writer.enqueue(record, choice.partition, &delivery)? {
+        while !self.transport.enqueue(record, choice.partition, &delivery)? {
             let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
             // A callback must not wait, because it runs on the thread that frees buffer space.
@@ -316,14 +316,14 @@ impl ClusterProducer {
             // The client library signals free buffer space just before it actually frees the space, so also retry on a
             // timer.
             let retry_at = Some(now + RETRY_INTERVAL);
-            let _ = self.writer.buffer_space_signal().wait_async(self.writer.deadlines(), retry_at).await;
+            let _ = self.transport.buffer_space_signal().wait_async(self.transport.deadlines(), retry_at).await;
             self.check_open()?;
         }
         if choice.is_sticky && topic.partitions > 1 {
             let size = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
             topic.sticky.on_append(size, true, topic.partitions, |_| 0);
         }
-        Ok(Ack::cluster(delivery))
+        Ok(Ack::from_cluster_delivery(delivery))
     }
 
     /// Returns a topic's metadata. Waits until `deadline` for the topic, and for `partition` if one is given, to exist.
@@ -340,16 +340,16 @@ impl ClusterProducer {
         check_topic_name(name)?;
         loop {
             self.check_open()?;
-            let response = self.writer.request_partition_count(name);
+            let response = self.transport.request_partition_count(name);
             // Wait for the response even past the deadline, because nothing is known about the topic without it.
-            let response = response.wait_async(self.writer.deadlines(), None).await;
+            let response = response.wait_async(self.transport.deadlines(), None).await;
             let missing = match response.unwrap_or(Ok(None)) {
                 Ok(Some(partitions)) => {
                     let known = self.topics.insert(name, partitions);
                     if is_enough(&known) {
                         return Ok(known);
                     }
-                    crate::topic::no_partition(name, partition.unwrap_or(0), partitions)
+                    crate::topic::unknown_partition_error(name, partition.unwrap_or(0), partitions)
                 }
                 Ok(None) => Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }),
                 Err(error) if error.is_retriable() => error,
@@ -364,7 +364,7 @@ impl ClusterProducer {
                 return Err(Error::new(ErrorKind::Timeout { what }).caused_by(missing));
             }
             let retry_at = Some(deadline.map_or(now + RETRY_INTERVAL, |deadline| deadline.min(now + RETRY_INTERVAL)));
-            let _ = OneShot::<()>::default().wait_async(self.writer.deadlines(), retry_at).await;
+            let _ = OneShot::<()>::default().wait_async(self.transport.deadlines(), retry_at).await;
         }
     }
 }
@@ -374,7 +374,7 @@ impl ClusterProducer {
     fn refresh_metadata(&self, name: &str, partitions: i32) {
         self.topics.insert(name, partitions); // resets the age, so that other senders do not refresh too
         let (topics, name) = (Arc::clone(&self.topics), name.to_owned());
-        self.writer.request_partition_count(&name).on_complete(Box::new(move |response| {
+        self.transport.request_partition_count(&name).on_complete(Box::new(move |response| {
             if let Ok(Some(now)) = response
                 && now != partitions
             {
@@ -386,11 +386,11 @@ impl ClusterProducer {
 
 impl Drop for ClusterProducer {
     fn drop(&mut self) {
-        if let Err(error) = self.close_until(SystemClock.instant().checked_add(DROP_TIMEOUT)) {
+        if let Err(error) = self.close_until(SystemClock.instant().checked_add(CLOSE_ON_DROP_TIMEOUT)) {
             tracing::warn!("error while dropping a producer: {error}");
         }
     }
 }
 
 /// How long dropping a producer waits for the cluster to acknowledge its records.
-const DROP_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_ON_DROP_TIMEOUT: Duration = Duration::from_millis(500);

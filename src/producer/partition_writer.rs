@@ -1,9 +1,9 @@
 //! A single-threaded, synchronous writer for one partition.
 
-use super::local::accumulator::DIRECT_APPEND_MAX;
+use super::local::accumulator::UNBATCHED_APPEND_BYTES_MAX;
 use super::local::cached_clock;
 use super::local::producer::LocalProducer;
-use super::local::topic_queues::{TopicQueue, batch_limits};
+use super::local::topic_queues::{TopicPartitionQueues, batch_limits};
 #[cfg(doc)]
 use super::producer::Producer;
 use crate::broker::Broker;
@@ -39,18 +39,18 @@ pub struct PartitionWriter {
     /// The fallback for records that cannot take the fast path of a mapped append.
     producer: LocalProducer,
     name: TopicPartition,
-    target: Option<FastPathTarget>,
+    cached_lookup: Option<CachedPartitionLookup>,
     /// The buffer in which the fast path encodes records.
     builder: BatchBuilder,
 }
 
 /// The partition that the fast path appends to. It must be looked up again whenever the broker's topic list changes.
 #[derive(Debug)]
-struct FastPathTarget {
-    version: u64,
+struct CachedPartitionLookup {
+    topic_list_version: u64,
     partition: Arc<Partition>,
     /// The topic's limits, for validating records.
-    queues: Arc<TopicQueue>,
+    queues: Arc<TopicPartitionQueues>,
 }
 
 impl Broker {
@@ -64,8 +64,8 @@ impl Broker {
         self.engine().check_open()?;
         let producer = LocalProducer::new(self.engine(), ProducerConfig::new());
         let mut writer =
-            PartitionWriter { producer, name: partition.clone(), target: None, builder: BatchBuilder::new() };
-        writer.refresh_target()?;
+            PartitionWriter { producer, name: partition.clone(), cached_lookup: None, builder: BatchBuilder::new() };
+        writer.refresh_cached_lookup()?;
         Ok(writer)
     }
 }
@@ -99,16 +99,20 @@ impl PartitionWriter {
     /// needed.
     #[inline]
     fn try_append_fast(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
-        let PartitionWriter { producer, target, builder, .. } = self;
+        let PartitionWriter { producer, cached_lookup: target, builder, .. } = self;
         let (core, target) = (producer.core(), target.as_ref()?);
         let is_simple = record.timestamp.is_none() && record.durability == Durability::Os;
-        if !is_simple || target.version != core.engine.topics.version() {
+        if !is_simple || target.topic_list_version != core.engine.topics.topic_map_version() {
             return None;
         }
         let now = cached_clock::now(&*core.engine.clock);
-        target.queues.check(record, now, now).ok().filter(|size| *size <= DIRECT_APPEND_MAX)?;
+        target
+            .queues
+            .validate_record_and_estimate_size(record, now, now)
+            .ok()
+            .filter(|size| *size <= UNBATCHED_APPEND_BYTES_MAX)?;
         builder.clear();
-        builder.push_within(usize::MAX, now, record.key, record.value, &record.headers)?;
+        builder.push_if_fits(usize::MAX, now, record.key, record.value, &record.headers)?;
         let offset = target.partition.try_append_mapped(builder.finish(Compression::None, None).ok()?, now)?;
         if !target.partition.has_nothing_to_notify() {
             target.partition.wake_waiters();
@@ -118,29 +122,32 @@ impl PartitionWriter {
 
     #[inline(never)]
     fn append_via_producer(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
-        let target = self.target.take(); // an error disables the fast path until a send succeeds
+        let target = self.cached_lookup.take(); // an error disables the fast path until a send succeeds
         let sent = self.producer.send(record.partition(self.name.partition()))?.wait()?;
-        self.target = target;
-        let _ = self.refresh_target(); // the record is in the log, so an error here is ignored
+        self.cached_lookup = target;
+        let _ = self.refresh_cached_lookup(); // the record is in the log, so an error here is ignored
         Ok(sent.offset)
     }
 
     /// Looks up the partition in the current topic list, and enables the fast path if possible. It stays disabled if
     /// the topic needs compression or syncs, or if the store has a size limit.
-    fn refresh_target(&mut self) -> Result<()> {
+    fn refresh_cached_lookup(&mut self) -> Result<()> {
         let core = self.producer.core();
         let topics = &core.engine.topics;
-        let version = topics.version(); // read first, so that a concurrent change invalidates the target
-        if self.target.as_ref().is_some_and(|target| target.version == version) {
+        let version = topics.topic_map_version(); // read first, so that a concurrent change invalidates the target
+        if self.cached_lookup.as_ref().is_some_and(|target| target.topic_list_version == version) {
             return Ok(());
         }
-        self.target = None;
+        self.cached_lookup = None;
         let queues = core.queues.find(core, self.name.topic())?;
         let topic = topics.get(self.name.topic())?;
         let partition = Arc::clone(topic.partition(self.name.partition())?);
         let is_uncompressed = batch_limits(core, topic.config()).compression == Compression::None;
-        if is_uncompressed && topic.config().get_durability() == Durability::Os && topics.usage().limit().is_none() {
-            self.target = Some(FastPathTarget { version, partition, queues });
+        if is_uncompressed
+            && topic.config().get_durability() == Durability::Os
+            && topics.disk_usage().limit_bytes().is_none()
+        {
+            self.cached_lookup = Some(CachedPartitionLookup { topic_list_version: version, partition, queues });
         }
         Ok(())
     }

@@ -77,14 +77,14 @@ impl ProducerCore {
     fn schedule(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let queues = self.queues.find(self, record.topic)?;
         let now = self.engine.clock.now();
-        let size = queues.check(record, now, now)? as u64; // the timestamp will be current when the record is due
+        let size = queues.validate_record_and_estimate_size(record, now, now)? as u64; // the timestamp will be current when the record is due
         let ignores_key = self.config.get_partitioner_ignore_keys() && record.key.is_some();
         let is_chosen_now = record.partition.is_some() || self.config.get_partitioner().is_some() || ignores_key;
-        let choose = || choose_partition(record, &self.config, &queues.sticky, queues.count());
+        let choose = || choose_partition(record, &self.config, &queues.sticky, queues.partition_count());
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
-        let usage = self.engine.topics.usage();
+        let usage = self.engine.topics.disk_usage();
         if !usage.has_space(size) {
-            self.wait_for_store_space(size, self.deadline())?;
+            self.wait_for_store_space(size, self.max_block_deadline())?;
         }
         self.engine.schedule.add(record, partition, at)
     }

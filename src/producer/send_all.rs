@@ -21,30 +21,33 @@ use crate::wait::Completion;
 pub struct SentAll {
     len: usize,
     /// The groups of records whose results are not known yet. Each group is consecutive records in one batch.
-    runs: VecDeque<RecordRun>,
+    records_by_batch: VecDeque<SameBatchRecords>,
     /// The results collected so far, in send order. They cover the records before the first entry of `runs`.
     results: Vec<Result<RecordMetadata>>,
 }
 
 /// Consecutive records that were added to the same batch.
 #[derive(Debug)]
-struct RecordRun {
+struct SameBatchRecords {
     /// The acknowledgement of the first record.
     ack: Ack,
     /// The key and value sizes of the following records.
-    following: Vec<RecordSizes>,
+    following_record_sizes: Vec<RecordSizes>,
 }
 
 impl SentAll {
     /// Creates an acknowledgement without records.
     pub(super) fn new() -> Self {
-        SentAll { len: 0, runs: VecDeque::new(), results: Vec::new() }
+        SentAll { len: 0, records_by_batch: VecDeque::new(), results: Vec::new() }
     }
 
     /// Adds a record's acknowledgement, and the records that followed it into its batch.
     pub(super) fn push(&mut self, ack: Ack, following: &[ProducerRecord<'_>]) {
         self.len += 1 + following.len();
-        self.runs.push_back(RecordRun { ack, following: following.iter().map(RecordSizes::of).collect() });
+        self.records_by_batch.push_back(SameBatchRecords {
+            ack,
+            following_record_sizes: following.iter().map(RecordSizes::of).collect(),
+        });
     }
 
     /// Returns the number of records.
@@ -69,9 +72,9 @@ impl SentAll {
     /// Blocks like [`wait`](SentAll::wait), and returns a separate result for each record.
     pub fn wait_each(mut self) -> Vec<Result<RecordMetadata>> {
         self.results.reserve(self.len - self.results.len());
-        while let Some(run) = self.runs.pop_front() {
-            let first = run.ack.resolve();
-            self.complete_run(run, first);
+        while let Some(run) = self.records_by_batch.pop_front() {
+            let first = run.ack.wait_for_metadata();
+            self.complete_same_batch_records(run, first);
         }
         self.results
     }
@@ -86,8 +89,8 @@ impl SentAll {
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Vec<RecordMetadata>> {
         let deadline = SystemClock.instant().checked_add(timeout);
         // Write all batches first, so that they can share fsyncs.
-        for run in &self.runs {
-            run.ack.write_now();
+        for run in &self.records_by_batch {
+            run.ack.write_batch_now();
         }
         if is_in_callback() {
             return self.try_wait().unwrap_or_else(|| Err(callback_deadlock_error()));
@@ -101,7 +104,7 @@ impl SentAll {
     pub fn try_wait(&self) -> Option<Result<Vec<RecordMetadata>>> {
         // The last batch usually completes last. Checking it first avoids collecting all results on every call of a
         // polling loop.
-        if self.runs.back().is_some_and(|run| run.ack.try_wait().is_none()) {
+        if self.records_by_batch.back().is_some_and(|run| run.ack.try_wait().is_none()) {
             return None;
         }
         self.collect_results(Ack::try_wait)
@@ -113,14 +116,17 @@ impl SentAll {
         result_of: impl Fn(&Ack) -> Option<Result<RecordMetadata>>,
     ) -> Option<Result<Vec<RecordMetadata>>> {
         let runs = self
-            .runs
+            .records_by_batch
             .iter()
-            .map(|run| RecordRun { ack: run.ack.duplicate(), following: run.following.clone() })
+            .map(|run| SameBatchRecords {
+                ack: run.ack.duplicate(),
+                following_record_sizes: run.following_record_sizes.clone(),
+            })
             .collect();
-        let mut copy = SentAll { len: self.len, runs, results: self.results.clone() };
-        while let Some(run) = copy.runs.pop_front() {
+        let mut copy = SentAll { len: self.len, records_by_batch: runs, results: self.results.clone() };
+        while let Some(run) = copy.records_by_batch.pop_front() {
             let first = result_of(&run.ack)?;
-            copy.complete_run(run, first);
+            copy.complete_same_batch_records(run, first);
         }
         Some(copy.results.into_iter().collect())
     }
@@ -131,18 +137,22 @@ impl SentAll {
     /// Stores `first`, the result of the first of several consecutive records in one batch, and derives the results of
     /// the other records from it. If the batch was split, the other records are queued to be awaited individually
     /// instead.
-    fn complete_run(&mut self, RecordRun { ack, following }: RecordRun, first: Result<RecordMetadata>) {
-        if !following.is_empty() && ack.is_split() {
+    fn complete_same_batch_records(
+        &mut self,
+        SameBatchRecords { ack, following_record_sizes: following }: SameBatchRecords,
+        first: Result<RecordMetadata>,
+    ) {
+        if !following.is_empty() && ack.is_batch_split() {
             self.results.push(first);
             for (index, sizes) in following.iter().enumerate().rev() {
-                let ack = ack.for_later_record(index as i32 + 1, *sizes); // a batch's record count fits
-                self.runs.push_front(RecordRun { ack, following: Vec::new() });
+                let ack = ack.for_later_record_in_batch(index as i32 + 1, *sizes); // a batch's record count fits
+                self.records_by_batch.push_front(SameBatchRecords { ack, following_record_sizes: Vec::new() });
             }
             return;
         }
         let mut last = first;
         for sizes in &following {
-            let next = sizes.result_after(&last);
+            let next = sizes.result_from_previous_record(&last);
             self.results.push(std::mem::replace(&mut last, next));
         }
         self.results.push(last);
@@ -153,11 +163,11 @@ impl Future for SentAll {
     type Output = Vec<Result<RecordMetadata>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        while let Some(mut run) = self.runs.pop_front() {
+        while let Some(mut run) = self.records_by_batch.pop_front() {
             match Pin::new(&mut run.ack).poll(context) {
-                Poll::Ready(first) => self.complete_run(run, first),
+                Poll::Ready(first) => self.complete_same_batch_records(run, first),
                 Poll::Pending => {
-                    self.runs.push_front(run);
+                    self.records_by_batch.push_front(run);
                     return Poll::Pending;
                 }
             }

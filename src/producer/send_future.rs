@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use super::ack::Ack;
-use super::local::memory::{MemoryWait, Reservation};
+use super::local::memory::{BufferReservation, MemoryWait};
 use super::local::producer_core::ProducerCore;
 use super::local::sending::{NeededResource, SendAttempt, SendFailure};
 use super::local::transaction_manager::TxnNumber;
@@ -14,7 +14,7 @@ use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::types::Timestamp;
-use crate::wait::{DeadlineTicket, Waiter};
+use crate::wait::{DeadlineRegistration, Waiter};
 
 /// The future of [`send_async`](crate::Producer::send_async). It sends its record when it is polled and buffer memory is
 /// available.
@@ -46,7 +46,7 @@ impl std::fmt::Debug for SendFuture<'_> {
 
 impl<'a> SendFuture<'a> {
     pub(super) fn new(core: &'a ProducerCore, record: ProducerRecord<'a>) -> Self {
-        let sending = LocalSend { core, record, owned: None, state: None, wait: None, is_done: false };
+        let sending = LocalSend { core, record, intercepted_record: None, state: None, wait: None, is_done: false };
         SendFuture(SendFutureInner::Local(sending))
     }
 
@@ -74,7 +74,7 @@ struct LocalSend<'a> {
     core: &'a ProducerCore,
     record: ProducerRecord<'a>,
     /// The record as changed by the interceptors, if there are any.
-    owned: Option<OwnedRecord>,
+    intercepted_record: Option<OwnedRecord>,
     state: Option<SendState>,
     wait: Option<ResourceWait<'a>>,
     /// Whether the future has already returned `Ready`.
@@ -97,7 +97,7 @@ struct ResourceWait<'a> {
     resource: AwaitedResource<'a>,
     waiter: Arc<Waiter>,
     /// Wakes the waiter at the deadline.
-    _ticket: Option<Arc<DeadlineTicket>>,
+    _deadline_timer: Option<Arc<DeadlineRegistration>>,
 }
 
 #[derive(Debug)]
@@ -128,9 +128,9 @@ impl LocalSend<'_> {
                 }
                 self.cancel_wait();
             }
-            let version = self.core.engine.topics.version();
+            let version = self.core.engine.topics.topic_map_version();
             let placed = {
-                let borrowed = self.owned.as_ref().map(OwnedRecord::as_record);
+                let borrowed = self.intercepted_record.as_ref().map(OwnedRecord::as_record);
                 let record = borrowed.as_ref().unwrap_or(&self.record);
                 let SendState { timestamp, txn, chosen_partition, .. } = state;
                 let mut attempt = SendAttempt::new(record, timestamp, txn);
@@ -168,18 +168,18 @@ impl LocalSend<'_> {
     fn start(&mut self) -> Result<SendState> {
         if !self.core.interceptors.is_empty() {
             self.core.check_open()?;
-            self.owned = Some(self.core.interceptors.on_send(&self.record));
+            self.intercepted_record = Some(self.core.interceptors.on_send(&self.record));
         }
-        let borrowed = self.owned.as_ref().map(OwnedRecord::as_record);
+        let borrowed = self.intercepted_record.as_ref().map(OwnedRecord::as_record);
         let (timestamp, txn) = self.core.check_record(borrowed.as_ref().unwrap_or(&self.record))?;
-        let state = SendState { timestamp, txn, chosen_partition: None, deadline: self.core.deadline() };
+        let state = SendState { timestamp, txn, chosen_partition: None, deadline: self.core.max_block_deadline() };
         self.state = Some(state);
         Ok(state)
     }
 
     fn cancel_wait(&mut self) {
         if let Some(wait) = self.wait.take() {
-            self.core.engine.topics.waiters().remove(&wait.waiter);
+            self.core.engine.topics.topic_change_waiters().remove(&wait.waiter);
         }
     }
 }
@@ -193,13 +193,13 @@ impl<'a> ResourceWait<'a> {
             }
             AwaitedResource::Topics(..) => {
                 let waiter = Arc::<Waiter>::default();
-                core.engine.topics.waiters().add_without_target(&waiter);
+                core.engine.topics.topic_change_waiters().add_without_target(&waiter);
                 waiter
             }
         };
-        let deadlines = core.engine.topics.deadlines();
+        let deadlines = core.engine.topics.async_wait_deadlines();
         let ticket = deadlines.zip(deadline).map(|(deadlines, at)| deadlines.add(at, &waiter));
-        ResourceWait { resource, waiter, _ticket: ticket }
+        ResourceWait { resource, waiter, _deadline_timer: ticket }
     }
 
     /// Polls for the awaited resource. When ready, returns the reservation if the resource is memory.
@@ -208,23 +208,23 @@ impl<'a> ResourceWait<'a> {
         core: &ProducerCore,
         deadline: Option<Instant>,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Option<Reservation>>> {
+    ) -> Poll<Result<Option<BufferReservation>>> {
         loop {
             core.check_open()?;
             match &self.resource {
                 AwaitedResource::Memory(wait, _) => {
-                    if let Some(reservation) = wait.take() {
+                    if let Some(reservation) = wait.take_reservation_if_granted() {
                         return Poll::Ready(Ok(Some(reservation)));
                     }
                 }
-                AwaitedResource::Topics(version, _) if core.engine.topics.version() != *version => {
+                AwaitedResource::Topics(version, _) if core.engine.topics.topic_map_version() != *version => {
                     return Poll::Ready(Ok(None));
                 }
                 AwaitedResource::Topics(..) => {}
             }
             if deadline.is_some_and(|deadline| deadline <= core.engine.clock.instant()) {
                 return Poll::Ready(Err(match &self.resource {
-                    AwaitedResource::Memory(_, bytes) => core.memory.exhausted(*bytes),
+                    AwaitedResource::Memory(_, bytes) => core.memory.buffer_exhausted_error(*bytes),
                     AwaitedResource::Topics(_, missing) => core.missing_topic_timeout(missing.clone()),
                 }));
             }
@@ -249,8 +249,8 @@ impl LocalSend<'_> {
                     Some(state) => self.core.finish_send(state.txn, outcome),
                     None => outcome, // an error that `send` returns directly
                 };
-                Poll::Ready(match self.owned.take() {
-                    Some(owned) => self.core.intercept(owned, sent),
+                Poll::Ready(match self.intercepted_record.take() {
+                    Some(owned) => self.core.report_result_to_interceptors(owned, sent),
                     None => sent,
                 })
             }

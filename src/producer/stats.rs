@@ -30,7 +30,7 @@ pub(super) struct ProducerCounters {
     txn_abort_ns: AtomicU64,
     /// The direct-append counters of the active partitions. Locked while summing them and while merging one into the
     /// totals, so that the totals never appear to decrease.
-    direct: Mutex<Vec<Arc<DirectAppendCounts>>>,
+    direct_append_counts: Mutex<Vec<Arc<DirectAppendCounts>>>,
 }
 
 /// Counts the directly appended records of one partition. Only one thread updates it at a time, so it needs no atomic
@@ -71,14 +71,14 @@ impl ProducerCounters {
             txn_send_offsets_ns: zero(),
             txn_commit_ns: zero(),
             txn_abort_ns: zero(),
-            direct: Mutex::default(),
+            direct_append_counts: Mutex::default(),
         }
     }
 
     /// Creates and registers the direct-append counters for a partition.
     pub(super) fn register_partition(&self) -> Arc<DirectAppendCounts> {
         let counts = Arc::<DirectAppendCounts>::default();
-        let mut direct = self.direct.lock();
+        let mut direct = self.direct_append_counts.lock();
         if direct.len() == direct.capacity() {
             direct.retain(|counts| Arc::strong_count(counts) > 1); // prune dropped queues before growing
         }
@@ -94,8 +94,8 @@ impl ProducerCounters {
     }
 
     /// Moves the direct-append counts of a retired partition into the totals.
-    pub(super) fn merge_direct_counts(&self, direct: &DirectAppendCounts) {
-        let _reading = self.direct.lock();
+    pub(super) fn merge_direct_append_counts(&self, direct: &DirectAppendCounts) {
+        let _reading = self.direct_append_counts.lock();
         let (records, bytes) = (direct.records.swap(0, Ordering::Relaxed), direct.bytes.swap(0, Ordering::Relaxed));
         add(&self.records, records);
         add(&self.batches, records);
@@ -120,7 +120,7 @@ impl ProducerCounters {
     /// Counts the successes and failures in a completed batch of `count` records. Called once per batch, by the thread
     /// that removes it from its queue.
     pub(super) fn record_completion(&self, name: impl FnOnce() -> String, batch: &SentBatch, count: i32) {
-        let errors = batch.error_count(count);
+        let errors = batch.failed_record_count(count);
         add(&self.records, u64::try_from(count - errors).unwrap_or(0));
         if errors > 0 {
             add(&self.errors, u64::try_from(errors).unwrap_or(0));
@@ -158,7 +158,7 @@ impl ProducerCounters {
 
     pub(super) fn snapshot(&self, now: Instant, available: usize, limit: usize) -> ProducerStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let counted = self.direct.lock();
+        let counted = self.direct_append_counts.lock();
         let add = |(records, bytes), counts: &Arc<DirectAppendCounts>| {
             (records + get(&counts.records), bytes + get(&counts.bytes))
         };

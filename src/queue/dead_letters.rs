@@ -1,12 +1,12 @@
 //! The public API for listing, redriving and discarding dead letters.
 
 use super::delivery::to_consumed_record;
-use super::peek::read_unfinished;
-use super::redrive::Redrive;
+use super::peek::read_unfinished_records;
+use super::redrive::DeadLetterRedrive;
 use crate::broker::Broker;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
-use crate::share::{DEAD_LETTER_PREFIX, EMPTY_COPY_HEADER};
+use crate::share::{DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
@@ -61,33 +61,40 @@ impl DeadLetter {
     }
 
     /// Returns whether the dead letter holds a copy of its record.
-    pub(super) fn has_copy(&self) -> bool {
-        let is_copied = |(name, _): &(String, _)| name == EMPTY_COPY_HEADER || !name.starts_with(DEAD_LETTER_PREFIX);
+    pub(super) fn contains_original_record(&self) -> bool {
+        let is_copied =
+            |(name, _): &(String, _)| name == EMPTY_ORIGINAL_RECORD_HEADER || !name.starts_with(DEAD_LETTER_PREFIX);
         self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
     }
 
     /// Returns whether a record with this timestamp can be the one that this dead letter was written for. Dead letters
     /// that Kafka wrote, and those for corrupt records, store no timestamp and match every record.
-    pub(super) fn may_have_timestamp(&self, timestamp: Timestamp) -> bool {
+    pub(super) fn may_match_original_timestamp(&self, timestamp: Timestamp) -> bool {
         let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
         timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
     }
 }
 
-/// Reads up to `max` unhandled dead letters that follow `after`. `open` returns a partition, and a function that maps
+/// Reads up to `max` unhandled dead letters that follow `after`. `open_partition` returns a partition, and a function that maps
 /// an offset to the first unhandled offset at or after it.
-pub(super) fn read_page<F: Fn(Offset) -> Offset>(
+pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     partitions: i32,
     after: Option<&DeadLetter>,
     max: usize,
-    open: impl Fn(i32) -> Result<(Arc<Partition>, F)>,
+    open_partition: impl Fn(i32) -> Result<(Arc<Partition>, F)>,
 ) -> Result<Vec<DeadLetter>> {
     let mut letters = Vec::new();
     let (first, mut from) =
         after.map_or((0, 0), |last| (last.letter.partition.partition(), last.letter.offset.saturating_add(1)));
     for number in first..partitions {
-        let (partition, next_unhandled) = open(number)?;
-        letters.extend(read_unfinished(&partition, next_unhandled, from, max - letters.len(), DeadLetter::new)?);
+        let (partition, next_unhandled) = open_partition(number)?;
+        letters.extend(read_unfinished_records(
+            &partition,
+            next_unhandled,
+            from,
+            max - letters.len(),
+            DeadLetter::new,
+        )?);
         from = 0;
     }
     Ok(letters)
@@ -150,9 +157,12 @@ impl Broker {
     pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(Vec::new()) };
-        read_page(self.topic(&topic)?.partitions(), after, max, |number| {
+        read_dead_letter_page(self.topic(&topic)?.partitions(), after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            self.engine().shares.unhandled_letters(&partition).map(|next_unhandled| (partition, next_unhandled))
+            self.engine()
+                .share_groups
+                .next_unhandled_offset_finder(&partition)
+                .map(|next_unhandled| (partition, next_unhandled))
         })
     }
 
@@ -172,8 +182,8 @@ impl Broker {
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the topic does not exist.
     /// - The errors of [`discard`](Broker::discard).
     pub fn redrive(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
-        let mut redrive = Redrive::new(self.engine(), to);
-        self.handle_letters(group, filter, |letters| redrive.send(letters))?;
+        let mut redrive = DeadLetterRedrive::new(self.engine(), to);
+        self.handle_dead_letters(group, filter, |letters| redrive.send(letters))?;
         redrive.finish()
     }
 
@@ -188,7 +198,7 @@ impl Broker {
     /// - A disk error.
     pub fn discard(&self, group: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
         let mut count = 0;
-        self.handle_letters(group, filter, |letters| {
+        self.handle_dead_letters(group, filter, |letters| {
             count += letters.len();
             vec![true; letters.len()]
         })?;
@@ -197,7 +207,7 @@ impl Broker {
 
     /// Passes the dead letters that `filter` selects to `handle` in batches, and marks as handled those for which it
     /// returns true.
-    fn handle_letters(
+    fn handle_dead_letters(
         &self,
         group: &str,
         filter: impl Fn(&DeadLetter) -> bool,
@@ -208,7 +218,7 @@ impl Broker {
         let select = |partition: &Partition, record: &Record<'_>| {
             DeadLetter::new(to_consumed_record(partition.name(), record)).filter(&filter)
         };
-        self.engine().shares.handle_letters(&topic, select, handle)
+        self.engine().share_groups.handle_dead_letters(&topic, select, handle)
     }
 
     /// Returns the name of the topic that holds a group's dead letters, if that topic exists.
@@ -217,7 +227,7 @@ impl Broker {
         // group: a queue's job topic has the same name as its group, and tracking redrives on that topic would block
         // its retention.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
-        let names = [self.engine().shares.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
+        let names = [self.engine().share_groups.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
         // A topic that exists but cannot be opened counts as found, so that the caller gets its error.
         let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
         Ok(names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown)))

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use super::delivery::Delivery;
-use super::end::{IntoEnd, end_from_panic};
+use super::end::{IntoEnd, job_outcome_from_panic};
 use super::idle::IdleWorkers;
 use super::yielding::yield_periodically;
 use crate::broker::Engine;
@@ -61,10 +61,10 @@ pub struct Deliveries {
 #[derive(Debug)]
 pub(super) struct WorkerPool {
     engine: Arc<Engine>,
-    member: Arc<ShareMember>,
+    share_member: Arc<ShareMember>,
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock_duration: Option<Duration>,
-    idle: IdleWorkers,
+    idle_workers: IdleWorkers,
     /// Whether the pool has stopped delivering records. Set once, before all workers are woken.
     is_closing: AtomicBool,
     /// The number of live [`Delivery`] values plus acquisitions in progress.
@@ -79,7 +79,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 impl WorkerPool {
     /// Returns the duration of a worker's acquisition lock.
     pub(super) fn lock_duration(&self) -> Duration {
-        self.lock_duration.unwrap_or_else(|| self.member.group.job_timeout())
+        self.lock_duration.unwrap_or_else(|| self.share_member.group.job_timeout())
     }
 
     pub(super) fn on_delivery_ended(&self) {
@@ -100,9 +100,9 @@ impl Deliveries {
     pub(super) fn new(engine: Arc<Engine>, member: Arc<ShareMember>, lock_duration: Option<Duration>) -> Self {
         let pool = WorkerPool {
             engine,
-            member,
+            share_member: member,
             lock_duration,
-            idle: IdleWorkers::default(),
+            idle_workers: IdleWorkers::default(),
             is_closing: AtomicBool::new(false),
             active_deliveries: AtomicUsize::new(0),
             close_waiters: Mutex::default(),
@@ -119,23 +119,23 @@ impl Deliveries {
         self.acquire(false)
     }
 
-    /// Acquires one record. With `has_handler`, it skips a record if a handler from an earlier delivery is still
+    /// Acquires one record. With `is_for_in_process_handler`, it skips a record if a handler from an earlier delivery is still
     /// processing that record or another with the same key.
-    fn acquire(&self, has_handler: bool) -> Result<Option<Delivery>> {
+    fn acquire(&self, is_for_in_process_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
         // Increment before checking `is_closing`, so that `close` also waits for acquisitions in progress.
         self.pool.active_deliveries.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         let request = AcquireRequest {
-            member: self.pool.member.number,
+            member_number: self.pool.share_member.member_number,
             max_records: 1,
             max_bytes: usize::MAX,
             whole_batches: false,
-            is_poll_empty: true,
+            is_first_record_of_poll: true,
             lock_duration: self.pool.lock_duration(),
-            has_handler,
+            is_for_in_process_handler,
         };
-        let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.member.acquire(request) };
+        let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.share_member.acquire(request) };
         match taken {
             Ok(Some(acquired)) => Ok(Some(Delivery::new(&self.pool, acquired))),
             nothing => {
@@ -156,17 +156,21 @@ impl Deliveries {
         self.acquire_within(timeout, false)
     }
 
-    fn acquire_within(&self, timeout: Duration, has_handler: bool) -> Result<Option<Delivery>> {
+    fn acquire_within(&self, timeout: Duration, is_for_in_process_handler: bool) -> Result<Option<Delivery>> {
         let clock = &self.pool.engine.clock;
         let deadline = clock.instant().checked_add(timeout);
-        if let Some(delivery) = self.acquire(has_handler)? {
+        if let Some(delivery) = self.acquire(is_for_in_process_handler)? {
             return Ok(Some(delivery));
         }
         let waiter = Arc::<Waiter>::default();
-        let idle_entry = self.pool.idle.enter(&waiter);
+        let idle_entry = self.pool.idle_workers.register_idle_worker(&waiter);
         loop {
-            let _watch = if idle_entry.is_first() { Some(self.pool.member.watch(&waiter)?) } else { None };
-            let taken = self.acquire(has_handler)?;
+            let _watch = if idle_entry.is_first_idle_worker() {
+                Some(self.pool.share_member.watch_for_available_records(&waiter)?)
+            } else {
+                None
+            };
+            let taken = self.acquire(is_for_in_process_handler)?;
             let is_timed_out = || deadline.is_some_and(|deadline| deadline <= clock.instant());
             if taken.is_some() || self.pool.is_closing() || is_timed_out() {
                 return Ok(taken);
@@ -193,7 +197,7 @@ impl Deliveries {
         loop {
             // A task may stop polling at any time, so it registers its own waiter and never waits on behalf of other
             // workers.
-            let _watch = self.pool.member.watch(&waiter)?;
+            let _watch = self.pool.share_member.watch_for_available_records(&waiter)?;
             let taken = self.try_take()?;
             if taken.is_some() || self.pool.is_closing() {
                 return Ok(taken);
@@ -247,9 +251,9 @@ impl Deliveries {
             };
             let end = match catch_unwind(AssertUnwindSafe(|| handler(&job).into_end())) {
                 Ok(end) => end,
-                Err(panic) => end_from_panic(&*panic),
+                Err(panic) => job_outcome_from_panic(&*panic),
             };
-            let write = job.end_deferred(end);
+            let write = job.end_with_deferred_write(end);
             next = self.acquire(true).unwrap_or(None); // the next iteration reports an error that persists
             write(); // no-op if the acquisition above wrote to the same partition
         }
@@ -292,8 +296,8 @@ impl Deliveries {
         self.pool.close_waiters.lock().push(Arc::clone(&waiter));
         self.pool.is_closing.store(true, Ordering::Release);
         fence(Ordering::SeqCst); // either this thread sees a worker's increment, or the worker sees `is_closing`
-        self.pool.idle.wake_all();
-        self.pool.member.wake_watchers();
+        self.pool.idle_workers.wake_all();
+        self.pool.share_member.wake_watchers();
         waiter
     }
 
@@ -307,8 +311,8 @@ impl Deliveries {
         if self.pool.engine.check_open().is_err() {
             return Ok(0); // the broker released them when it closed
         }
-        let released = self.pool.member.release_all(false);
-        self.pool.member.leave();
+        let released = self.pool.share_member.release_all(false);
+        self.pool.share_member.leave();
         released
     }
 }

@@ -23,11 +23,11 @@ use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 #[derive(Debug)]
 pub struct Delivery {
     pool: Arc<WorkerPool>,
-    share: Arc<SharePartition>,
+    share_partition: Arc<SharePartition>,
     range: DeliveryRange,
-    count: i16,
+    delivery_count: i16,
     record: JobRecord,
-    is_ended: bool,
+    is_outcome_submitted: bool,
 }
 
 /// The record of a job. It keeps the log's bytes alive without copying them.
@@ -38,13 +38,20 @@ pub struct JobRecord {
 
 impl Delivery {
     pub(super) fn new(pool: &Arc<WorkerPool>, acquired: AcquiredRecords) -> Self {
-        let AcquiredRecords { share, records, range, delivery_count: count, .. } = acquired;
-        Delivery { pool: Arc::clone(pool), share, range, count, record: JobRecord { records }, is_ended: false }
+        let AcquiredRecords { share_partition, records, range, delivery_count, .. } = acquired;
+        Delivery {
+            pool: Arc::clone(pool),
+            share_partition,
+            range,
+            delivery_count,
+            record: JobRecord { records },
+            is_outcome_submitted: false,
+        }
     }
 
     /// Returns how often the record has been delivered, including this delivery.
     pub fn delivery_count(&self) -> i16 {
-        self.count
+        self.delivery_count
     }
 
     /// Marks the job as done.
@@ -79,40 +86,48 @@ impl Delivery {
     /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the lock has already expired. Another worker may
     /// have acquired the record.
     pub fn renew(&self) -> Result<()> {
-        self.share.renew(self.range, self.pool.lock_duration())
+        self.share_partition.renew_lock(self.range, self.pool.lock_duration())
     }
 
     /// Acknowledges the job with the given outcome.
     pub fn end(mut self, end: End) -> ShareAck {
-        ShareAck::new(self.mark_ended(end).and_then(|round| round.map(|round| self.share.write(&round)).transpose()))
+        ShareAck::new(
+            self.submit_outcome(end)
+                .and_then(|round| round.map(|round| self.share_partition.write_state_changes(&round)).transpose()),
+        )
     }
 
     /// Registers the job's outcome in memory, and returns a closure that writes it to the state log. Deferring the
     /// write lets the worker combine it with the write for its next acquisition.
-    pub(super) fn end_deferred(mut self, end: End) -> impl FnOnce() {
-        let marked = self.mark_ended(end);
-        move || drop(ShareAck::new(marked.and_then(|round| round.map(|round| self.share.write(&round)).transpose())))
+    pub(super) fn end_with_deferred_write(mut self, end: End) -> impl FnOnce() {
+        let marked = self.submit_outcome(end);
+        move || {
+            drop(ShareAck::new(
+                marked
+                    .and_then(|round| round.map(|round| self.share_partition.write_state_changes(&round)).transpose()),
+            ))
+        }
     }
 
-    fn mark_ended(&mut self, end: End) -> Result<Option<Arc<crate::share::WriteRound>>> {
-        self.is_ended = true;
+    fn submit_outcome(&mut self, end: End) -> Result<Option<Arc<crate::share::BatchedStateWrite>>> {
+        self.is_outcome_submitted = true;
         let action = match end {
             End::Accept => AckAction::Accept,
             End::Fail(reason) => AckAction::Fail(reason),
             End::Postpone(delay) => AckAction::Postpone(delay),
             End::Reject(reason) => AckAction::Reject(reason),
         };
-        self.share.end_single_delivery(self.range, self.count, action)
+        self.share_partition.end_single_delivery(self.range, self.delivery_count, action)
     }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        if !self.is_ended {
+        if !self.is_outcome_submitted {
             let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
             // If the broker is closed, it has already released the record.
-            if let Ok(Some(round)) = self.mark_ended(End::Fail(reason.to_owned())) {
-                let _ = self.share.write(&round);
+            if let Ok(Some(round)) = self.submit_outcome(End::Fail(reason.to_owned())) {
+                let _ = self.share_partition.write_state_changes(&round);
             }
         }
         self.pool.on_delivery_ended();

@@ -34,21 +34,21 @@ impl End {
     /// assert_eq!(end, End::Fail("invalid digit found in string".to_owned()));
     /// ```
     pub fn from_error(error: &dyn Error) -> End {
-        End::Fail(with_causes(error))
+        End::Fail(format_error_with_causes(error))
     }
 }
 
 /// The maximum number of causes in a failure reason, because a faulty `source` can form a cycle.
-const CAUSES_MAX: usize = 32;
+const MAX_ERROR_CHAIN_DEPTH: usize = 32;
 
 /// Formats a failure with its causes. The alternate format makes `anyhow` and `eyre` print theirs.
 pub(super) fn failure_reason<E: fmt::Display>(error: &E) -> String {
-    crate::sys::as_error(error).map_or_else(|| format!("{error:#}"), with_causes)
+    crate::sys::as_error(error).map_or_else(|| format!("{error:#}"), format_error_with_causes)
 }
 
-fn with_causes(error: &dyn Error) -> String {
+fn format_error_with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
-    for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(CAUSES_MAX) {
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(MAX_ERROR_CHAIN_DEPTH) {
         let cause = cause.to_string();
         // Some errors print their cause themselves.
         if !text.contains(&format!(": {cause}")) && text != cause {
@@ -91,7 +91,7 @@ impl<T: IntoEnd, E: fmt::Display> IntoEnd for Result<T, E> {
 }
 
 /// Converts the payload of a handler's panic to a failure.
-pub(super) fn end_from_panic(payload: &(dyn Any + Send)) -> End {
+pub(super) fn job_outcome_from_panic(payload: &(dyn Any + Send)) -> End {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     End::Fail(format!("the handler panicked: {}", text.unwrap_or("it said nothing")))

@@ -12,15 +12,15 @@ pub(super) struct IdleWorkers(Mutex<VecDeque<Arc<Waiter>>>);
 
 /// A worker's entry in the idle queue. Dropping it removes the worker from the queue.
 #[derive(Debug)]
-pub(super) struct IdleEntry<'a> {
+pub(super) struct IdleWorkerGuard<'a> {
     idle: &'a IdleWorkers,
     waiter: Arc<Waiter>,
 }
 
 impl IdleWorkers {
-    pub(super) fn enter(&self, waiter: &Arc<Waiter>) -> IdleEntry<'_> {
+    pub(super) fn register_idle_worker(&self, waiter: &Arc<Waiter>) -> IdleWorkerGuard<'_> {
         self.0.lock().push_back(Arc::clone(waiter));
-        IdleEntry { idle: self, waiter: Arc::clone(waiter) }
+        IdleWorkerGuard { idle: self, waiter: Arc::clone(waiter) }
     }
 
     /// Wakes all idle workers, so that they notice that the pool is closing.
@@ -32,14 +32,14 @@ impl IdleWorkers {
     }
 }
 
-impl IdleEntry<'_> {
+impl IdleWorkerGuard<'_> {
     /// Returns whether this worker is first in the queue, and so must wait on the log.
-    pub(super) fn is_first(&self) -> bool {
+    pub(super) fn is_first_idle_worker(&self) -> bool {
         self.idle.0.lock().front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
 }
 
-impl Drop for IdleEntry<'_> {
+impl Drop for IdleWorkerGuard<'_> {
     fn drop(&mut self) {
         let next = {
             let mut idle = self.idle.0.lock();

@@ -1,11 +1,11 @@
 //! Read-only listing of unfinished jobs and dead letters, also while another process has the directory open.
 
-use super::dead_letters::{DeadLetter, read_page};
+use super::dead_letters::{DeadLetter, read_dead_letter_page};
 use super::delivery::to_consumed_record;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
 use crate::schedule::read_overdue_records;
-use crate::share::{UnfinishedRecords, redrive_group};
+use crate::share::{UnfinishedRecords, redrive_tracking_group_id};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
@@ -47,7 +47,8 @@ impl ReadOnlyBroker {
             if partition.partition() == 0 { read_overdue_records(self.layout(), partition, max)? } else { Vec::new() };
         let partition = self.partition(partition)?;
         let unfinished = UnfinishedRecords::read(self.layout(), group, &partition)?;
-        let mut found = read_unfinished(&partition, |from| unfinished.next_from(from), 0, max, Some)?;
+        let mut found =
+            read_unfinished_records(&partition, |from| unfinished.next_unfinished_offset(from), 0, max, Some)?;
         found.extend(overdue.into_iter().take(max - found.len()));
         Ok(found)
     }
@@ -85,22 +86,23 @@ impl ReadOnlyBroker {
             found = partitions(group)?;
         }
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
-        read_page(partitions, after, max, |number| {
+        read_dead_letter_page(partitions, after, max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
-            let unfinished = match UnfinishedRecords::read(self.layout(), &redrive_group(&topic), &partition) {
-                Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
-                    UnfinishedRecords::all_from(partition.log_start()?)
-                }
-                unfinished => unfinished?,
-            };
-            Ok((partition, move |from| unfinished.next_from(from)))
+            let unfinished =
+                match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {
+                    Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => {
+                        UnfinishedRecords::all_from(partition.log_start()?)
+                    }
+                    unfinished => unfinished?,
+                };
+            Ok((partition, move |from| unfinished.next_unfinished_offset(from)))
         })
     }
 }
 
 /// Reads unfinished records starting at offset `from`, until `convert` has accepted `max` of them. `next_unfinished`
 /// maps an offset to the first unfinished offset at or after it.
-pub(super) fn read_unfinished<T>(
+pub(super) fn read_unfinished_records<T>(
     partition: &Partition,
     next_unfinished: impl Fn(Offset) -> Offset,
     from: Offset,

@@ -56,7 +56,7 @@ pub struct QueueConfig {
 const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// How long an idle worker waits for a job before it checks whether the queue is empty.
-const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const QUEUE_EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl QueueConfig {
     /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
@@ -189,20 +189,24 @@ impl Broker {
         check_topic_name(name)?;
         self.engine().check_open()?;
         let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
-        let was_queue = self.engine().shares.was_queue(name);
-        let member = self.engine().shares.join_queue(name, settings)?; // first, so that invalid settings create no topic
-        let topic =
-            match self.engine().create_topic_replacing_queue(name, 1, topic.retention_share_hold(true), was_queue) {
-                Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
-                    let config = self.topic(name)?.config().clone();
-                    if config.get_retention_share_hold() {
-                        config
-                    } else {
-                        self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
-                    }
+        let was_queue = self.engine().share_groups.has_ever_had_queue(name);
+        let member = self.engine().share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
+        let topic = match self.engine().create_topic_discarding_old_dead_letters(
+            name,
+            1,
+            topic.retention_share_hold(true),
+            was_queue,
+        ) {
+            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                let config = self.topic(name)?.config().clone();
+                if config.get_retention_share_hold() {
+                    config
+                } else {
+                    self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
                 }
-                created => TopicConfig::clone(created?.config()),
-            };
+            }
+            created => TopicConfig::clone(created?.config()),
+        };
         member.subscribe(&[name])?;
         let producer_config = ProducerConfig::new();
         let producer_config = producer_config
@@ -278,10 +282,10 @@ impl Queue {
     ///
     /// The same as [`Producer::schedule`].
     pub fn push_after(&self, delay: Duration, job: impl AsRef<[u8]>) -> Result<ScheduleAck> {
-        self.push_at(self.time_after(delay), job)
+        self.push_at(self.timestamp_after_delay(delay), job)
     }
 
-    pub(crate) fn time_after(&self, delay: Duration) -> Timestamp {
+    pub(crate) fn timestamp_after_delay(&self, delay: Duration) -> Timestamp {
         self.engine.clock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
     }
 
@@ -346,7 +350,9 @@ impl Queue {
     ///
     /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
-        self.run_on_threads(workers, || self.deliveries.work_until(&handler, EMPTY_CHECK_INTERVAL, || self.is_empty()))
+        self.run_on_threads(workers, || {
+            self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
+        })
     }
 
     fn run_on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
@@ -403,7 +409,7 @@ impl Queue {
         // Count the overdue scheduled jobs before the jobs in the topic, so that a job that is appended to the topic in
         // between is not missed.
         let overdue = self.engine.schedule.overdue(&self.name)?.count;
-        Ok(overdue + self.engine.shares.queue_backlog(&self.name)?)
+        Ok(overdue + self.engine.share_groups.queue_backlog(&self.name)?)
     }
 
     /// Returns whether all jobs are done.

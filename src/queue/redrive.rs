@@ -6,23 +6,23 @@ use crate::broker::Engine;
 use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchBuilder;
-use crate::share::{DEAD_LETTER_PREFIX, append_moved_record};
+use crate::share::{DEAD_LETTER_PREFIX, append_dead_letter_or_redriven_record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, check_topic_name};
 use crate::types::{ConsumedRecord, Offset};
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
-pub(super) struct Redrive<'a> {
+pub(super) struct DeadLetterRedrive<'a> {
     engine: &'a Engine,
-    to: Option<&'a str>,
+    target_topic: Option<&'a str>,
     counts: Redriven,
     /// The error of the first record that could not be sent.
-    error: Option<Error>,
+    first_error: Option<Error>,
 }
 
-impl<'a> Redrive<'a> {
-    pub(super) fn new(engine: &'a Engine, to: Option<&'a str>) -> Self {
-        Redrive { engine, to, counts: Redriven::default(), error: None }
+impl<'a> DeadLetterRedrive<'a> {
+    pub(super) fn new(engine: &'a Engine, target_topic: Option<&'a str>) -> Self {
+        DeadLetterRedrive { engine, target_topic, counts: Redriven::default(), first_error: None }
     }
 
     /// Resends the records of the dead letters in `letters` and syncs them, regardless of the topic's durability mode.
@@ -34,23 +34,25 @@ impl<'a> Redrive<'a> {
                 Some((partition, end)) => partition.sync_to(end).map(|()| &mut self.counts.sent),
                 None => Ok(&mut self.counts.missing),
             });
-            outcome.map(|count| *count += 1).map_err(|error| _ = self.error.get_or_insert(error)).is_ok()
+            outcome.map(|count| *count += 1).map_err(|error| _ = self.first_error.get_or_insert(error)).is_ok()
         };
         appended.into_iter().map(finish).collect()
     }
 
     pub(super) fn finish(self) -> Result<Redriven> {
-        self.error.map_or(Ok(self.counts), Err)
+        self.first_error.map_or(Ok(self.counts), Err)
     }
 
     /// Appends the record of a dead letter. Returns `None` if the dead letter holds no copy and the original record no
     /// longer exists.
     fn append(&self, dead: DeadLetter) -> Result<Option<(Arc<Partition>, Offset)>> {
         let origin = dead.origin.clone();
-        let Some(record) = (if dead.has_copy() { Some(dead.letter) } else { self.read_original(&dead)? }) else {
+        let Some(record) =
+            (if dead.contains_original_record() { Some(dead.letter) } else { self.read_original_record(&dead)? })
+        else {
             return Ok(None);
         };
-        let name = self.to.unwrap_or(origin.topic());
+        let name = self.target_topic.unwrap_or(origin.topic());
         check_topic_name(name)?;
         let topic = self.engine.topics.get(name)?;
         let (key, count) = (record.key.as_deref(), topic.partition_count());
@@ -60,12 +62,17 @@ impl<'a> Redrive<'a> {
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
         let mut batch = BatchBuilder::new();
         batch.push(self.engine.clock.now(), key, record.value.as_deref(), headers);
-        let end =
-            append_moved_record(&self.engine.topics, partition, &mut batch, key.is_some(), name == origin.topic())?;
+        let end = append_dead_letter_or_redriven_record(
+            &self.engine.topics,
+            partition,
+            &mut batch,
+            key.is_some(),
+            name == origin.topic(),
+        )?;
         Ok(Some((Arc::clone(partition), end)))
     }
 
-    fn read_original(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
+    fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         let read = || {
             let partition = self.engine.topics.partition(&dead.origin)?;
             partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1))?.decode(true)
@@ -77,7 +84,7 @@ impl<'a> Redrive<'a> {
         };
         let record = records.iter().find(|record| record.offset() == dead.offset);
         // A recreated topic has another record at that offset.
-        let record = record.filter(|record| dead.may_have_timestamp(record.timestamp()));
+        let record = record.filter(|record| dead.may_match_original_timestamp(record.timestamp()));
         Ok(record.map(|record| to_consumed_record(records.partition(), &record)))
     }
 }

@@ -10,7 +10,7 @@ use crate::consumer::{ConsumerRecord, ConsumerRecords};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Records;
 use crate::share::{
-    AckAction, AcquireRequest, AcquiredRecords, DeliveryRange, ShareAck, ShareMember, SharePartition, WriteRound,
+    AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryRange, ShareAck, ShareMember, SharePartition,
 };
 use crate::sync::Arc;
 use crate::types::{Offset, TopicPartition};
@@ -29,22 +29,22 @@ pub struct ShareConsumer {
     member: Arc<ShareMember>,
     waiter: Arc<Waiter>,
     /// The records that the last poll returned.
-    polled: Vec<PolledDelivery>,
+    last_polled_deliveries: Vec<PolledDelivery>,
 }
 
 /// The records of one delivery that a poll has returned, with their acknowledgements.
 #[derive(Debug)]
 struct PolledDelivery {
-    share: Arc<SharePartition>,
-    part: DeliveryRange,
+    share_partition: Arc<SharePartition>,
+    range: DeliveryRange,
     records: Records,
     delivery_count: i16,
     /// The acknowledgement of each record, in offset order.
     acks: Vec<Option<AcknowledgeType>>,
     /// For each record, the sequence number of the call that submitted its acknowledgement to the share group, or 0 if
     /// the acknowledgement has not been submitted.
-    submitted_in: Vec<u32>,
-    submission_count: u32,
+    ack_submission_number_by_record: Vec<u32>,
+    ack_submission_count: u32,
 }
 
 /// The acknowledgement of a record, with Kafka's numeric values.
@@ -74,8 +74,8 @@ impl Broker {
         config.check()?;
         self.engine().check_open()?;
         let engine = Arc::clone(self.engine());
-        let member = engine.shares.join(&config)?;
-        Ok(ShareConsumer { engine, config, member, waiter: Arc::default(), polled: Vec::new() })
+        let member = engine.share_groups.join(&config)?;
+        Ok(ShareConsumer { engine, config, member, waiter: Arc::default(), last_polled_deliveries: Vec::new() })
     }
 }
 
@@ -117,7 +117,7 @@ impl ShareConsumer {
             return Ok(records);
         }
         loop {
-            let _watch = self.member.watch(&self.waiter)?;
+            let _watch = self.member.watch_for_available_records(&self.waiter)?;
             if let Some(records) = self.try_acquire()? {
                 return Ok(records);
             }
@@ -144,7 +144,7 @@ impl ShareConsumer {
         let waiter = Arc::clone(&self.waiter);
         let _ticket = deadline.map(|deadline| self.engine.deadlines.add(deadline, &waiter));
         loop {
-            let _watch = self.member.watch(&waiter)?;
+            let _watch = self.member.watch_for_available_records(&waiter)?;
             if let Some(records) = self.try_acquire()? {
                 return Ok(records);
             }
@@ -161,7 +161,9 @@ impl ShareConsumer {
         if !self.member.is_subscribed() {
             return Err(Error::illegal_state("cannot poll: the share consumer has not subscribed to any topic"));
         }
-        if self.is_explicit() && self.polled.iter().any(|polled| polled.acks.iter().any(Option::is_none)) {
+        if self.is_explicit_ack_mode()
+            && self.last_polled_deliveries.iter().any(|polled| polled.acks.iter().any(Option::is_none))
+        {
             let reason = "cannot poll: a record of the last poll was not acknowledged, which \
                  share.acknowledgement.mode=explicit requires";
             return Err(Error::illegal_state(reason));
@@ -171,14 +173,14 @@ impl ShareConsumer {
         }
         // The acknowledgements are written together with the next acquisition.
         let sent = self.submit_acks();
-        let (acquired, previous) = match self.renew_requested() {
+        let (acquired, previous) = match self.renew_locks_of_renew_acks() {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
             None => {
-                let previous = std::mem::take(&mut self.polled);
+                let previous = std::mem::take(&mut self.last_polled_deliveries);
                 (self.try_acquire(), previous)
             }
         };
-        let written = write_all(sent);
+        let written = write_pending_acks(sent);
         for (partition, outcome) in &written {
             if let Err(error) = outcome {
                 tracing::warn!(%partition, "an acknowledgement failed: {error}");
@@ -189,9 +191,9 @@ impl ShareConsumer {
         match (acquired, failed) {
             (Ok(None) | Err(_), Some(error)) => {
                 // The records are still acquired, so the next call submits their acknowledgements again.
-                self.polled = previous;
-                self.unsubmit_failed_acks(&written);
-                self.polled.retain(|polled| polled.submitted_in.contains(&0));
+                self.last_polled_deliveries = previous;
+                self.mark_failed_acks_for_retry(&written);
+                self.last_polled_deliveries.retain(|polled| polled.ack_submission_number_by_record.contains(&0));
                 Err(error.clone())
             }
             (acquired, _) => acquired,
@@ -207,35 +209,37 @@ impl ShareConsumer {
         let is_whole = self.config.get_share_acquire_mode() == AcquireMode::BatchOptimized;
         while 0 < remaining {
             let request = AcquireRequest {
-                member: self.member.number,
+                member_number: self.member.member_number,
                 max_records: remaining,
                 max_bytes: usize::MAX,
                 whole_batches: is_whole,
-                is_poll_empty: self.polled.is_empty(),
+                is_first_record_of_poll: self.last_polled_deliveries.is_empty(),
                 lock_duration: self.config.get_share_record_lock_duration(),
-                has_handler: false,
+                is_for_in_process_handler: false,
             };
             let acquired = match self.member.acquire(request) {
                 Ok(acquired) => acquired,
-                Err(error) if self.polled.is_empty() => return Err(error),
+                Err(error) if self.last_polled_deliveries.is_empty() => return Err(error),
                 Err(_) => None, // the next poll reports an error that persists
             };
             let Some(acquired) = acquired else { break };
             remaining = remaining.saturating_sub(acquired.records.len());
-            let is_alone = acquired.is_unbatched;
-            self.polled.push(PolledDelivery::new(acquired));
+            let is_alone = acquired.must_be_delivered_alone;
+            self.last_polled_deliveries.push(PolledDelivery::new(acquired));
             if is_alone {
                 break;
             }
         }
-        Ok((!self.polled.is_empty()).then(|| self.records()))
+        Ok((!self.last_polled_deliveries.is_empty()).then(|| self.records()))
     }
 
     fn records(&self) -> ConsumerRecords {
-        ConsumerRecords::delivered(self.polled.iter().map(|polled| (polled.records.clone(), polled.delivery_count)))
+        ConsumerRecords::from_share_deliveries(
+            self.last_polled_deliveries.iter().map(|polled| (polled.records.clone(), polled.delivery_count)),
+        )
     }
 
-    fn is_explicit(&self) -> bool {
+    fn is_explicit_ack_mode(&self) -> bool {
         self.config.get_share_acknowledgement_mode() == AcknowledgementMode::Explicit
     }
 
@@ -261,7 +265,7 @@ impl ShareConsumer {
         offset: Offset,
         acknowledgement: AcknowledgeType,
     ) -> Result<()> {
-        if !self.is_explicit() {
+        if !self.is_explicit_ack_mode() {
             let reason = "cannot acknowledge a single record: share.acknowledgement.mode is implicit, so the next poll \
              accepts all records";
             return Err(Error::illegal_state(reason));
@@ -269,13 +273,13 @@ impl ShareConsumer {
         let unknown = || {
             Error::illegal_state(format!("the last poll did not return the record at offset {offset} of {partition}"))
         };
-        let found = self.polled.iter_mut().filter(|polled| polled.records.partition() == partition);
+        let found = self.last_polled_deliveries.iter_mut().filter(|polled| polled.records.partition() == partition);
         let (polled, index) = found
             .filter_map(|polled| Some((polled.index_of(offset)?, polled)))
             .map(|(index, polled)| (polled, index))
             .next()
             .ok_or_else(unknown)?;
-        if polled.submitted_in.get(index).is_some_and(|sent| 0 < *sent) {
+        if polled.ack_submission_number_by_record.get(index).is_some_and(|sent| 0 < *sent) {
             return Err(unknown());
         }
         if let Some(acks) = polled.acks.get_mut(index) {
@@ -306,20 +310,20 @@ impl ShareConsumer {
     pub fn commit_async(&mut self) -> Result<Vec<(TopicPartition, ShareAck)>> {
         self.engine.check_open()?;
         let sent = self.submit_acks();
-        let written = write_all(sent);
-        self.unsubmit_failed_acks(&written);
+        let written = write_pending_acks(sent);
+        self.mark_failed_acks_for_retry(&written);
         Ok(written.into_iter().map(|(partition, outcome)| (partition, ShareAck::new(outcome))).collect())
     }
 
     /// Marks the unsubmitted acknowledgements as pending in their share-partitions, atomically for each partition.
     fn submit_acks(&mut self) -> Vec<PendingAcks> {
-        let is_explicit = self.is_explicit();
+        let is_explicit = self.is_explicit_ack_mode();
         let mut by_partition: Vec<(Arc<SharePartition>, Vec<_>)> = Vec::new();
-        for polled in &mut self.polled {
+        for polled in &mut self.last_polled_deliveries {
             let actions = polled.take_unsubmitted_acks(is_explicit);
-            match by_partition.iter_mut().find(|(share, _)| Arc::ptr_eq(share, &polled.share)) {
+            match by_partition.iter_mut().find(|(share, _)| Arc::ptr_eq(share, &polled.share_partition)) {
                 Some((_, others)) => others.extend(actions),
-                None => by_partition.push((Arc::clone(&polled.share), actions)),
+                None => by_partition.push((Arc::clone(&polled.share_partition), actions)),
             }
         }
         let sent = by_partition.into_iter().filter(|(_, actions)| !actions.is_empty());
@@ -327,13 +331,15 @@ impl ShareConsumer {
     }
 
     /// Resets the acknowledgements that could not be written to unsubmitted, so that they are retried.
-    fn unsubmit_failed_acks(&mut self, written: &[(TopicPartition, AckWriteResult)]) {
+    fn mark_failed_acks_for_retry(&mut self, written: &[(TopicPartition, AckWriteResult)]) {
         let failed =
             written.iter().filter(|(_, outcome)| outcome.as_ref().is_err_and(|error| !is_permanent_failure(error)));
         for (partition, _) in failed {
-            for polled in self.polled.iter_mut().filter(|polled| polled.records.partition() == partition) {
-                let last = polled.submission_count;
-                for sent in polled.submitted_in.iter_mut().filter(|sent| **sent == last) {
+            for polled in
+                self.last_polled_deliveries.iter_mut().filter(|polled| polled.records.partition() == partition)
+            {
+                let last = polled.ack_submission_count;
+                for sent in polled.ack_submission_number_by_record.iter_mut().filter(|sent| **sent == last) {
                     *sent = 0;
                 }
             }
@@ -342,15 +348,15 @@ impl ShareConsumer {
 
     /// Renews the locks of the records that were acknowledged with `Renew`, and returns those whose locks had not
     /// expired.
-    fn renew_requested(&mut self) -> Option<ConsumerRecords> {
+    fn renew_locks_of_renew_acks(&mut self) -> Option<ConsumerRecords> {
         let lock = self.config.get_share_record_lock_duration();
         let mut renewed = Vec::new();
-        for polled in &self.polled {
+        for polled in &self.last_polled_deliveries {
             let is_renewed = |index: &usize| polled.acks.get(*index) == Some(&Some(AcknowledgeType::Renew));
             for index in (0..polled.acks.len()).filter(is_renewed) {
                 let Some(part) = polled.range_at(index) else { continue };
-                match polled.share.renew(part, lock) {
-                    Ok(()) => renewed.push(polled.single_record(index, part)),
+                match polled.share_partition.renew_lock(part, lock) {
+                    Ok(()) => renewed.push(polled.copy_with_single_record(index, part)),
                     Err(error) => tracing::warn!("cannot renew the lock of a record; it will be redelivered: {error}"),
                 }
             }
@@ -358,7 +364,7 @@ impl ShareConsumer {
         if renewed.is_empty() {
             return None;
         }
-        self.polled = renewed;
+        self.last_polled_deliveries = renewed;
         let records = self.records();
         Some(records)
     }
@@ -372,7 +378,7 @@ impl ShareConsumer {
     /// Converts the consumer into a source for a pool of workers, each of which takes one record at a time.
     /// Unacknowledged records of the last poll are released.
     pub fn into_deliveries(mut self) -> Deliveries {
-        self.release_or_log();
+        self.release_records_or_log_error();
         Deliveries::new(Arc::clone(&self.engine), Arc::clone(&self.member), Some(self.config.get_max_poll_interval()))
     }
 
@@ -386,11 +392,11 @@ impl ShareConsumer {
     ///
     /// The error of the first acknowledgement that failed.
     pub fn close(mut self) -> Result<()> {
-        self.release()
+        self.release_acquired_records()
     }
 
-    fn release_or_log(&mut self) {
-        if let Err(error) = self.release() {
+    fn release_records_or_log_error(&mut self) {
+        if let Err(error) = self.release_acquired_records() {
             tracing::warn!(
                 "cannot release the records of a share consumer; they are redelivered when their locks expire: \
                  {error}"
@@ -398,14 +404,14 @@ impl ShareConsumer {
         }
     }
 
-    fn release(&mut self) -> Result<()> {
+    fn release_acquired_records(&mut self) -> Result<()> {
         if self.engine.check_open().is_err() {
-            self.polled.clear(); // the broker released them when it closed
+            self.last_polled_deliveries.clear(); // the broker released them when it closed
             return Ok(());
         }
-        let sent = if self.is_explicit() { self.submit_acks() } else { Vec::new() };
-        let outcome = write_all(sent).into_iter().try_for_each(|(_, outcome)| outcome.map(drop));
-        let has_records = !std::mem::take(&mut self.polled).is_empty();
+        let sent = if self.is_explicit_ack_mode() { self.submit_acks() } else { Vec::new() };
+        let outcome = write_pending_acks(sent).into_iter().try_for_each(|(_, outcome)| outcome.map(drop));
+        let has_records = !std::mem::take(&mut self.last_polled_deliveries).is_empty();
         let released = if has_records { self.member.release_all(true).map(drop) } else { Ok(()) };
         outcome.and(released)
     }
@@ -413,12 +419,12 @@ impl ShareConsumer {
 
 impl Drop for ShareConsumer {
     fn drop(&mut self) {
-        self.release_or_log();
+        self.release_records_or_log_error();
     }
 }
 
 /// A share-partition, and the state log write that will persist its pending acknowledgements.
-type PendingAcks = (Arc<SharePartition>, Result<Option<Arc<WriteRound>>>);
+type PendingAcks = (Arc<SharePartition>, Result<Option<Arc<BatchedStateWrite>>>);
 
 type AckWriteResult = Result<Option<crate::topic::PendingWrite>>;
 
@@ -427,9 +433,9 @@ fn is_permanent_failure(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidRecordState { .. } | ErrorKind::UnknownTopicOrPartition { .. })
 }
 
-fn write_all(sent: Vec<PendingAcks>) -> Vec<(TopicPartition, AckWriteResult)> {
+fn write_pending_acks(sent: Vec<PendingAcks>) -> Vec<(TopicPartition, AckWriteResult)> {
     let write = |(share, marked): PendingAcks| {
-        let outcome = marked.and_then(|round| round.map(|round| share.write(&round)).transpose());
+        let outcome = marked.and_then(|round| round.map(|round| share.write_state_changes(&round)).transpose());
         (share.name().clone(), outcome)
     };
     sent.into_iter().map(write).collect()
@@ -437,87 +443,97 @@ fn write_all(sent: Vec<PendingAcks>) -> Vec<(TopicPartition, AckWriteResult)> {
 
 impl PolledDelivery {
     fn new(acquired: AcquiredRecords) -> Self {
-        let AcquiredRecords { share, records, range: part, delivery_count, .. } = acquired;
+        let AcquiredRecords { share_partition, records, range, delivery_count, .. } = acquired;
         let len = records.len();
         PolledDelivery {
-            share,
-            part,
+            share_partition,
+            range,
             records,
             delivery_count,
             acks: vec![None; len],
-            submitted_in: vec![0; len],
-            submission_count: 0,
+            ack_submission_number_by_record: vec![0; len],
+            ack_submission_count: 0,
         }
     }
 
     /// Returns the index of the record at `offset`.
     fn index_of(&self, offset: Offset) -> Option<usize> {
-        if offset < self.part.first || self.part.last < offset {
+        if offset < self.range.first || self.range.last < offset {
             return None;
         }
-        if self.part.last - self.part.first + 1 == self.part.len {
-            return usize::try_from(offset - self.part.first).ok(); // the offsets have no gaps
+        if self.range.last - self.range.first + 1 == self.range.record_count {
+            return usize::try_from(offset - self.range.first).ok(); // the offsets have no gaps
         }
         self.records.iter().position(|record| record.offset() == offset)
     }
 
     fn range_at(&self, index: usize) -> Option<DeliveryRange> {
         let offset = self.records.iter().nth(index)?.offset();
-        Some(DeliveryRange { first: offset, last: offset, len: 1, delivery_id: self.part.delivery_id })
+        Some(DeliveryRange { first: offset, last: offset, record_count: 1, delivery_id: self.range.delivery_id })
     }
 
     /// Returns a copy that holds only the record at `index`.
-    fn single_record(&self, index: usize, part: DeliveryRange) -> PolledDelivery {
+    fn copy_with_single_record(&self, index: usize, range: DeliveryRange) -> PolledDelivery {
         let mut records = self.records.clone();
         if 0 < index {
             records.split_to(index);
         }
         let records = records.split_to(1);
-        let share = Arc::clone(&self.share);
+        let share_partition = Arc::clone(&self.share_partition);
         PolledDelivery {
-            share,
-            part,
+            share_partition,
+            range,
             records,
             delivery_count: self.delivery_count,
             acks: vec![None],
-            submitted_in: vec![0],
-            submission_count: 0,
+            ack_submission_number_by_record: vec![0],
+            ack_submission_count: 0,
         }
     }
 
     /// Marks the unsubmitted acknowledgements as submitted, and returns them. In `implicit` mode, all records are
     /// accepted.
     fn take_unsubmitted_acks(&mut self, is_explicit: bool) -> Vec<(DeliveryRange, AckAction)> {
-        self.submission_count += 1;
+        self.ack_submission_count += 1;
         if !is_explicit {
-            if self.submitted_in.first().is_some_and(|submitted_in| 0 < *submitted_in) {
+            if self
+                .ack_submission_number_by_record
+                .first()
+                .is_some_and(|ack_submission_number_by_record| 0 < *ack_submission_number_by_record)
+            {
                 return Vec::new();
             }
-            self.submitted_in.fill(self.submission_count);
-            return vec![(self.part, AckAction::Accept)];
+            self.ack_submission_number_by_record.fill(self.ack_submission_count);
+            return vec![(self.range, AckAction::Accept)];
         }
         let mut actions: Vec<(DeliveryRange, AckAction)> = Vec::new();
         let offsets = self.records.iter().map(|record| record.offset());
-        for ((offset, acks), submitted_in) in offsets.zip(&self.acks).zip(&mut self.submitted_in) {
+        for ((offset, acks), ack_submission_number_by_record) in
+            offsets.zip(&self.acks).zip(&mut self.ack_submission_number_by_record)
+        {
             let action = match acks {
                 Some(AcknowledgeType::Accept) => AckAction::Accept,
                 Some(AcknowledgeType::Release) => AckAction::Release,
                 Some(AcknowledgeType::Reject) => AckAction::Reject("the consumer rejected it".to_owned()),
                 Some(AcknowledgeType::Renew) | None => continue,
             };
-            if 0 < *submitted_in {
+            if 0 < *ack_submission_number_by_record {
                 continue;
             }
-            *submitted_in = self.submission_count;
+            *ack_submission_number_by_record = self.ack_submission_count;
             match actions.last_mut() {
                 // Consecutive accepted records are merged into one range.
                 Some((last, AckAction::Accept)) if matches!(action, AckAction::Accept) && last.last + 1 == offset => {
-                    (last.last, last.len) = (offset, last.len + 1);
+                    (last.last, last.record_count) = (offset, last.record_count + 1);
                 }
                 _ => {
-                    let part =
-                        DeliveryRange { first: offset, last: offset, len: 1, delivery_id: self.part.delivery_id };
-                    actions.push((part, action));
+                    let range = DeliveryRange {
+                        first: offset,
+                        last: offset,
+                        record_count: 1,
+                        delivery_id: self.range.delivery_id,
+                    };
+                    actions.push((range, action));
                 }
             }
         }

@@ -8,14 +8,14 @@ use std::task::Poll;
 const CALLS_PER_YIELD: u8 = 8;
 
 thread_local! {
-    static CALLS: Cell<u8> = const { Cell::new(0) };
+    static CALLS_SINCE_LAST_YIELD: Cell<u8> = const { Cell::new(0) };
 }
 
 /// Yields to the runtime once every few calls. With a backlog, a record is always ready, so a loop would otherwise
 /// never yield.
 pub(super) async fn yield_periodically() {
-    CALLS.set((CALLS.get() + 1) % CALLS_PER_YIELD);
-    let mut must_yield = CALLS.get() == 0;
+    CALLS_SINCE_LAST_YIELD.set((CALLS_SINCE_LAST_YIELD.get() + 1) % CALLS_PER_YIELD);
+    let mut must_yield = CALLS_SINCE_LAST_YIELD.get() == 0;
     poll_fn(|context| {
         if !std::mem::take(&mut must_yield) {
             return Poll::Ready(());

@@ -24,8 +24,8 @@ impl<'a> Batch<'a> {
     /// An invalid size or magic byte is reported as soon as that field is present, so a zero-filled tail is an error
     /// and not a torn batch. A size that is merely too large is indistinguishable from a torn batch.
     #[inline]
-    pub(crate) fn first(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
-        let Some(header) = BatchHeader::first(bytes, bytes.len())? else { return Ok(None) };
+    pub(crate) fn parse_first(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
+        let Some(header) = BatchHeader::parse_first(bytes, bytes.len())? else { return Ok(None) };
         Ok(bytes.get(..header.size()).map(|bytes| Batch { header, bytes }))
     }
 
@@ -50,7 +50,7 @@ impl<'a> Batch<'a> {
     /// Returns the uncompressed records, for [`check_records`](Batch::check_records) and `RecordIter`. An uncompressed
     /// batch is borrowed in place. Otherwise up to `limit` bytes are decompressed, replacing the decompressor's
     /// previous output.
-    pub(crate) fn records_area<'b>(
+    pub(crate) fn uncompressed_records_bytes<'b>(
         &self,
         decompressor: &'b mut Decompressor,
         limit: usize,
@@ -73,18 +73,18 @@ impl<'a> Batch<'a> {
         self.header.verify_crc(self.bytes)
     }
 
-    /// Checks that `area`, the uncompressed records, holds exactly as many well-formed records as the header declares,
+    /// Checks that `record_bytes`, the uncompressed records, holds exactly as many well-formed records as the header declares,
     /// and that their offsets increase and stay within the batch.
-    pub(crate) fn check_records(&self, area: &[u8]) -> Result<(), Malformed> {
-        self.check_records_with(area, || {})
+    pub(crate) fn check_records(&self, record_bytes: &[u8]) -> Result<(), Malformed> {
+        self.check_records_with(record_bytes, || {})
     }
 
     /// Like [`check_records`](Batch::check_records), but also calls `on_record` once per record.
     #[inline]
-    pub(crate) fn check_records_with(&self, area: &[u8], mut on_record: impl FnMut()) -> Result<(), Malformed> {
+    pub(crate) fn check_records_with(&self, record_bytes: &[u8], mut on_record: impl FnMut()) -> Result<(), Malformed> {
         let count = self.record_count();
         let last_offset_delta = self.last_offset_delta();
-        let (mut rest, mut previous) = (area, -1);
+        let (mut rest, mut previous) = (record_bytes, -1);
         for index in 0..count {
             let (record, after) = match RawRecord::read_fast(rest) {
                 Some(short) => short,
@@ -129,7 +129,7 @@ impl fmt::Debug for Batch<'_> {
 
 /// An iterator over the batches in a byte slice, with their positions.
 ///
-/// It stops at the end of the slice, at a [torn](Batches::torn) batch, or after an error, which carries the position of
+/// It stops at the end of the slice, at a [torn](Batches::ends_in_partial_batch) batch, or after an error, which carries the position of
 /// the invalid batch. [`position`](Batches::position) is then the length of the valid prefix.
 #[derive(Clone)]
 pub(crate) struct Batches<'a> {
@@ -150,8 +150,8 @@ impl<'a> Batches<'a> {
     }
 
     /// Returns whether the remaining bytes are an incomplete batch.
-    pub(crate) fn torn(&self) -> bool {
-        self.position < self.bytes.len() && matches!(Batch::first(self.rest()), Ok(None))
+    pub(crate) fn ends_in_partial_batch(&self) -> bool {
+        self.position < self.bytes.len() && matches!(Batch::parse_first(self.rest()), Ok(None))
     }
 
     fn rest(&self) -> &'a [u8] {
@@ -168,7 +168,7 @@ impl<'a> Iterator for Batches<'a> {
             return None;
         }
         let position = self.position;
-        match Batch::first(self.rest()) {
+        match Batch::parse_first(self.rest()) {
             Ok(Some(batch)) => {
                 self.position += batch.size();
                 Some(Ok((position, batch)))
@@ -191,13 +191,13 @@ mod tests {
 
     /// Golden example A with `value` written at `position`.
     fn patched<const N: usize>(position: usize, value: [u8; N]) -> Vec<u8> {
-        let mut bytes = golden::a();
+        let mut bytes = golden::plain_batch_bytes();
         bytes[position..position + N].copy_from_slice(&value);
         bytes
     }
 
     fn parse_error(bytes: &[u8]) -> Option<Malformed> {
-        Batch::first(bytes).err()
+        Batch::parse_first(bytes).err()
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn batch_whose_size_exceeds_the_input_is_treated_as_incomplete() {
         for size in [74, i32::MAX] {
-            assert!(matches!(Batch::first(&patched(8, size.to_be_bytes())), Ok(None)));
+            assert!(matches!(Batch::parse_first(&patched(8, size.to_be_bytes())), Ok(None)));
         }
     }
 
@@ -242,7 +242,7 @@ mod tests {
             assert_eq!(parse_error(&patched(0, base_offset.to_be_bytes())), Some(expected));
         }
         let bytes = patched(0, (i64::MAX - 2).to_be_bytes());
-        assert_eq!(Batch::first(&bytes).unwrap().unwrap().next_offset(), i64::MAX);
+        assert_eq!(Batch::parse_first(&bytes).unwrap().unwrap().next_offset(), i64::MAX);
         let expected = Malformed::BadOffsets { base_offset: 42, last_offset_delta: -1 };
         assert_eq!(parse_error(&patched(23, (-1_i32).to_be_bytes())), Some(expected));
     }
@@ -253,13 +253,13 @@ mod tests {
     }
 
     fn check(bytes: &[u8]) -> Result<(), Malformed> {
-        let batch = Batch::first(bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(bytes).unwrap().unwrap();
         batch.check_records(batch.records_bytes())
     }
 
     #[test]
     fn record_count_must_match_header() {
-        assert_eq!(check(&golden::a()), Ok(()));
+        assert_eq!(check(&golden::plain_batch_bytes()), Ok(()));
         let more = patched(57, 3_i32.to_be_bytes());
         assert_eq!(check(&more), Err(Malformed::MissingRecords { found: 2, count: 3 }));
         assert_eq!(
@@ -297,7 +297,7 @@ mod tests {
         // -2 instead of -1 as the second record's value length.
         let bytes = patched(83, [0x03]);
         assert_eq!(check(&bytes), Ok(()));
-        let batch = Batch::first(&bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(&bytes).unwrap().unwrap();
         assert_eq!(super::super::RecordIter::new(batch, batch.records_bytes()).last().unwrap().value(), None);
     }
 
@@ -310,13 +310,13 @@ mod tests {
         let mut builder = BatchBuilder::new();
         builder.begin(BatchFields { base_sequence: i32::MAX - 1, last_offset_delta: Some(4), ..Default::default() });
         let bytes = builder.finish(Compression::None, None).unwrap();
-        assert_eq!(Batch::first(bytes).unwrap().unwrap().last_sequence(), 2);
+        assert_eq!(Batch::parse_first(bytes).unwrap().unwrap().last_sequence(), 2);
     }
 
     #[test]
     fn unknown_codec_is_reported_by_id() {
         let bytes = patched(22, [0x06]);
-        let batch = Batch::first(&bytes).unwrap().unwrap();
-        assert_eq!(batch.records_area(&mut Decompressor::default(), 100), Err(Malformed::BadCodec(6)));
+        let batch = Batch::parse_first(&bytes).unwrap().unwrap();
+        assert_eq!(batch.uncompressed_records_bytes(&mut Decompressor::default(), 100), Err(Malformed::BadCodec(6)));
     }
 }

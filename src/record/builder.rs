@@ -65,7 +65,7 @@ impl Default for BatchFields {
 
 impl BatchFields {
     /// Returns the header fields that compaction preserves when it removes records from `batch`.
-    pub(crate) fn preserved_from(batch: Batch<'_>) -> Self {
+    pub(crate) fn preserved_by_compaction(batch: Batch<'_>) -> Self {
         let timestamp_type = batch.timestamp_type();
         BatchFields {
             base_offset: batch.base_offset(),
@@ -137,12 +137,13 @@ impl BatchBuilder {
 
     /// Reserves memory so that a batch can grow to `capacity` bytes without reallocating.
     pub(crate) fn reserve(&mut self, capacity: usize) {
-        self.uncompressed.reserve_exact(BatchBuilder::reserved(capacity).saturating_sub(self.uncompressed.len()));
+        self.uncompressed
+            .reserve_exact(BatchBuilder::allocation_size_for(capacity).saturating_sub(self.uncompressed.len()));
     }
 
     /// Returns the number of bytes that [`reserve`](BatchBuilder::reserve) allocates for `capacity`.
-    pub(crate) fn reserved(capacity: usize) -> usize {
-        capacity.saturating_add(PreEncodedRecord::SPARE_LEN)
+    pub(crate) fn allocation_size_for(capacity: usize) -> usize {
+        capacity.saturating_add(PreEncodedRecord::SPARE_CAPACITY_BYTES)
     }
 
     /// Returns up to `len` bytes of the spare capacity that the next records will be written to.
@@ -232,7 +233,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
-        self.measure(timestamp, key, value, measure_headers(headers).1).size()
+        self.measure_record(timestamp, key, value, measure_headers(headers).1).size()
     }
 
     /// Returns the size of a batch that contains only this record.
@@ -242,7 +243,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
-        HEADER_LEN + BatchBuilder::new().measure(timestamp, key, value, measure_headers(headers).1).size()
+        HEADER_LEN + BatchBuilder::new().measure_record(timestamp, key, value, measure_headers(headers).1).size()
     }
 
     /// Returns an upper bound on the size of a batch that contains only this record, for any timestamp.
@@ -253,14 +254,18 @@ impl BatchBuilder {
     ) -> usize {
         // The maximum encoded sizes of a record's fields, in order: length, attributes, timestamp delta, offset delta
         // (always 0), key length and value length.
-        const FIELDS_MAX: usize = 5 + 1 + 10 + 1 + 5 + 5;
-        HEADER_LEN + FIELDS_MAX + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) + measure_headers(headers).1
+        const RECORD_OVERHEAD_BYTES_MAX: usize = 5 + 1 + 10 + 1 + 5 + 5;
+        HEADER_LEN
+            + RECORD_OVERHEAD_BYTES_MAX
+            + key.map_or(0, <[u8]>::len)
+            + value.map_or(0, <[u8]>::len)
+            + measure_headers(headers).1
     }
 
     /// Appends a record if the batch then has at most `len_max` bytes. Returns the number of uncompressed bytes added,
     /// or `None` if the record does not fit.
     #[inline]
-    pub(crate) fn push_within(
+    pub(crate) fn push_if_fits(
         &mut self,
         len_max: usize,
         timestamp: Timestamp,
@@ -277,12 +282,12 @@ impl BatchBuilder {
                 encoded.size()
             });
         }
-        self.push_measured_within(len_max, timestamp, key, value, headers)
+        self.push_if_fits_slow(len_max, timestamp, key, value, headers)
     }
 
-    /// The slow path of [`push_within`](BatchBuilder::push_within), which handles any record.
+    /// The slow path of [`push_if_fits`](BatchBuilder::push_if_fits), which handles any record.
     #[inline(never)]
-    fn push_measured_within(
+    fn push_if_fits_slow(
         &mut self,
         len_max: usize,
         timestamp: Timestamp,
@@ -292,11 +297,11 @@ impl BatchBuilder {
     ) -> Option<usize> {
         let headers = headers.iter().copied();
         let counted = measure_headers(headers.clone());
-        let measured = self.measure(timestamp, key, value, counted.1);
+        let measured = self.measure_record(timestamp, key, value, counted.1);
         if self.len() + measured.size() > len_max {
             return None;
         }
-        self.put(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
+        self.write_record(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
         Some(measured.size())
     }
 
@@ -309,7 +314,7 @@ impl BatchBuilder {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Option<PreEncodedRecord> {
-        PreEncodedRecord::new(timestamp, self.timestamp_delta(timestamp), self.next_delta(), key, value)
+        PreEncodedRecord::new(timestamp, self.timestamp_delta(timestamp), self.next_offset_delta(), key, value)
     }
 
     /// Appends a pre-encoded record with its key and value, and returns its offset delta.
@@ -322,7 +327,7 @@ impl BatchBuilder {
     ) -> i32 {
         debug_assert_eq!(
             encoded.offset_delta,
-            self.next_delta(),
+            self.next_offset_delta(),
             "the batch has changed since the record was pre-encoded"
         );
         if self.is_empty() {
@@ -347,7 +352,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)> + Clone,
     ) -> i32 {
-        let offset_delta = self.next_delta();
+        let offset_delta = self.next_offset_delta();
         self.push_at(offset_delta, timestamp, key, value, headers);
         offset_delta
     }
@@ -362,8 +367,8 @@ impl BatchBuilder {
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)> + Clone,
     ) {
         let counted = measure_headers(headers.clone());
-        let measured = self.measure_at(offset_delta, timestamp, key, value, counted.1);
-        self.put(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
+        let measured = self.measure_record_at(offset_delta, timestamp, key, value, counted.1);
+        self.write_record(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
     }
 
     /// Appends a copy of `record` with its timestamp and raw headers unchanged. `offset_delta` must be larger than that
@@ -371,8 +376,8 @@ impl BatchBuilder {
     pub(crate) fn push_record(&mut self, offset_delta: i32, record: &Record<'_>) {
         let headers = record.headers_bytes();
         let (timestamp, key, value) = (record.timestamp(), record.key(), record.value());
-        let measured = self.measure_at(offset_delta, timestamp, key, value, headers.len());
-        self.put(&measured, timestamp, key, value, |out| out.extend_from_slice(headers));
+        let measured = self.measure_record_at(offset_delta, timestamp, key, value, headers.len());
+        self.write_record(&measured, timestamp, key, value, |out| out.extend_from_slice(headers));
     }
 
     /// Compresses the records if requested, fills in the header, and returns the batch.
@@ -435,18 +440,18 @@ impl BatchBuilder {
     }
 
     #[inline]
-    fn measure(
+    fn measure_record(
         &self,
         timestamp: Timestamp,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers_len: usize,
     ) -> MeasuredRecord {
-        self.measure_at(self.next_delta(), timestamp, key, value, headers_len)
+        self.measure_record_at(self.next_offset_delta(), timestamp, key, value, headers_len)
     }
 
     #[inline]
-    fn measure_at(
+    fn measure_record_at(
         &self,
         offset_delta: i32,
         timestamp: Timestamp,
@@ -458,14 +463,14 @@ impl BatchBuilder {
         let body = 1
             + varlong_size(timestamp_delta)
             + varint_size(offset_delta)
-            + bytes_size(key)
-            + bytes_size(value)
+            + length_prefixed_size(key)
+            + length_prefixed_size(value)
             + headers_len;
-        MeasuredRecord { timestamp_delta, offset_delta, body }
+        MeasuredRecord { timestamp_delta, offset_delta, body_len: body }
     }
 
     #[inline]
-    fn put(
+    fn write_record(
         &mut self,
         measured: &MeasuredRecord,
         timestamp: Timestamp,
@@ -473,7 +478,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         write_headers: impl FnOnce(&mut Vec<u8>),
     ) {
-        let MeasuredRecord { timestamp_delta, offset_delta, body } = *measured;
+        let MeasuredRecord { timestamp_delta, offset_delta, body_len: body } = *measured;
         debug_assert!(self.last_offset_delta < offset_delta, "offsets increase within a batch");
         if self.is_empty() {
             self.base_timestamp = timestamp.wrapping_sub(timestamp_delta);
@@ -498,7 +503,7 @@ impl BatchBuilder {
         timestamp.wrapping_sub(if self.is_empty() { first } else { self.base_timestamp })
     }
 
-    fn next_delta(&self) -> i32 {
+    fn next_offset_delta(&self) -> i32 {
         self.last_offset_delta.saturating_add(1)
     }
 }
@@ -517,15 +522,16 @@ pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch
 /// `to` must hold zeros and have the batch's length; with another length nothing is copied. The write order is enforced
 /// only by a compiler fence, so a concurrent reader in another process must verify the CRC.
 #[inline]
-pub(crate) fn copy_size_last(to: &mut [u8], batch: &[u8]) {
-    const SIZE_AT: usize = size_of::<Offset>();
+pub(crate) fn copy_batch_writing_size_last(to: &mut [u8], batch: &[u8]) {
+    const SIZE_FIELD_POSITION: usize = size_of::<Offset>();
     let parts = to.split_at_mut_checked(LOG_OVERHEAD).zip(batch.split_at_checked(LOG_OVERHEAD));
     let Some(((head, rest), (batch_head, batch_rest))) = parts.filter(|((_, to), (_, from))| to.len() == from.len())
     else {
         return;
     };
     rest.copy_from_slice(batch_rest);
-    let ((offset, size), (batch_offset, batch_size)) = (head.split_at_mut(SIZE_AT), batch_head.split_at(SIZE_AT));
+    let ((offset, size), (batch_offset, batch_size)) =
+        (head.split_at_mut(SIZE_FIELD_POSITION), batch_head.split_at(SIZE_FIELD_POSITION));
     offset.copy_from_slice(batch_offset);
     compiler_fence(Ordering::Release);
     size.copy_from_slice(batch_size);
@@ -588,14 +594,14 @@ struct MeasuredRecord {
     timestamp_delta: i64,
     offset_delta: i32,
     /// Size in bytes, excluding the length prefix.
-    body: usize,
+    body_len: usize,
 }
 
 impl MeasuredRecord {
     /// Returns the size in bytes, including the length prefix.
     #[inline]
     fn size(&self) -> usize {
-        varint_size(to_i32(self.body)) + self.body
+        varint_size(to_i32(self.body_len)) + self.body_len
     }
 }
 
@@ -614,14 +620,14 @@ fn measure_headers<'h>(headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)
     let mut len = 0;
     for (key, value) in headers {
         count += 1;
-        len += bytes_size(Some(key.as_bytes())) + bytes_size(value);
+        len += length_prefixed_size(Some(key.as_bytes())) + length_prefixed_size(value);
     }
     let count = to_i32(count);
     (count, varint_size(count) + len)
 }
 
 #[inline]
-fn bytes_size(bytes: Option<&[u8]>) -> usize {
+fn length_prefixed_size(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(varint_size(-1), |bytes| varint_size(to_i32(bytes.len())) + bytes.len())
 }
 
@@ -654,7 +660,7 @@ mod tests {
         builder.push(900, None, None, no_headers());
         builder.push(NO_TIMESTAMP, None, None, no_headers());
         assert_eq!(builder.max_timestamp(), 1000);
-        let batch = Batch::first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
+        let batch = Batch::parse_first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!((batch.base_timestamp(), batch.max_timestamp()), (1000, 1000));
         let timestamps: Vec<_> =
             RecordIter::new(batch, batch.records_bytes()).map(|record| record.timestamp()).collect();
@@ -676,7 +682,7 @@ mod tests {
             let single_size =
                 BatchBuilder::single_record_batch_size(timestamp, Some(b"key"), Some(&value), headers.clone());
             assert_eq!(single_size, reference.len());
-            let mut push = |len_max| builder.push_within(len_max, timestamp, Some(b"key"), Some(&value), &listed);
+            let mut push = |len_max| builder.push_if_fits(len_max, timestamp, Some(b"key"), Some(&value), &listed);
             assert_eq!(push(before + single_size - HEADER_LEN - 1), None);
             let size = push(before + single_size).unwrap();
             assert_eq!(builder.last_offset_delta(), count);
@@ -684,7 +690,7 @@ mod tests {
         }
         assert_eq!(builder.count(), 200);
         let len = builder.len();
-        let batch = Batch::first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
+        let batch = Batch::parse_first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!((batch.size(), batch.record_count(), batch.last_offset_delta()), (len, 200, 199));
         assert_eq!(batch.check_records(batch.records_bytes()), Ok(()));
         let sizes: usize = RecordIter::new(batch, batch.records_bytes()).map(|record| record.size()).sum();
@@ -704,7 +710,7 @@ mod tests {
         assert_eq!(builder.push(9, None, Some(&[1; 900]), no_headers()), 0);
         let bytes = builder.finish(Compression::None, None).unwrap();
         assert_eq!(bytes.as_ptr(), address);
-        let batch = Batch::first(bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(bytes).unwrap().unwrap();
         assert_eq!((batch.producer_id(), batch.base_timestamp(), batch.max_timestamp()), (None, 9, 9));
         assert!(!batch.is_transactional());
     }
@@ -715,26 +721,26 @@ mod tests {
         builder.push(5, None, None, no_headers());
         builder.finish(Compression::None, None).unwrap();
         assert_eq!(builder.push(6, None, None, no_headers()), 1);
-        let batch = Batch::first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
+        let batch = Batch::parse_first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!(batch.record_count(), 2);
         assert_eq!((batch.verify_crc(), batch.check_records(batch.records_bytes())), (Ok(()), Ok(())));
     }
 
     #[test]
     fn assigning_offsets_keeps_crc_valid() {
-        let mut bytes = golden::a();
+        let mut bytes = golden::plain_batch_bytes();
         assign_offsets(&mut bytes, 1 << 40, 9);
-        let batch = Batch::first(&bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(&bytes).unwrap().unwrap();
         assert_eq!((batch.base_offset(), batch.leader_epoch()), (1 << 40, 9));
         assert_eq!(batch.verify_crc(), Ok(()));
-        assert_eq!(bytes[16..], golden::a()[16..]);
+        assert_eq!(bytes[16..], golden::plain_batch_bytes()[16..]);
     }
 
     #[test]
     fn log_append_time_overrides_all_record_timestamps() {
-        let mut bytes = golden::a();
+        let mut bytes = golden::plain_batch_bytes();
         stamp_log_append_time(&mut bytes, 12345);
-        let batch = Batch::first(&bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(&bytes).unwrap().unwrap();
         assert_eq!(batch.timestamp_type(), TimestampType::LogAppendTime);
         assert_eq!(batch.verify_crc(), Ok(()));
         assert_eq!(batch.base_timestamp(), 1_700_000_000_000, "the producer's base timestamp is kept but ignored");
@@ -743,13 +749,13 @@ mod tests {
 
     #[test]
     fn set_max_timestamp_recomputes_crc_only_on_change() {
-        let mut bytes = golden::a();
+        let mut bytes = golden::plain_batch_bytes();
         bytes[20] ^= 1;
         let damaged = bytes.clone();
         set_max_timestamp(&mut bytes, TimestampType::CreateTime, 1_700_000_000_005);
         assert_eq!(bytes, damaged);
         set_max_timestamp(&mut bytes, TimestampType::CreateTime, 1_700_000_000_006);
-        let batch = Batch::first(&bytes).unwrap().unwrap();
+        let batch = Batch::parse_first(&bytes).unwrap().unwrap();
         assert_eq!((batch.verify_crc(), batch.max_timestamp()), (Ok(()), 1_700_000_000_006));
     }
 

@@ -14,7 +14,7 @@ const VERSION: i16 = 0;
 
 /// The id and epoch of the producer that owns a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ProducerEpoch {
+pub(crate) struct ProducerIdAndEpoch {
     pub(crate) id: i64,
     pub(crate) epoch: i16,
 }
@@ -50,7 +50,7 @@ impl ControlType {
 
     /// Reads the key of a control record.
     pub(crate) fn from_key(key: &[u8]) -> Result<Self, Malformed> {
-        let id = split_version(key)?.first_chunk().ok_or(Malformed::BadControl)?;
+        let id = strip_version_field(key)?.first_chunk().ok_or(Malformed::BadControl)?;
         Ok(Self::from_id(i16::from_be_bytes(*id)))
     }
 
@@ -71,7 +71,7 @@ pub(crate) struct EndTransaction {
 impl EndTransaction {
     /// Reads the value of an ABORT or COMMIT record.
     pub(crate) fn from_value(value: &[u8]) -> Result<Self, Malformed> {
-        let epoch = split_version(value)?.first_chunk().ok_or(Malformed::BadControl)?;
+        let epoch = strip_version_field(value)?.first_chunk().ok_or(Malformed::BadControl)?;
         Ok(EndTransaction { coordinator_epoch: i32::from_be_bytes(*epoch) })
     }
 
@@ -83,7 +83,7 @@ impl EndTransaction {
 }
 
 /// Returns the bytes after the version field, which must not be negative.
-fn split_version(bytes: &[u8]) -> Result<&[u8], Malformed> {
+fn strip_version_field(bytes: &[u8]) -> Result<&[u8], Malformed> {
     match bytes.split_first_chunk() {
         Some((version, fields)) if 0 <= i16::from_be_bytes(*version) => Ok(fields),
         _ => Err(Malformed::BadControl),

@@ -27,7 +27,7 @@ mod streams {
 
     /// The input lengths in bytes from which the `crc_fast` crate is faster than this module: first on CPUs with
     /// 512-bit vectors, then on CPUs without them.
-    const LIBRARY_THRESHOLDS: [usize; 2] = [257, 32 << 10];
+    const LIBRARY_CRC_INPUT_BYTES_MIN: [usize; 2] = [257, 32 << 10];
 
     /// Eight bytes, the input size of one CRC instruction.
     type Word = [u8; 8];
@@ -40,7 +40,9 @@ mod streams {
             return None;
         }
         let has_long_vectors = || is_x86_feature_detected!("avx512vl") && is_x86_feature_detected!("vpclmulqdq");
-        if LIBRARY_THRESHOLDS[0] <= bytes.len() && (LIBRARY_THRESHOLDS[1] <= bytes.len() || has_long_vectors()) {
+        if LIBRARY_CRC_INPUT_BYTES_MIN[0] <= bytes.len()
+            && (LIBRARY_CRC_INPUT_BYTES_MIN[1] <= bytes.len() || has_long_vectors())
+        {
             return None;
         }
         // SAFETY: the function only requires the `sse4.2` and `pclmulqdq` CPU features, which were detected above.
@@ -54,17 +56,17 @@ mod streams {
         let mut crc = u64::from(u32::MAX);
         while let Some(next) = match words.len() {
             0..25 => None,
-            25..49 => three_streams::<8>(crc, words),
-            49..127 => three_streams::<16>(crc, words),
-            127.. => three_streams::<42>(crc, words),
+            25..49 => crc_of_three_interleaved_streams::<8>(crc, words),
+            49..127 => crc_of_three_interleaved_streams::<16>(crc, words),
+            127.. => crc_of_three_interleaved_streams::<42>(crc, words),
         } {
             (crc, words) = next;
         }
         let next = match words.len() {
-            10..13 => three_streams::<3>(crc, words),
-            13..16 => three_streams::<4>(crc, words),
-            16..19 => three_streams::<5>(crc, words),
-            19.. => three_streams::<6>(crc, words),
+            10..13 => crc_of_three_interleaved_streams::<3>(crc, words),
+            13..16 => crc_of_three_interleaved_streams::<4>(crc, words),
+            16..19 => crc_of_three_interleaved_streams::<5>(crc, words),
+            19.. => crc_of_three_interleaved_streams::<6>(crc, words),
             _ => None,
         };
         (crc, words) = next.unwrap_or((crc, words));
@@ -88,7 +90,7 @@ mod streams {
     /// remaining words.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
-    fn three_streams<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
+    fn crc_of_three_interleaved_streams<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
         let (first, words) = words.split_first_chunk::<LEN>()?;
         let (second, words) = words.split_first_chunk::<LEN>()?;
         let (third, words) = words.split_first_chunk::<LEN>()?;
@@ -102,8 +104,8 @@ mod streams {
         let times = |crc: u64, power: u32| {
             _mm_clmulepi64_si128(_mm_cvtsi64_si128(crc as i64), _mm_cvtsi32_si128(power as i32), 0)
         };
-        let first = times(crcs[0], const { shift_factor(2 * LEN + 1) });
-        let second = times(crcs[1], const { shift_factor(LEN + 1) });
+        let first = times(crcs[0], const { crc_shift_multiplier(2 * LEN + 1) });
+        let second = times(crcs[1], const { crc_shift_multiplier(LEN + 1) });
         // The carry-less products have 64 bits. XOR them into the last word, so that its CRC step reduces them.
         let before = _mm_cvtsi128_si64(_mm_xor_si128(first, second)) as u64;
         Some((_mm_crc32_u64(crcs[2], u64::from_le_bytes(*last) ^ before), words))
@@ -111,7 +113,7 @@ mod streams {
 
     /// Returns the factor that advances a CRC over `words` zero words: x^(64 * words - 33) modulo the polynomial, in
     /// bit-reflected form.
-    const fn shift_factor(words: usize) -> u32 {
+    const fn crc_shift_multiplier(words: usize) -> u32 {
         const POLYNOMIAL: u32 = 0x82f6_3b78;
         let (mut power, mut left) = (1 << 31, 64 * words - 33);
         while 0 < left {

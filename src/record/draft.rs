@@ -15,16 +15,16 @@ pub(super) struct PreEncodedRecord {
     /// Encoded size of the record in bytes.
     size: usize,
     /// The encoded record length, attributes and timestamp delta, which take at most 3, 1 and 2 bytes.
-    head: PackedBytes,
+    length_attributes_timestamp: PackedBytes,
     /// The encoded offset delta and key length, which take at most 3 and 2 bytes.
-    middle: PackedBytes,
+    offset_delta_and_key_len: PackedBytes,
     /// Value length: at most 3 bytes.
     value_len: PackedBytes,
 }
 
 impl PreEncodedRecord {
     /// Bytes of spare capacity that writing needs after the end of the record.
-    pub(super) const SPARE_LEN: usize = PackedBytes::SPARE_LEN;
+    pub(super) const SPARE_CAPACITY_BYTES: usize = PackedBytes::SPARE_CAPACITY_BYTES;
 
     /// Encodes the fields, or returns `None` if one needs more bytes than the fast path allows, as with a key of 8 KiB
     /// or more or a value of nearly 1 MiB.
@@ -36,13 +36,14 @@ impl PreEncodedRecord {
         key: Option<&[u8]>,
         value: Option<&[u8]>,
     ) -> Option<Self> {
-        let timestamp_bytes = PackedBytes::varint_2(u32::try_from(zigzag_64(timestamp_delta)).ok()?)?;
-        let offset = PackedBytes::varint_3(zigzag_32(offset_delta))?;
-        let key_len = key.map_or(Some(PackedBytes::NULL), |key| PackedBytes::varint_2(zigzag_len(key)?))?;
-        let value_len = value.map_or(Some(PackedBytes::NULL), |value| PackedBytes::varint_3(zigzag_len(value)?))?;
+        let timestamp_bytes = PackedBytes::varint_up_to_2_bytes(u32::try_from(zigzag_64(timestamp_delta)).ok()?)?;
+        let offset = PackedBytes::varint_up_to_3_bytes(zigzag_32(offset_delta))?;
+        let key_len = key.map_or(Some(PackedBytes::NULL), |key| PackedBytes::varint_up_to_2_bytes(zigzag_len(key)?))?;
+        let value_len =
+            value.map_or(Some(PackedBytes::NULL), |value| PackedBytes::varint_up_to_3_bytes(zigzag_len(value)?))?;
         let numbers = timestamp_bytes.len() + offset.len() + key_len.len() + value_len.len();
         let body = 2 + numbers + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len); // 2: attributes, header count
-        let len = PackedBytes::varint_3(2 * u32::try_from(body).ok()?)?;
+        let len = PackedBytes::varint_up_to_3_bytes(2 * u32::try_from(body).ok()?)?;
         let head = len.concat(PackedBytes::ZERO).concat(timestamp_bytes);
         let middle = offset.concat(key_len);
         Some(PreEncodedRecord {
@@ -50,8 +51,8 @@ impl PreEncodedRecord {
             timestamp_delta,
             offset_delta,
             size: body + len.len(),
-            head,
-            middle,
+            length_attributes_timestamp: head,
+            offset_delta_and_key_len: middle,
             value_len,
         })
     }
@@ -64,12 +65,12 @@ impl PreEncodedRecord {
     /// Appends the record, with the given key and value, to `out`.
     #[inline(always)]
     pub(super) fn write(&self, key: Option<&[u8]>, value: Option<&[u8]>, out: &mut Vec<u8>) {
-        out.reserve(self.size + PackedBytes::SPARE_LEN);
-        self.head.write(out);
+        out.reserve(self.size + PackedBytes::SPARE_CAPACITY_BYTES);
+        self.length_attributes_timestamp.write(out);
         match key {
-            None => self.middle.concat(self.value_len).write(out),
+            None => self.offset_delta_and_key_len.concat(self.value_len).write(out),
             Some(key) => {
-                self.middle.write(out);
+                self.offset_delta_and_key_len.write(out);
                 out.extend_from_slice(key);
                 self.value_len.write(out);
             }
@@ -90,23 +91,23 @@ fn zigzag_len(bytes: &[u8]) -> Option<u32> {
 struct PackedBytes {
     /// The bytes, with the first one in the least significant position.
     word: u64,
-    bits: u32,
+    bit_count: u32,
 }
 
 impl PackedBytes {
-    const ZERO: PackedBytes = PackedBytes { word: 0, bits: 8 };
+    const ZERO: PackedBytes = PackedBytes { word: 0, bit_count: 8 };
     /// The varint -1, which is the length of a null key or value.
-    const NULL: PackedBytes = PackedBytes { word: 1, bits: 8 };
+    const NULL: PackedBytes = PackedBytes { word: 1, bit_count: 8 };
     /// Bytes of spare capacity that the output buffer needs, because all eight bytes of the word are always written.
-    const SPARE_LEN: usize = 8;
+    const SPARE_CAPACITY_BYTES: usize = 8;
 
     /// Encodes a varint of one or two bytes.
     #[inline(always)]
-    fn varint_2(number: u32) -> Option<Self> {
+    fn varint_up_to_2_bytes(number: u32) -> Option<Self> {
         match number {
-            0..0x80 => Some(PackedBytes { word: u64::from(number), bits: 8 }),
+            0..0x80 => Some(PackedBytes { word: u64::from(number), bit_count: 8 }),
             0x80..0x4000 => {
-                Some(PackedBytes { word: u64::from(number & 0x7f | 0x80 | number << 1 & 0x7f00), bits: 16 })
+                Some(PackedBytes { word: u64::from(number & 0x7f | 0x80 | number << 1 & 0x7f00), bit_count: 16 })
             }
             _ => None,
         }
@@ -114,26 +115,26 @@ impl PackedBytes {
 
     /// Encodes a varint of one to three bytes.
     #[inline(always)]
-    fn varint_3(number: u32) -> Option<Self> {
+    fn varint_up_to_3_bytes(number: u32) -> Option<Self> {
         match number {
             0x4000..0x20_0000 => {
                 let groups = number & 0x7f | number << 1 & 0x7f00 | number << 2 & 0x7f_0000;
-                Some(PackedBytes { word: u64::from(groups | 0x8080), bits: 24 })
+                Some(PackedBytes { word: u64::from(groups | 0x8080), bit_count: 24 })
             }
-            _ => PackedBytes::varint_2(number),
+            _ => PackedBytes::varint_up_to_2_bytes(number),
         }
     }
 
     /// Concatenates `self` and `next`, which together must have at most eight bytes.
     #[inline(always)]
     fn concat(self, next: PackedBytes) -> Self {
-        debug_assert!(self.bits + next.bits <= u64::BITS && self.bits < u64::BITS);
-        PackedBytes { word: self.word | next.word << self.bits, bits: self.bits + next.bits }
+        debug_assert!(self.bit_count + next.bit_count <= u64::BITS && self.bit_count < u64::BITS);
+        PackedBytes { word: self.word | next.word << self.bit_count, bit_count: self.bit_count + next.bit_count }
     }
 
     #[inline(always)]
     fn len(self) -> usize {
-        self.bits as usize / 8
+        self.bit_count as usize / 8
     }
 
     #[inline(always)]

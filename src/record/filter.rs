@@ -16,12 +16,12 @@ use crate::types::Timestamp;
 pub(crate) struct FilterOptions {
     /// If set, the batch header is retained even if all records are removed, and gets this value as its maximum
     /// timestamp.
-    pub(crate) keeps_header: Option<Timestamp>,
+    pub(crate) empty_batch_max_timestamp: Option<Timestamp>,
     /// The delete horizon to set if the batch retains tombstones and has no horizon yet. `None` if it is not known.
-    pub(crate) horizon: Option<Timestamp>,
+    pub(crate) delete_horizon: Option<Timestamp>,
     /// Whether the batch is a transaction marker that is no longer needed, and so gets a delete horizon like a
     /// tombstone.
-    pub(crate) is_obsolete_marker: bool,
+    pub(crate) is_obsolete_txn_marker: bool,
 }
 
 /// The result of filtering a batch.
@@ -40,7 +40,7 @@ pub(crate) struct BatchFilter {
     decompressor: Decompressor,
     builder: BatchBuilder,
     /// Whether each record of the current batch is retained.
-    kept: Vec<bool>,
+    is_record_retained: Vec<bool>,
 }
 
 impl BatchFilter {
@@ -56,7 +56,7 @@ impl BatchFilter {
         options: FilterOptions,
         mut keep: impl FnMut(&Record<'_>) -> bool,
     ) -> Result<FilteredBatch<'_>, Malformed> {
-        let BatchFilter { decompressor, builder, kept } = self;
+        let BatchFilter { decompressor, builder, is_record_retained: kept } = self;
         kept.clear();
         let mut has_tombstone = false;
         let mode = if batch.record_count() == 0 { DecompressMode::Buffered } else { batch.decompress(decompressor)? };
@@ -68,15 +68,15 @@ impl BatchFilter {
         })?;
         let retains_all = kept.iter().all(|is_retained| *is_retained);
         let has_records = kept.iter().any(|is_retained| *is_retained);
-        let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { options.keeps_header };
+        let max_timestamp = if has_records { Some(batch.max_timestamp()) } else { options.empty_batch_max_timestamp };
         let Some(max_timestamp) = max_timestamp else { return Ok(FilteredBatch::Dropped) };
         let needs_horizon =
-            has_records && batch.delete_horizon().is_none() && (has_tombstone || options.is_obsolete_marker);
-        let new_horizon = options.horizon.filter(|_| needs_horizon);
+            has_records && batch.delete_horizon().is_none() && (has_tombstone || options.is_obsolete_txn_marker);
+        let new_horizon = options.delete_horizon.filter(|_| needs_horizon);
         if retains_all && new_horizon.is_none() && max_timestamp == batch.max_timestamp() {
             return Ok(FilteredBatch::Unchanged);
         }
-        let mut fields = BatchFields::preserved_from(*batch);
+        let mut fields = BatchFields::preserved_by_compaction(*batch);
         if new_horizon.is_some() {
             fields.delete_horizon = new_horizon;
         }
@@ -97,7 +97,7 @@ impl BatchFilter {
         }
         let compression = if has_records { batch.compression()? } else { Compression::None };
         let filtered = builder.finish(compression, None)?;
-        Ok(Batch::first(filtered)?.map_or(FilteredBatch::Dropped, FilteredBatch::Rewritten))
+        Ok(Batch::parse_first(filtered)?.map_or(FilteredBatch::Dropped, FilteredBatch::Rewritten))
     }
 }
 
@@ -109,7 +109,11 @@ mod tests {
     use crate::types::NO_TIMESTAMP;
 
     fn options() -> FilterOptions {
-        FilterOptions { keeps_header: None, horizon: Some(1_700_086_400_000), is_obsolete_marker: false }
+        FilterOptions {
+            empty_batch_max_timestamp: None,
+            delete_horizon: Some(1_700_086_400_000),
+            is_obsolete_txn_marker: false,
+        }
     }
 
     fn bytes(filtered: &FilteredBatch<'_>) -> Option<Vec<u8>> {
@@ -121,13 +125,13 @@ mod tests {
 
     #[test]
     fn retained_tombstone_gets_delete_horizon_only_once() {
-        let (batch, mut batch_filter) = (golden::a(), BatchFilter::default());
-        let batch = Batch::first(&batch).unwrap().unwrap();
+        let (batch, mut batch_filter) = (golden::plain_batch_bytes(), BatchFilter::default());
+        let batch = Batch::parse_first(&batch).unwrap().unwrap();
         let filtered = batch_filter.filter(&batch, options(), |record| record.key() == Some(b"k2")).unwrap();
         let filtered = bytes(&filtered).unwrap();
-        assert_eq!(filtered, golden::c());
-        let again = Batch::first(&filtered).unwrap().unwrap();
-        let later = FilterOptions { horizon: Some(0), ..options() };
+        assert_eq!(filtered, golden::compacted_batch_bytes());
+        let again = Batch::parse_first(&filtered).unwrap().unwrap();
+        let later = FilterOptions { delete_horizon: Some(0), ..options() };
         assert!(matches!(batch_filter.filter(&again, later, |_| true).unwrap(), FilteredBatch::Unchanged));
     }
 
@@ -139,15 +143,19 @@ mod tests {
         builder.push(1_700_000_000_005, Some(b"k2"), Some(b"v2"), std::iter::empty());
         let bytes_of_batch = builder.finish(Compression::None, None).unwrap();
         assign_offsets(bytes_of_batch, 42, 0);
-        let (batch, mut batch_filter) = (Batch::first(bytes_of_batch).unwrap().unwrap(), BatchFilter::default());
+        let (batch, mut batch_filter) = (Batch::parse_first(bytes_of_batch).unwrap().unwrap(), BatchFilter::default());
         assert!(matches!(batch_filter.filter(&batch, options(), |_| false).unwrap(), FilteredBatch::Dropped));
-        let keeps_header = FilterOptions { keeps_header: Some(batch.max_timestamp()), ..options() };
-        let empty = bytes(&batch_filter.filter(&batch, keeps_header, |_| false).unwrap()).unwrap();
-        assert_eq!(empty, golden::d());
-        let empty = Batch::first(&empty).unwrap().unwrap();
-        assert!(matches!(batch_filter.filter(&empty, keeps_header, |_| false).unwrap(), FilteredBatch::Unchanged));
+        let empty_batch_max_timestamp =
+            FilterOptions { empty_batch_max_timestamp: Some(batch.max_timestamp()), ..options() };
+        let empty = bytes(&batch_filter.filter(&batch, empty_batch_max_timestamp, |_| false).unwrap()).unwrap();
+        assert_eq!(empty, golden::empty_batch_bytes());
+        let empty = Batch::parse_first(&empty).unwrap().unwrap();
+        assert!(matches!(
+            batch_filter.filter(&empty, empty_batch_max_timestamp, |_| false).unwrap(),
+            FilteredBatch::Unchanged
+        ));
         assert!(matches!(batch_filter.filter(&empty, options(), |_| false).unwrap(), FilteredBatch::Dropped));
-        let without_time = FilterOptions { keeps_header: Some(NO_TIMESTAMP), ..options() };
+        let without_time = FilterOptions { empty_batch_max_timestamp: Some(NO_TIMESTAMP), ..options() };
         let FilteredBatch::Rewritten(timeless) = batch_filter.filter(&empty, without_time, |_| false).unwrap() else {
             panic!()
         };
@@ -167,7 +175,7 @@ mod tests {
             }
             let whole = builder.finish(codec, None).unwrap();
             assign_offsets(whole, 100, 3);
-            let (batch, mut batch_filter) = (Batch::first(whole).unwrap().unwrap(), BatchFilter::default());
+            let (batch, mut batch_filter) = (Batch::parse_first(whole).unwrap().unwrap(), BatchFilter::default());
             let odd = |record: &Record<'_>| record.offset() % 2 == 1;
             let FilteredBatch::Rewritten(filtered) = batch_filter.filter(&batch, options(), odd).unwrap() else {
                 panic!("{codec}")
@@ -177,8 +185,8 @@ mod tests {
             assert_eq!((filtered.record_count(), filtered.base_timestamp(), filtered.max_timestamp()), (25, 999, 999));
             let mut decompressors = (Decompressor::default(), Decompressor::default());
             let areas = (
-                batch.records_area(&mut decompressors.0, 1 << 20).unwrap(),
-                filtered.records_area(&mut decompressors.1, 1 << 20).unwrap(),
+                batch.uncompressed_records_bytes(&mut decompressors.0, 1 << 20).unwrap(),
+                filtered.uncompressed_records_bytes(&mut decompressors.1, 1 << 20).unwrap(),
             );
             assert!(RecordIter::new(filtered, areas.1).eq(RecordIter::new(batch, areas.0).filter(odd)));
         }

@@ -69,7 +69,7 @@ impl BatchHeader {
     ///
     /// An invalid size or magic byte is reported as soon as that field is present.
     #[inline]
-    pub(crate) fn first(bytes: &[u8], available: usize) -> Result<Option<&Self>, Malformed> {
+    pub(crate) fn parse_first(bytes: &[u8], available: usize) -> Result<Option<&Self>, Malformed> {
         let Some(size_field) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Ok(None) };
         let size_field = i32::from_be_bytes(*size_field);
         if size_field < SIZE_FIELD_MIN {
@@ -90,7 +90,7 @@ impl BatchHeader {
     }
 
     /// Returns the size and the next offset of the batch at the start of `bytes`, for callers that only skip it.
-    /// Returns `None`, without a reason, if its base offset is not `expected` or [`first`](BatchHeader::first) would
+    /// Returns `None`, without a reason, if its base offset is not `expected` or [`parse_first`](BatchHeader::parse_first) would
     /// reject the header.
     #[inline]
     pub(crate) fn size_and_next_offset(bytes: &[u8], expected: Offset) -> Option<(usize, Offset)> {
@@ -107,7 +107,7 @@ impl BatchHeader {
         is_valid.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
-    /// Reinterprets the start of `bytes` as a header without validating it. [`first`](BatchHeader::first) validates.
+    /// Reinterprets the start of `bytes` as a header without validating it. [`parse_first`](BatchHeader::parse_first) validates.
     pub(crate) fn from_prefix_unchecked(bytes: &[u8]) -> Option<&Self> {
         BatchHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
@@ -320,7 +320,7 @@ impl Attributes {
     }
 
     /// Returns whether the batch is uncompressed, not transactional, and not a control batch.
-    pub(crate) fn are_plain(self) -> bool {
+    pub(crate) fn is_plain(self) -> bool {
         !self.has(Self::CODEC | Self::TRANSACTIONAL | Self::CONTROL)
     }
 

@@ -35,9 +35,9 @@
 //!
 //! # Reading
 //!
-//! [`Batches`] iterates over a byte slice, and [`Batch::first`] parses one batch. Both read only headers. Each batch is
+//! [`Batches`] iterates over a byte slice, and [`Batch::parse_first`] parses one batch. Both read only headers. Each batch is
 //! then checked once, with [`Batch::verify_crc`] and with [`check_records`](Batch::check_records) on its [uncompressed
-//! records](Batch::records_area). After that, [`RecordIter`] yields borrowed records without a `Result` and without
+//! records](Batch::uncompressed_records_bytes). After that, [`RecordIter`] yields borrowed records without a `Result` and without
 //! allocating. No input can cause a panic or an out-of-bounds read.
 //!
 //! # Writing
@@ -47,7 +47,7 @@
 //!
 //! # After a crash
 //!
-//! A crash can leave a truncated batch ([`Batch::first`] returns `Ok(None)`), zeros (`BadSize(0)`), or bytes that were
+//! A crash can leave a truncated batch ([`Batch::parse_first`] returns `Ok(None)`), zeros (`BadSize(0)`), or bytes that were
 //! never written (`BadCrc`). The caller decides how to handle them.
 //!
 //! # What this layer does not do
@@ -84,9 +84,11 @@ mod varint;
 pub(crate) use batch::{Batch, Batches};
 #[cfg(feature = "_fuzzing")]
 pub(crate) use builder::update_crc;
-pub(crate) use builder::{BatchBuilder, BatchFields, assign_offsets, copy_size_last, stamp_log_append_time};
+pub(crate) use builder::{
+    BatchBuilder, BatchFields, assign_offsets, copy_batch_writing_size_last, stamp_log_append_time,
+};
 pub(crate) use compress::{DecompressBuffer, Decompressor};
-pub(crate) use control::{ControlType, EndTransaction, ProducerEpoch};
+pub(crate) use control::{ControlType, EndTransaction, ProducerIdAndEpoch};
 pub(crate) use crc::crc32c;
 pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};

@@ -148,7 +148,7 @@ impl fmt::Debug for Header<'_> {
 #[derive(Clone, Copy, Default)]
 pub struct Headers<'a> {
     rest: &'a [u8],
-    left: usize,
+    remaining_count: usize,
 }
 
 impl<'a> Headers<'a> {
@@ -163,7 +163,7 @@ impl<'a> Headers<'a> {
         let count = read_varint(&mut bytes).ok()?;
         let left = usize::try_from(count).ok()?;
         // A header takes at least two bytes, but Kafka only requires one remaining byte per header.
-        (left <= bytes.len()).then_some(Headers { rest: bytes, left })
+        (left <= bytes.len()).then_some(Headers { rest: bytes, remaining_count: left })
     }
 
     fn read(rest: &mut &'a [u8]) -> Option<Header<'a>> {
@@ -178,14 +178,14 @@ impl<'a> Iterator for Headers<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Header<'a>> {
-        let left = self.left.checked_sub(1)?;
+        let left = self.remaining_count.checked_sub(1)?;
         let header = Self::read(&mut self.rest)?;
-        self.left = left;
+        self.remaining_count = left;
         Some(header)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.left))
+        (0, Some(self.remaining_count))
     }
 }
 
@@ -211,46 +211,64 @@ impl fmt::Debug for EscapedBytes<'_> {
 /// [`remaining`](RecordIter::remaining), and resume from them later.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordIter<'a> {
-    area: &'a [u8],
-    /// The part of `area` that has not been decoded yet.
+    record_bytes: &'a [u8],
+    /// The part of `record_bytes` that has not been decoded yet.
     rest: &'a [u8],
     remaining: usize,
     base_offset: Offset,
     base_timestamp: Timestamp,
     /// Mask for timestamp deltas: all ones for `CreateTime`, and 0 for `LogAppendTime`, which ignores them.
-    delta_mask: i64,
+    timestamp_delta_mask: i64,
 }
 
 impl<'a> RecordIter<'a> {
-    /// Iterates over all records of `batch`. `area` must start with its uncompressed records.
-    pub(crate) fn new(batch: Batch<'_>, area: &'a [u8]) -> Self {
-        Self::resume(batch, area, 0, usize::try_from(batch.record_count()).unwrap_or(0))
+    /// Iterates over all records of `batch`. `record_bytes` must start with its uncompressed records.
+    pub(crate) fn new(batch: Batch<'_>, record_bytes: &'a [u8]) -> Self {
+        Self::resume(batch, record_bytes, 0, usize::try_from(batch.record_count()).unwrap_or(0))
     }
 
     /// Creates an empty iterator.
     pub(crate) fn empty() -> Self {
-        RecordIter { area: &[], rest: &[], remaining: 0, base_offset: 0, base_timestamp: 0, delta_mask: 0 }
+        RecordIter {
+            record_bytes: &[],
+            rest: &[],
+            remaining: 0,
+            base_offset: 0,
+            base_timestamp: 0,
+            timestamp_delta_mask: 0,
+        }
     }
 
     /// Like [`new`](Self::new), but yields the records' create times even if the batch is marked `LogAppendTime`.
-    pub(crate) fn with_create_time(batch: Batch<'_>, area: &'a [u8]) -> Self {
-        RecordIter { base_timestamp: batch.base_timestamp(), delta_mask: -1, ..Self::new(batch, area) }
+    pub(crate) fn with_create_time(batch: Batch<'_>, record_bytes: &'a [u8]) -> Self {
+        RecordIter {
+            base_timestamp: batch.base_timestamp(),
+            timestamp_delta_mask: -1,
+            ..Self::new(batch, record_bytes)
+        }
     }
 
-    /// Resumes iteration at byte `position` of `area`, where `remaining` records are left.
-    pub(crate) fn resume(batch: Batch<'_>, area: &'a [u8], position: usize, remaining: usize) -> Self {
-        let (base_timestamp, delta_mask) = match batch.timestamp_type() {
+    /// Resumes iteration at byte `position` of `record_bytes`, where `remaining` records are left.
+    pub(crate) fn resume(batch: Batch<'_>, record_bytes: &'a [u8], position: usize, remaining: usize) -> Self {
+        let (base_timestamp, timestamp_delta_mask) = match batch.timestamp_type() {
             TimestampType::CreateTime => (batch.base_timestamp(), -1),
             TimestampType::LogAppendTime => (batch.max_timestamp(), 0),
         };
-        let rest = area.get(position..).unwrap_or_default();
-        RecordIter { area, rest, remaining, base_offset: batch.base_offset(), base_timestamp, delta_mask }
+        let rest = record_bytes.get(position..).unwrap_or_default();
+        RecordIter {
+            record_bytes,
+            rest,
+            remaining,
+            base_offset: batch.base_offset(),
+            base_timestamp,
+            timestamp_delta_mask,
+        }
     }
 
-    /// Returns the number of bytes of `area` consumed so far.
+    /// Returns the number of bytes of `record_bytes` consumed so far.
     #[inline]
     pub(crate) fn position(&self) -> usize {
-        self.area.len() - self.rest.len()
+        self.record_bytes.len() - self.rest.len()
     }
 
     /// Returns whether all records and all bytes have been consumed.
@@ -260,8 +278,8 @@ impl<'a> RecordIter<'a> {
     }
 
     /// Returns the bytes of all records.
-    pub(crate) fn area(&self) -> &'a [u8] {
-        self.area
+    pub(crate) fn record_bytes(&self) -> &'a [u8] {
+        self.record_bytes
     }
 
     /// Returns the number of remaining records.
@@ -288,7 +306,7 @@ impl<'a> Iterator for RecordIter<'a> {
         self.remaining = remaining;
         Some(Record {
             offset: self.base_offset.wrapping_add(i64::from(raw.offset_delta)),
-            timestamp: self.base_timestamp.wrapping_add(raw.timestamp_delta & self.delta_mask),
+            timestamp: self.base_timestamp.wrapping_add(raw.timestamp_delta & self.timestamp_delta_mask),
             key: raw.key,
             value: raw.value,
             headers: raw.headers,
@@ -326,12 +344,12 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Decodes the record at the start of `area`, except for its headers. Returns it and the remaining bytes. `index`
+    /// Decodes the record at the start of `record_bytes`, except for its headers. Returns it and the remaining bytes. `index`
     /// is only used in errors.
     #[inline(never)]
-    pub(super) fn read(area: &'a [u8], index: i32) -> Result<(Self, &'a [u8]), Malformed> {
+    pub(super) fn read(record_bytes: &'a [u8], index: i32) -> Result<(Self, &'a [u8]), Malformed> {
         let bad_length = Malformed::BadRecord { index };
-        let mut rest = area;
+        let mut rest = record_bytes;
         let length = read_varint(&mut rest)?;
         let length = usize::try_from(length).map_err(|_| bad_length)?;
         let (mut body, tail) = rest.split_at_checked(length).ok_or(bad_length)?;
@@ -345,29 +363,29 @@ impl<'a> RawRecord<'a> {
     }
 
     /// The fast path of [`read`](Self::read), for the common case that all lengths and deltas take one or two bytes and
-    /// the record is not within the last few bytes of `area`. `None` only means that the caller must use `read`.
+    /// the record is not within the last few bytes of `record_bytes`. `None` only means that the caller must use `read`.
     ///
     /// Each group of varints is decoded from one word, with one bounds check. No sum can overflow, because no value
     /// exceeds 8191.
     #[inline(always)]
-    pub(super) fn read_fast(area: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let head: &[u8; 16] = area.first_chunk()?;
+    pub(super) fn read_fast(record_bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let head: &[u8; 16] = record_bytes.first_chunk()?;
         let mut reader = FastVarintReader::new(head, 0)?;
-        let length = reader.length()?;
-        let (record, tail) = area.split_at_checked(reader.position + length)?;
+        let length = reader.read_length()?;
+        let (record, tail) = record_bytes.split_at_checked(reader.position + length)?;
         reader.skip(1); // the attributes
-        let timestamp_delta = reader.number()?;
-        let offset_delta = reader.length()?;
+        let timestamp_delta = reader.read_signed()?;
+        let offset_delta = reader.read_length()?;
         // At most seven bytes of the record have been read so far. Load a new word for the next varints.
         let mut reader = FastVarintReader::new(head, reader.position)?;
         let mut key = None;
         if !reader.skip_null() {
-            let length = reader.length()?;
+            let length = reader.read_length()?;
             key = Some(record.get(reader.position..reader.position + length)?);
-            reader = FastVarintReader::new(area, reader.position + length)?;
+            reader = FastVarintReader::new(record_bytes, reader.position + length)?;
         }
         let mut value = None;
-        if let Some(length) = reader.length() {
+        if let Some(length) = reader.read_length() {
             value = Some(record.get(reader.position..reader.position + length)?);
             reader.position += length;
         } else if !reader.skip_null() {
@@ -388,7 +406,7 @@ impl<'a> RawRecord<'a> {
     fn check_nonempty_headers(&self, index: i32) -> Result<(), Malformed> {
         let mut headers = Headers::parse(self.headers).ok_or(Malformed::BadHeader { index })?;
         headers.by_ref().for_each(drop);
-        match (headers.left, headers.rest) {
+        match (headers.remaining_count, headers.rest) {
             (0, []) => Ok(()),
             (0, _) => Err(Malformed::BadRecord { index }),
             _ => Err(Malformed::BadHeader { index }),
@@ -406,7 +424,7 @@ fn are_valid_headers(bytes: &[u8]) -> bool {
 fn are_valid_nonempty_headers(bytes: &[u8]) -> bool {
     let Some(mut headers) = Headers::parse(bytes) else { return false };
     headers.by_ref().for_each(drop);
-    headers.left == 0 && headers.rest.is_empty()
+    headers.remaining_count == 0 && headers.rest.is_empty()
 }
 
 /// Reads a length-prefixed byte string. Returns `Some(None)` for null, and `None` if it is malformed.
@@ -434,7 +452,7 @@ mod tests {
     ) {
         let mut builder = BatchBuilder::new();
         builder.push(7, key, value, headers.iter().copied());
-        let batch = Batch::first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
+        let batch = Batch::parse_first(builder.finish(Compression::None, None).unwrap()).unwrap().unwrap();
         assert_eq!(batch.check_records(batch.records_bytes()), Ok(()));
         check(RecordIter::new(batch, batch.records_bytes()).next().unwrap());
     }

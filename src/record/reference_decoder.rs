@@ -41,13 +41,13 @@ impl Cursor {
         fits.then(|| self.0.drain(..count as usize).collect())
     }
 
-    fn fixed(&mut self, len: i128) -> Option<i128> {
+    fn read_big_endian(&mut self, len: i128) -> Option<i128> {
         let bytes = self.take(len)?;
         let unsigned = bytes.iter().fold(0, |sum, byte| sum * 256 + i128::from(*byte));
         Some(if bytes[0] < 0x80 { unsigned } else { unsigned - (1 << (8 * len)) })
     }
 
-    fn variable(&mut self, bits: u32) -> Option<i128> {
+    fn read_varint(&mut self, bits: u32) -> Option<i128> {
         let mut unsigned = 0_u128;
         for group in 0..bits.div_ceil(7) {
             let byte = u128::from(self.take(1)?[0]);
@@ -61,8 +61,8 @@ impl Cursor {
     }
 
     /// Reads a length-prefixed byte string. `Some(None)` is null.
-    fn sized(&mut self) -> Option<Option<Vec<u8>>> {
-        match self.variable(32)? {
+    fn read_length_prefixed(&mut self) -> Option<Option<Vec<u8>>> {
+        match self.read_varint(32)? {
             len if len < 0 => Some(None),
             len => self.take(len).map(Some),
         }
@@ -73,17 +73,17 @@ impl Cursor {
 /// CRC.
 fn decode(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
     let mut cursor = Cursor(bytes.to_vec());
-    let base_offset = cursor.fixed(8)?;
-    let size = cursor.fixed(4)?;
-    let _leader_epoch = cursor.fixed(4)?;
-    let magic = cursor.fixed(1)?;
-    let _crc = cursor.fixed(4)?;
-    let attributes = cursor.fixed(2)?;
-    let last_delta = cursor.fixed(4)?;
-    let base_timestamp = cursor.fixed(8)?;
-    let max_timestamp = cursor.fixed(8)?;
+    let base_offset = cursor.read_big_endian(8)?;
+    let size = cursor.read_big_endian(4)?;
+    let _leader_epoch = cursor.read_big_endian(4)?;
+    let magic = cursor.read_big_endian(1)?;
+    let _crc = cursor.read_big_endian(4)?;
+    let attributes = cursor.read_big_endian(2)?;
+    let last_delta = cursor.read_big_endian(4)?;
+    let base_timestamp = cursor.read_big_endian(8)?;
+    let max_timestamp = cursor.read_big_endian(8)?;
     let _producer = cursor.take(8 + 2 + 4)?;
-    let count = cursor.fixed(4)?;
+    let count = cursor.read_big_endian(4)?;
     let in_range = 0 <= base_offset && 0 <= last_delta && base_offset + last_delta < i128::from(i64::MAX);
     if size + 12 != bytes.len() as i128 || magic != 2 || attributes & 7 != 0 || !in_range || count < 0 {
         return None;
@@ -91,20 +91,20 @@ fn decode(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
     let mut records = Vec::new();
     let mut next_delta = 0;
     for _ in 0..count {
-        let length = cursor.variable(32)?;
+        let length = cursor.read_varint(32)?;
         let mut body = Cursor(cursor.take(length)?);
         let _attributes = body.take(1)?;
-        let timestamp = base_timestamp + body.variable(64)?;
-        let delta = body.variable(32)?;
-        let key = body.sized()?;
-        let value = body.sized()?;
+        let timestamp = base_timestamp + body.read_varint(64)?;
+        let delta = body.read_varint(32)?;
+        let key = body.read_length_prefixed()?;
+        let value = body.read_length_prefixed()?;
         let mut headers = Vec::new();
-        let header_count = body.variable(32)?;
+        let header_count = body.read_varint(32)?;
         if header_count < 0 || delta < next_delta || last_delta < delta {
             return None;
         }
         for _ in 0..header_count {
-            headers.push((body.sized()??, body.sized()?));
+            headers.push((body.read_length_prefixed()??, body.read_length_prefixed()?));
         }
         if !body.0.is_empty() {
             return None;
@@ -122,8 +122,8 @@ fn decode(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
 }
 
 /// Decodes an uncompressed batch with the real decoder.
-fn decode_fast(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
-    let batch = Batch::first(bytes).ok()??;
+fn decode_with_production_decoder(bytes: &[u8]) -> Option<Vec<OwnedRecord>> {
+    let batch = Batch::parse_first(bytes).ok()??;
     if batch.size() != bytes.len() || batch.compression() != Ok(Compression::None) {
         return None;
     }
@@ -188,7 +188,7 @@ fn encode<'a>(
         last = delta;
     }
     let batch = builder.finish(codec, None).unwrap();
-    let parsed = Batch::first(batch).unwrap().unwrap();
+    let parsed = Batch::parse_first(batch).unwrap().unwrap();
     assert_eq!(parsed.verify_crc(), Ok(()));
     batch
 }
@@ -211,7 +211,7 @@ proptest! {
         let bytes = encode(&mut builder, fields, &records, Compression::None);
         let expected_records = expected_records(fields, &records);
         prop_assert_eq!(decode(bytes), Some(expected_records.clone()));
-        prop_assert_eq!(decode_fast(bytes), Some(expected_records));
+        prop_assert_eq!(decode_with_production_decoder(bytes), Some(expected_records));
     }
 
     #[test]
@@ -220,9 +220,9 @@ proptest! {
         let mut buffer = Decompressor::default();
         for codec in [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
             if codec.is_supported() {
-                let batch = Batch::first(encode(&mut builder, fields, &records, codec)).unwrap().unwrap();
+                let batch = Batch::parse_first(encode(&mut builder, fields, &records, codec)).unwrap().unwrap();
                 prop_assert_eq!(batch.compression(), Ok(codec));
-                let area = batch.records_area(&mut buffer, 1 << 20).unwrap();
+                let area = batch.uncompressed_records_bytes(&mut buffer, 1 << 20).unwrap();
                 prop_assert_eq!(batch.check_records(area), Ok(()));
                 let decoded: Vec<_> = RecordIter::new(batch, area).map(OwnedRecord::of).collect();
                 prop_assert_eq!(decoded, expected_records(fields, &records));
@@ -233,7 +233,7 @@ proptest! {
     #[test]
     fn iterator_resumed_at_any_record_yields_the_rest((fields, records) in plain_batch(), stop in 0..80_usize) {
         let mut builder = BatchBuilder::new();
-        let batch = Batch::first(encode(&mut builder, fields, &records, Compression::None)).unwrap().unwrap();
+        let batch = Batch::parse_first(encode(&mut builder, fields, &records, Compression::None)).unwrap().unwrap();
         let mut whole = RecordIter::new(batch, batch.records_bytes());
         let taken: usize = whole.by_ref().take(stop).map(|record| record.size()).sum();
         prop_assert_eq!(whole.position(), taken);
@@ -258,7 +258,7 @@ proptest! {
             let index = index.index(bytes.len() * 2) % bytes.len();
             bytes[index] = value;
         }
-        prop_assert_eq!(decode_fast(&bytes), decode(&bytes));
+        prop_assert_eq!(decode_with_production_decoder(&bytes), decode(&bytes));
     }
 
     #[test]
@@ -268,7 +268,7 @@ proptest! {
         garbage in vec(any::<u8>(), 0..300),
     ) {
         let mut builder = BatchBuilder::new();
-        let batch = Batch::first(encode(&mut builder, fields, &records, Compression::None)).unwrap().unwrap();
+        let batch = Batch::parse_first(encode(&mut builder, fields, &records, Compression::None)).unwrap().unwrap();
         let mut area = batch.records_bytes().to_vec();
         let at = at.index(area.len());
         area.truncate(at);
@@ -289,7 +289,7 @@ proptest! {
         for (_, batch) in batches.by_ref().flatten() {
             let _ = batch.verify_crc();
             let _ = (batch.last_sequence(), batch.next_offset(), batch.delete_horizon());
-            if let Ok(area) = batch.records_area(&mut buffer, 1 << 16) {
+            if let Ok(area) = batch.uncompressed_records_bytes(&mut buffer, 1 << 16) {
                 let _ = batch.check_records(area);
                 RecordIter::new(batch, area).for_each(|record| drop(OwnedRecord::of(record)));
             }

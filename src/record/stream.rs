@@ -20,10 +20,10 @@ use super::varint::read_varint;
 pub(crate) const DECOMPRESS_CHUNK_LEN: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 
 /// Bytes decompressed per read, between two checks of the output size.
-const STEP: usize = 256 << 10;
+const DECOMPRESS_STEP_BYTES: usize = 256 << 10;
 
 /// Maximum size of a record's length prefix in bytes.
-const LENGTH_MAX: usize = 5;
+const LENGTH_PREFIX_BYTES_MAX: usize = 5;
 
 /// Decompresses the records of a batch in chunks.
 pub(crate) struct RecordStream<'a> {
@@ -31,10 +31,10 @@ pub(crate) struct RecordStream<'a> {
     compression: Compression,
     source: Box<dyn Read + Send + 'a>,
     /// The decompressed start of a record that the last chunk did not complete.
-    rest: Vec<u8>,
+    partial_record: Vec<u8>,
     /// The number of records returned so far, and the offset delta of the last one.
-    returned: i32,
-    previous: i32,
+    returned_record_count: i32,
+    previous_offset_delta: i32,
 }
 
 impl<'a> RecordStream<'a> {
@@ -46,12 +46,19 @@ impl<'a> RecordStream<'a> {
     pub(crate) fn new(batch: Batch<'a>) -> Result<Self, Malformed> {
         let compression = batch.compression()?;
         let source = compress::reader(compression, batch.records_bytes())?;
-        Ok(RecordStream { batch, compression, source, rest: Vec::new(), returned: 0, previous: -1 })
+        Ok(RecordStream {
+            batch,
+            compression,
+            source,
+            partial_record: Vec::new(),
+            returned_record_count: 0,
+            previous_offset_delta: -1,
+        })
     }
 
     /// Returns whether all records have been returned.
     pub(crate) fn is_at_end(&self) -> bool {
-        self.returned == self.batch.record_count()
+        self.returned_record_count == self.batch.record_count()
     }
 
     /// Returns the offset after the records returned so far, or after the batch once all have been returned.
@@ -59,7 +66,7 @@ impl<'a> RecordStream<'a> {
         if self.is_at_end() {
             self.batch.next_offset()
         } else {
-            self.batch.base_offset() + i64::from(self.previous) + 1
+            self.batch.base_offset() + i64::from(self.previous_offset_delta) + 1
         }
     }
 
@@ -69,10 +76,10 @@ impl<'a> RecordStream<'a> {
     /// # Errors
     ///
     /// Fails if the next record is malformed, or with `TooLarge` if memory for it cannot be allocated.
-    pub(crate) fn next(&mut self, out: &mut DecompressBuffer) -> Result<usize, Malformed> {
-        let (before, mut wanted) = (self.returned, DECOMPRESS_CHUNK_LEN);
+    pub(crate) fn next_chunk(&mut self, out: &mut DecompressBuffer) -> Result<usize, Malformed> {
+        let (before, mut wanted) = (self.returned_record_count, DECOMPRESS_CHUNK_LEN);
         out.clear();
-        out.extend(&std::mem::take(&mut self.rest));
+        out.extend(&std::mem::take(&mut self.partial_record));
         loop {
             let is_input_exhausted = self.decompress_to(out, wanted)?;
             let complete_len = self.check_complete_records(out.as_slice())?;
@@ -80,13 +87,13 @@ impl<'a> RecordStream<'a> {
                 self.decompress_to(out, complete_len + 1)?;
                 let left = out.len() - complete_len;
                 return if left == 0 {
-                    Ok((self.returned - before) as usize)
+                    Ok((self.returned_record_count - before) as usize)
                 } else {
                     Err(Malformed::TrailingBytes(left))
                 };
             }
             if is_input_exhausted {
-                let (found, count) = (self.returned, self.batch.record_count());
+                let (found, count) = (self.returned_record_count, self.batch.record_count());
                 let is_truncated = complete_len < out.len();
                 return Err(if is_truncated {
                     Malformed::BadRecord { index: found }
@@ -94,10 +101,10 @@ impl<'a> RecordStream<'a> {
                     Malformed::MissingRecords { found, count }
                 });
             }
-            if before < self.returned {
-                self.rest.extend_from_slice(out.as_slice().get(complete_len..).unwrap_or_default());
+            if before < self.returned_record_count {
+                self.partial_record.extend_from_slice(out.as_slice().get(complete_len..).unwrap_or_default());
                 out.truncate(complete_len);
-                return Ok((self.returned - before) as usize);
+                return Ok((self.returned_record_count - before) as usize);
             }
             wanted = out.len().saturating_mul(2); // a single record exceeds the chunk size
         }
@@ -107,7 +114,8 @@ impl<'a> RecordStream<'a> {
     fn decompress_to(&mut self, out: &mut DecompressBuffer, wanted: usize) -> Result<bool, Malformed> {
         while out.len() < wanted {
             let limit = out.len();
-            let spare = out.try_spare_mut(STEP.min(wanted - limit)).ok_or(Malformed::TooLarge { limit })?;
+            let spare =
+                out.try_spare_mut(DECOMPRESS_STEP_BYTES.min(wanted - limit)).ok_or(Malformed::TooLarge { limit })?;
             match self.source.read(spare) {
                 Ok(0) => return Ok(true),
                 Ok(read) => out.advance(read),
@@ -118,20 +126,20 @@ impl<'a> RecordStream<'a> {
         Ok(false)
     }
 
-    /// Validates the complete records at the start of `area`, and returns their total size.
-    fn check_complete_records(&mut self, area: &[u8]) -> Result<usize, Malformed> {
-        let mut rest = area;
+    /// Validates the complete records at the start of `record_bytes`, and returns their total size.
+    fn check_complete_records(&mut self, record_bytes: &[u8]) -> Result<usize, Malformed> {
+        let mut rest = record_bytes;
         while !self.is_at_end() && starts_with_complete_record(rest) {
-            let index = self.returned;
+            let index = self.returned_record_count;
             let (record, after) = RawRecord::read(rest, index)?;
             record.check_headers(index)?;
             let delta = record.offset_delta;
-            if delta <= self.previous || self.batch.last_offset_delta() < delta {
+            if delta <= self.previous_offset_delta || self.batch.last_offset_delta() < delta {
                 return Err(Malformed::BadOffsetDelta { index, delta });
             }
-            (rest, self.previous, self.returned) = (after, delta, index + 1);
+            (rest, self.previous_offset_delta, self.returned_record_count) = (after, delta, index + 1);
         }
-        Ok(area.len() - rest.len())
+        Ok(record_bytes.len() - rest.len())
     }
 }
 
@@ -140,7 +148,7 @@ fn starts_with_complete_record(bytes: &[u8]) -> bool {
     let mut after = bytes;
     match read_varint(&mut after) {
         Ok(length) => usize::try_from(length).is_ok_and(|length| length <= after.len()) || length < 0,
-        Err(_) => LENGTH_MAX <= bytes.len(),
+        Err(_) => LENGTH_PREFIX_BYTES_MAX <= bytes.len(),
     }
 }
 
@@ -172,9 +180,9 @@ impl Batch<'_> {
     /// Decompresses and validates the records, replacing the decompressor's previous output, unless they are so large
     /// that they must be streamed.
     pub(crate) fn decompress(&self, decompressor: &mut Decompressor) -> Result<DecompressMode, Malformed> {
-        match self.records_area(decompressor, DECOMPRESS_CHUNK_LEN) {
+        match self.uncompressed_records_bytes(decompressor, DECOMPRESS_CHUNK_LEN) {
             Err(Malformed::TooLarge { .. }) => Ok(DecompressMode::Streamed),
-            area => self.check_records(area?).map(|()| DecompressMode::Buffered),
+            record_bytes => self.check_records(record_bytes?).map(|()| DecompressMode::Buffered),
         }
     }
 
@@ -189,12 +197,12 @@ impl Batch<'_> {
         let mut visit_all = |mut records: RecordIter<'_>| records.try_for_each(|record| visit(&record)).break_value();
         if mode == DecompressMode::Buffered {
             let is_plain = self.compression()? == Compression::None;
-            let area = if is_plain { self.records_bytes() } else { decompressor.out.as_slice() };
-            return Ok(visit_all(RecordIter::new(*self, area)));
+            let record_bytes = if is_plain { self.records_bytes() } else { decompressor.out.as_slice() };
+            return Ok(visit_all(RecordIter::new(*self, record_bytes)));
         }
         let mut stream = RecordStream::new(*self)?;
         while !stream.is_at_end() {
-            let count = stream.next(&mut decompressor.out)?;
+            let count = stream.next_chunk(&mut decompressor.out)?;
             if let Some(found) = visit_all(RecordIter::resume(*self, decompressor.out.as_slice(), 0, count)) {
                 return Ok(Some(found));
             }
@@ -221,7 +229,7 @@ mod tests {
 
     fn lens(batch: &[u8]) -> Result<Vec<usize>, Malformed> {
         let mut lens = Vec::new();
-        let batch = Batch::first(batch)?.unwrap();
+        let batch = Batch::parse_first(batch)?.unwrap();
         batch.for_each_record(&mut Decompressor::default(), |record| {
             assert_eq!((record.offset(), record.timestamp()), (lens.len() as i64, lens.len() as i64));
             lens.push(record.value().unwrap_or_default().len());
@@ -247,10 +255,10 @@ mod tests {
     fn streaming_memory_is_bounded_by_chunk_size() {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             let batch = batch(codec, &[10_000; 400]);
-            let mut stream = RecordStream::new(Batch::first(&batch).unwrap().unwrap()).unwrap();
+            let mut stream = RecordStream::new(Batch::parse_first(&batch).unwrap().unwrap()).unwrap();
             let (mut out, mut count) = (DecompressBuffer::default(), 0);
             while !stream.is_at_end() {
-                count += stream.next(&mut out).unwrap();
+                count += stream.next_chunk(&mut out).unwrap();
                 assert!(
                     out.len() <= DECOMPRESS_CHUNK_LEN && out.capacity() <= 2 * DECOMPRESS_CHUNK_LEN,
                     "{codec}: {}",

@@ -24,17 +24,17 @@ pub(crate) struct ValidationRules {
     /// Whether the topic stores create times or the log append time.
     pub(crate) timestamp_type: TimestampType,
     /// How far before `now` a timestamp may be, in milliseconds.
-    pub(crate) before_max: Timestamp,
+    pub(crate) timestamp_before_max_ms: Timestamp,
     /// How far after `now` a timestamp may be, in milliseconds.
-    pub(crate) after_max: Timestamp,
+    pub(crate) timestamp_after_max_ms: Timestamp,
     /// The time of the append, read once.
     pub(crate) now: Timestamp,
     /// The topic's `compression.type`.
     pub(crate) compression: TopicCompression,
     /// The compression level, if the topic's codec has levels.
-    pub(crate) level: Option<i32>,
+    pub(crate) compression_level: Option<i32>,
     /// Maximum decompressed size of the records in bytes.
-    pub(crate) decompressed_max: usize,
+    pub(crate) decompressed_bytes_max: usize,
     /// Whether transactional batches are allowed. The caller must then verify the transaction with the coordinator.
     pub(crate) allows_transactional: bool,
 }
@@ -48,15 +48,15 @@ impl ValidationRules {
             max_message_bytes: config.get_max_message_bytes(),
             compacted: config.get_cleanup_policy().compacts(),
             timestamp_type: config.get_message_timestamp_type(),
-            before_max: millis(config.get_message_timestamp_before_max()),
-            after_max: millis(config.get_message_timestamp_after_max()),
+            timestamp_before_max_ms: millis(config.get_message_timestamp_before_max()),
+            timestamp_after_max_ms: millis(config.get_message_timestamp_after_max()),
             now,
             compression,
-            level: match compression {
+            compression_level: match compression {
                 TopicCompression::Codec(codec) => config.get_compression_level(codec),
                 TopicCompression::Producer => None,
             },
-            decompressed_max: config.max_decompressed_bytes(),
+            decompressed_bytes_max: config.max_decompressed_bytes(),
             allows_transactional: false,
         }
     }
@@ -71,8 +71,8 @@ impl ValidationRules {
             NO_TIMESTAMP => None,
             ..NO_TIMESTAMP => Some(RecordFault::NegativeTimestamp),
             _ if self.timestamp_type == TimestampType::LogAppendTime => None, // the broker overrides it
-            _ if self.before_max < self.now.saturating_sub(timestamp) => Some(RecordFault::TooOld),
-            _ if self.after_max < timestamp.saturating_sub(self.now) => Some(RecordFault::TooFarAhead),
+            _ if self.timestamp_before_max_ms < self.now.saturating_sub(timestamp) => Some(RecordFault::TooOld),
+            _ if self.timestamp_after_max_ms < timestamp.saturating_sub(self.now) => Some(RecordFault::TooFarAhead),
             _ => None,
         }
     }
@@ -98,7 +98,7 @@ pub(crate) enum BatchRejection {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The topic rejects these records, of which 1 to [`FAULTS_MAX`] are listed. Kafka: `INVALID_TIMESTAMP` if any
+    /// The topic rejects these records, of which 1 to [`REPORTED_BAD_RECORDS_MAX`] are listed. Kafka: `INVALID_TIMESTAMP` if any
     /// fault concerns a timestamp, otherwise `INVALID_RECORD`.
     Records(Vec<BadRecord>),
 }
@@ -145,11 +145,11 @@ impl RecordFault {
 }
 
 /// Maximum number of records listed in a rejection. A small compressed batch can contain millions.
-const FAULTS_MAX: usize = 100;
+const REPORTED_BAD_RECORDS_MAX: usize = 100;
 
 /// The smallest valid size field in the formats before version 2. Anything smaller, such as zeros, is corruption and
 /// not an old format.
-const OLD_SIZE_FIELD_MIN: i32 = 14;
+const LEGACY_FORMAT_SIZE_FIELD_MIN: i32 = 14;
 
 /// Validates a client's batch and converts it to the form that the topic stores.
 ///
@@ -163,39 +163,41 @@ pub(crate) fn validate(
     rules: &ValidationRules,
     decompressor: &mut Decompressor,
 ) -> Result<Option<Vec<u8>>, BatchRejection> {
-    let batch = sole_batch(bytes, rules)?;
+    let batch = parse_single_batch(bytes, rules)?;
     let source = check_header(&batch, rules)?;
-    let area = batch.records_area(decompressor, rules.decompressed_max).map_err(area_rejection)?;
+    let record_bytes = batch
+        .uncompressed_records_bytes(decompressor, rules.decompressed_bytes_max)
+        .map_err(rejection_for_malformed_records)?;
     // The header check has ensured one record per offset. This checks that the offset deltas increase and stay in
     // range, so together they prove that the deltas are 0, 1, 2 and so on.
-    batch.check_records(area).map_err(BatchRejection::Malformed)?;
-    let max_timestamp = check_each(&batch, area, rules)?;
-    let target = rules.compression.target(source);
+    batch.check_records(record_bytes).map_err(BatchRejection::Malformed)?;
+    let max_timestamp = check_keys_and_timestamps(&batch, record_bytes, rules)?;
+    let target = rules.compression.codec_to_store(source);
     if target != source {
-        return rebuild(&batch, area, target, rules).map(Some);
+        return recompress_batch(&batch, record_bytes, target, rules).map(Some);
     }
     set_max_timestamp(bytes, TimestampType::CreateTime, max_timestamp);
     Ok(None)
 }
 
 /// Parses `bytes` as exactly one batch with a valid CRC.
-fn sole_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>, BatchRejection> {
-    const NOT_ONE: BatchRejection =
+fn parse_single_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>, BatchRejection> {
+    const NOT_SINGLE_BATCH: BatchRejection =
         BatchRejection::NotAllowed("the produced data must be exactly one complete record batch");
-    let Some(size) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Err(NOT_ONE) };
+    let Some(size) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Err(NOT_SINGLE_BATCH) };
     let size = i32::from_be_bytes(*size);
     let bad_size = Err(BatchRejection::Corrupt(Malformed::BadSize(size)));
     match bytes.get(MAGIC_OFFSET).map(|magic| *magic as i8) {
-        _ if size < OLD_SIZE_FIELD_MIN => return bad_size,
-        None => return Err(NOT_ONE),
+        _ if size < LEGACY_FORMAT_SIZE_FIELD_MIN => return bad_size,
+        None => return Err(NOT_SINGLE_BATCH),
         Some(0 | 1) => return Err(BatchRejection::Unsupported("record batches with a format version (magic) below 2")),
         Some(MAGIC) if size < SIZE_FIELD_MIN => return bad_size,
-        Some(MAGIC) if bytes.len() != LOG_OVERHEAD + size as usize => return Err(NOT_ONE),
+        Some(MAGIC) if bytes.len() != LOG_OVERHEAD + size as usize => return Err(NOT_SINGLE_BATCH),
         Some(MAGIC) => {}
         Some(magic) => return Err(BatchRejection::Corrupt(Malformed::BadMagic(magic))),
     }
     rules.check_size(bytes.len())?;
-    let Some(header) = BatchHeader::from_prefix_unchecked(bytes) else { return Err(NOT_ONE) };
+    let Some(header) = BatchHeader::from_prefix_unchecked(bytes) else { return Err(NOT_SINGLE_BATCH) };
     if header.base_offset.get() != 0 {
         return Err(BatchRejection::NotAllowed(
             "the base offset of a produced batch must be 0, because the broker assigns offsets",
@@ -203,7 +205,7 @@ fn sole_batch<'a>(bytes: &'a [u8], rules: &ValidationRules) -> Result<Batch<'a>,
     }
     header.verify_crc(bytes).map_err(BatchRejection::Corrupt)?;
     // The CRC is valid, so any remaining error was made by the client and is not corruption.
-    Batch::first(bytes).map_err(BatchRejection::Malformed)?.ok_or(NOT_ONE)
+    Batch::parse_first(bytes).map_err(BatchRejection::Malformed)?.ok_or(NOT_SINGLE_BATCH)
 }
 
 /// Rejects header values that clients may not send. Returns the batch's codec.
@@ -234,7 +236,7 @@ fn check_header(batch: &Batch<'_>, rules: &ValidationRules) -> Result<Compressio
     Ok(codec)
 }
 
-fn area_rejection(malformed: Malformed) -> BatchRejection {
+fn rejection_for_malformed_records(malformed: Malformed) -> BatchRejection {
     match malformed {
         Malformed::UnsupportedCompression(codec) => BatchRejection::UnsupportedCompression(codec),
         Malformed::BadCompression(_) => BatchRejection::Corrupt(malformed),
@@ -243,12 +245,16 @@ fn area_rejection(malformed: Malformed) -> BatchRejection {
 }
 
 /// Checks each record's key and timestamp against the topic's rules, and returns the largest timestamp.
-fn check_each(batch: &Batch<'_>, area: &[u8], rules: &ValidationRules) -> Result<Timestamp, BatchRejection> {
+fn check_keys_and_timestamps(
+    batch: &Batch<'_>,
+    record_bytes: &[u8],
+    rules: &ValidationRules,
+) -> Result<Timestamp, BatchRejection> {
     let mut bad = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
     // If the batch is marked `LogAppendTime`, Kafka validates its records by the batch's maximum timestamp.
     let stamp = (batch.timestamp_type() == TimestampType::LogAppendTime).then(|| batch.max_timestamp());
-    for (index, record) in RecordIter::with_create_time(*batch, area).enumerate() {
+    for (index, record) in RecordIter::with_create_time(*batch, record_bytes).enumerate() {
         let stamp_fault = stamp.and_then(|stamp| match rules.timestamp_type {
             TimestampType::CreateTime if stamp != NO_TIMESTAMP => rules.timestamp_fault(stamp),
             _ => Some(RecordFault::LogAppendTimeFromClient),
@@ -257,7 +263,7 @@ fn check_each(batch: &Batch<'_>, area: &[u8], rules: &ValidationRules) -> Result
         let no_key = (rules.compacted && record.key().is_none()).then_some(RecordFault::NoKey);
         if let Some(fault) = no_key.or(stamp_fault).or_else(|| rules.timestamp_fault(timestamp)) {
             bad.push(BadRecord { index, fault, timestamp });
-            if bad.len() == FAULTS_MAX {
+            if bad.len() == REPORTED_BAD_RECORDS_MAX {
                 break;
             }
         }
@@ -267,14 +273,14 @@ fn check_each(batch: &Batch<'_>, area: &[u8], rules: &ValidationRules) -> Result
 }
 
 /// Re-encodes the batch's records with the codec `target`.
-fn rebuild(
+fn recompress_batch(
     batch: &Batch<'_>,
-    area: &[u8],
+    record_bytes: &[u8],
     target: Compression,
     rules: &ValidationRules,
 ) -> Result<Vec<u8>, BatchRejection> {
     if target == Compression::None {
-        rules.check_size(HEADER_LEN + area.len())?; // check before copying
+        rules.check_size(HEADER_LEN + record_bytes.len())?; // check before copying
     }
     let mut builder = BatchBuilder::new();
     builder.begin(BatchFields {
@@ -284,12 +290,12 @@ fn rebuild(
         transactional: batch.is_transactional(),
         ..BatchFields::default()
     });
-    for (delta, record) in (0..).zip(RecordIter::with_create_time(*batch, area)) {
+    for (delta, record) in (0..).zip(RecordIter::with_create_time(*batch, record_bytes)) {
         builder.push_record(delta, &record);
     }
-    let rebuilt = builder.finish(target, rules.level).map_err(|malformed| match malformed {
-        Malformed::TooLarge { limit } => BatchRejection::TooLarge { size: HEADER_LEN + area.len(), limit },
-        other => area_rejection(other),
+    let rebuilt = builder.finish(target, rules.compression_level).map_err(|malformed| match malformed {
+        Malformed::TooLarge { limit } => BatchRejection::TooLarge { size: HEADER_LEN + record_bytes.len(), limit },
+        other => rejection_for_malformed_records(other),
     })?;
     rules.check_size(rebuilt.len())?;
     Ok(rebuilt.to_vec())

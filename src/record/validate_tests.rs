@@ -19,12 +19,12 @@ fn rules() -> ValidationRules {
         max_message_bytes: 100_000,
         compacted: false,
         timestamp_type: TimestampType::CreateTime,
-        before_max: DAY,
-        after_max: 1000,
+        timestamp_before_max_ms: DAY,
+        timestamp_after_max_ms: 1000,
         now: NOW,
         compression: TopicCompression::Producer,
-        level: None,
-        decompressed_max: 1 << 20,
+        compression_level: None,
+        decompressed_bytes_max: 1 << 20,
     }
 }
 
@@ -81,10 +81,10 @@ type Row = (i64, Timestamp, Option<Vec<u8>>, Option<Vec<u8>>, Vec<u8>);
 
 /// Decodes the records of a single batch.
 fn records(bytes: &[u8]) -> Vec<Row> {
-    let batch = Batch::first(bytes).unwrap().unwrap();
+    let batch = Batch::parse_first(bytes).unwrap().unwrap();
     assert_eq!(batch.verify_crc(), Ok(()));
     let mut decompressor = Decompressor::default();
-    let area = batch.records_area(&mut decompressor, 1 << 20).unwrap();
+    let area = batch.uncompressed_records_bytes(&mut decompressor, 1 << 20).unwrap();
     assert_eq!(batch.check_records(area), Ok(()));
     let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
     let row = |record: Record<'_>| {
@@ -302,7 +302,7 @@ fn truncated_compressed_stream_is_rejected_as_corrupt() {
 fn decompression_bomb_is_rejected_without_large_allocation() {
     for codec in supported().filter(|codec| *codec != Compression::None) {
         let bomb = with_area(codec, &vec![0; 2 << 20]);
-        let rules = ValidationRules { decompressed_max: 10_000, max_message_bytes: 1 << 20, ..rules() };
+        let rules = ValidationRules { decompressed_bytes_max: 10_000, max_message_bytes: 1 << 20, ..rules() };
         let mut decompressor = Decompressor::default();
         let result = validate(&mut bomb.clone(), &rules, &mut decompressor);
         assert_eq!(result, Err(BatchRejection::Malformed(Malformed::TooLarge { limit: 10_000 })), "{codec}");
@@ -350,7 +350,7 @@ fn out_of_range_timestamps_are_reported() {
         (8, RecordFault::TooOld),
     ];
     assert_eq!(bad(run(&bytes, &rules())), expected);
-    let unbounded = ValidationRules { before_max: i64::MAX, after_max: i64::MAX, ..rules() };
+    let unbounded = ValidationRules { timestamp_before_max_ms: i64::MAX, timestamp_after_max_ms: i64::MAX, ..rules() };
     let expected = [(5, RecordFault::NegativeTimestamp), (6, RecordFault::NegativeTimestamp)];
     assert_eq!(bad(run(&bytes, &unbounded)), expected);
     let stamped = ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
@@ -371,7 +371,7 @@ fn log_append_time_flag_set_by_client_is_rejected_or_cleared_depending_on_topic(
     );
     // Like Kafka, a `CreateTime` topic uses the records' own timestamps and resets the timestamp type.
     let accepted = run(&bytes, &rules()).unwrap();
-    let batch = Batch::first(&accepted).unwrap().unwrap();
+    let batch = Batch::parse_first(&accepted).unwrap().unwrap();
     assert_eq!((batch.timestamp_type(), batch.max_timestamp()), (TimestampType::CreateTime, NOW));
     assert_eq!(records(&accepted).iter().map(|row| row.1).collect::<Vec<_>>(), [NOW, NOW - 5]);
     for (stamp, fault) in [(-1, RecordFault::LogAppendTimeFromClient), (5, RecordFault::TooOld)] {
@@ -407,9 +407,9 @@ fn batch_is_recompressed_with_topic_codec() {
             builder.push(NOW - number % 7, Some(b"k"), Some(&[7; 100]), [("h", None)].into_iter());
         }
         let bytes = builder.finish(source, None).unwrap().to_vec();
-        let rules = ValidationRules { compression: target.into(), level: Some(1), ..rules() };
+        let rules = ValidationRules { compression: target.into(), compression_level: Some(1), ..rules() };
         let stored = run(&bytes, &rules).unwrap();
-        let batch = Batch::first(&stored).unwrap().unwrap();
+        let batch = Batch::parse_first(&stored).unwrap().unwrap();
         assert_eq!(batch.compression(), Ok(target));
         assert_eq!((batch.producer_id(), batch.producer_epoch(), batch.base_sequence()), (Some(9), 1, 4));
         assert_eq!((batch.base_timestamp(), batch.max_timestamp()), (NOW, NOW));
@@ -431,8 +431,8 @@ fn validation_rules_follow_topic_config() {
         .compression_zstd_level(7);
     let rules = ValidationRules::from_config(&config, 8);
     assert_eq!((rules.max_message_bytes, rules.compacted, rules.now), (777, true, 8));
-    assert_eq!((rules.before_max, rules.after_max, rules.level), (5, 6, Some(7)));
-    assert_eq!(ValidationRules::from_config(&TopicConfig::new(), 0).before_max, i64::MAX);
+    assert_eq!((rules.timestamp_before_max_ms, rules.timestamp_after_max_ms, rules.compression_level), (5, 6, Some(7)));
+    assert_eq!(ValidationRules::from_config(&TopicConfig::new(), 0).timestamp_before_max_ms, i64::MAX);
 }
 
 proptest! {
@@ -459,7 +459,7 @@ proptest! {
         let compression = target.map_or(TopicCompression::Producer, TopicCompression::Codec);
         let rules = ValidationRules { compression, compacted, ..rules() };
         if let Ok(stored) = run(&bytes, &rules) {
-            let batch = Batch::first(&stored).unwrap().unwrap();
+            let batch = Batch::parse_first(&stored).unwrap().unwrap();
             prop_assert_eq!(batch.size(), stored.len());
             prop_assert!(target.is_none_or(|target| batch.compression() == Ok(target)));
             let records = records(&stored);

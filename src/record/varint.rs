@@ -24,7 +24,7 @@ pub(crate) fn read_varint(input: &mut &[u8]) -> Result<i32, Malformed> {
             Ok(unzigzag_32(u32::from(first & 0x7f) | u32::from(second) << 7))
         }
         // Bits beyond the 32nd are discarded, as in Kafka.
-        _ => read_groups(input, VARINT_BYTES_MAX).map(|groups| unzigzag_32(groups as u32)),
+        _ => read_unsigned_varint(input, VARINT_BYTES_MAX).map(|groups| unzigzag_32(groups as u32)),
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn read_varlong(input: &mut &[u8]) -> Result<i64, Malformed> {
             *input = rest;
             Ok(unzigzag_64(u64::from(first & 0x7f) | u64::from(second) << 7))
         }
-        _ => read_groups(input, VARLONG_BYTES_MAX).map(unzigzag_64),
+        _ => read_unsigned_varint(input, VARLONG_BYTES_MAX).map(unzigzag_64),
     }
 }
 
@@ -66,7 +66,7 @@ impl FastVarintReader {
 
     /// Reads the next varint, or returns `None` if it takes more than two bytes.
     #[inline(always)]
-    pub(super) fn number(&mut self) -> Option<i32> {
+    pub(super) fn read_signed(&mut self) -> Option<i32> {
         let low = self.word as u32;
         if low & 0x80 == 0 {
             self.skip(1);
@@ -82,7 +82,7 @@ impl FastVarintReader {
     /// Reads the next varint, or returns `None` if it is negative or takes more than two bytes. The lowest bit is the
     /// sign.
     #[inline(always)]
-    pub(super) fn length(&mut self) -> Option<usize> {
+    pub(super) fn read_length(&mut self) -> Option<usize> {
         let low = self.word as u32;
         if low & 0x81 == 0 {
             self.skip(1);
@@ -116,30 +116,30 @@ impl FastVarintReader {
 /// Appends a 32-bit varint.
 #[inline]
 pub(crate) fn write_varint(value: i32, out: &mut Vec<u8>) {
-    write_groups(u64::from(zigzag_32(value)), out);
+    write_unsigned_varint(u64::from(zigzag_32(value)), out);
 }
 
 /// Appends a 64-bit varlong.
 #[inline]
 pub(crate) fn write_varlong(value: i64, out: &mut Vec<u8>) {
-    write_groups(zigzag_64(value), out);
+    write_unsigned_varint(zigzag_64(value), out);
 }
 
 /// Returns the number of bytes, 1 to 5, that [`write_varint`] appends.
 #[inline]
 pub(crate) fn varint_size(value: i32) -> usize {
-    groups(u64::from(zigzag_32(value)))
+    unsigned_varint_size(u64::from(zigzag_32(value)))
 }
 
 /// Returns the number of bytes, 1 to 10, that [`write_varlong`] appends.
 #[inline]
 pub(crate) fn varlong_size(value: i64) -> usize {
-    groups(zigzag_64(value))
+    unsigned_varint_size(zigzag_64(value))
 }
 
 /// Reads up to `bytes_max` 7-bit groups, and fails if there are more. Bits beyond the 64th are discarded.
 #[inline(never)]
-fn read_groups(input: &mut &[u8], bytes_max: u32) -> Result<u64, Malformed> {
+fn read_unsigned_varint(input: &mut &[u8], bytes_max: u32) -> Result<u64, Malformed> {
     let mut rest = *input;
     let mut value = 0;
     for group in 0..bytes_max {
@@ -155,7 +155,7 @@ fn read_groups(input: &mut &[u8], bytes_max: u32) -> Result<u64, Malformed> {
 }
 
 #[inline]
-fn write_groups(mut value: u64, out: &mut Vec<u8>) {
+fn write_unsigned_varint(mut value: u64, out: &mut Vec<u8>) {
     while 0x80 <= value {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -165,7 +165,7 @@ fn write_groups(mut value: u64, out: &mut Vec<u8>) {
 
 /// Returns the number of 7-bit groups in `value`, which is at least one.
 #[inline]
-fn groups(value: u64) -> usize {
+fn unsigned_varint_size(value: u64) -> usize {
     (value | 1).ilog2() as usize / 7 + 1
 }
 

@@ -30,7 +30,7 @@ impl ScheduleStats {
 #[derive(Debug, Default)]
 pub(super) struct ScheduleCounts {
     pub(super) sent: AtomicU64,
-    pub(super) without_topic: AtomicU64,
+    pub(super) dropped_for_missing_target: AtomicU64,
     pub(super) rejected: AtomicU64,
     pub(super) deferred: AtomicU64,
     pub(super) unreadable: AtomicU64,
@@ -38,10 +38,16 @@ pub(super) struct ScheduleCounts {
 
 impl ScheduleCounts {
     pub(super) fn snapshot(&self) -> ScheduleStats {
-        let [sent, without_topic, rejected, deferred, unreadable] =
-            [&self.sent, &self.without_topic, &self.rejected, &self.deferred, &self.unreadable]
+        let [sent, dropped_for_missing_target, rejected, deferred, unreadable] =
+            [&self.sent, &self.dropped_for_missing_target, &self.rejected, &self.deferred, &self.unreadable]
                 .map(|count| count.load(Ordering::Relaxed));
-        ScheduleStats { sent, without_topic, refused: rejected, put_off: deferred, unreadable }
+        ScheduleStats {
+            sent,
+            without_topic: dropped_for_missing_target,
+            refused: rejected,
+            put_off: deferred,
+            unreadable,
+        }
     }
 }
 

@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, HashMap};
 use crate::group::GroupOffset;
 use crate::types::{Offset, TopicPartition};
 
-const KEY_PREFIX: &str = "__schedule.deleted.";
+const DELETED_TOPIC_KEY_PREFIX: &str = "__schedule.deleted.";
 
 /// The end offset of each partition of the schedule topic, by partition number.
-pub(super) type SlotEnds = BTreeMap<i32, Offset>;
+pub(super) type EndOffsetByWheelSlot = BTreeMap<i32, Offset>;
 
 /// For each deleted topic, the end offsets of the schedule topic's partitions at the time of its most recent deletion.
 /// Scheduled records for that topic below these offsets are dropped.
 #[derive(Clone, Debug, Default)]
-pub(super) struct TopicDeletions(HashMap<String, SlotEnds>);
+pub(super) struct TopicDeletions(HashMap<String, EndOffsetByWheelSlot>);
 
 impl TopicDeletions {
     /// Loads the recorded topic deletions from the committed offsets of the scheduler's internal group, whose metadata
@@ -29,7 +29,7 @@ impl TopicDeletions {
             Some((slot.parse().ok()?, end.parse().ok()?))
         };
         let parse = |offset: &GroupOffset| {
-            let topic = offset.partition.topic().strip_prefix(KEY_PREFIX)?;
+            let topic = offset.partition.topic().strip_prefix(DELETED_TOPIC_KEY_PREFIX)?;
             let ends = offset.committed.as_ref()?.metadata().split(' ').filter_map(parse_end);
             Some((topic.to_owned(), ends.collect()))
         };
@@ -37,28 +37,35 @@ impl TopicDeletions {
     }
 
     /// Returns whether the entry at `offset` of `slot` was scheduled for a topic that has been deleted since.
-    pub(super) fn is_void(&self, topic: &str, slot: i32, offset: Offset) -> bool {
+    pub(super) fn is_entry_for_deleted_topic(&self, topic: &str, slot: i32, offset: Offset) -> bool {
         self.0.get(topic).and_then(|ends| ends.get(&slot)).is_some_and(|end| offset < *end)
     }
 
     /// Records that `topic` was deleted when the schedule topic's partitions had the end offsets `ends`. Returns the
     /// offset commit that persists this.
-    pub(super) fn insert(&mut self, topic: &str, ends: SlotEnds) -> (TopicPartition, Offset, String) {
+    pub(super) fn record_deletion(
+        &mut self,
+        topic: &str,
+        ends: EndOffsetByWheelSlot,
+    ) -> (TopicPartition, Offset, String) {
         let text: Vec<_> = ends.iter().map(|(slot, end)| format!("{slot}={end}")).collect();
         self.0.insert(topic.to_owned(), ends);
-        (commit_key(topic), 0, text.join(" "))
+        (offset_commit_key_for_deletion(topic), 0, text.join(" "))
     }
 
     /// Lowers each recorded end offset that lies past the current end of its schedule partition. That happens after a
     /// truncation, and new scheduled records will reuse those offsets. Returns the offset commits that persist the
     /// change.
-    pub(super) fn clamp(&mut self, log_end: impl Fn(i32) -> Option<Offset>) -> Vec<(TopicPartition, Offset, String)> {
+    pub(super) fn clamp_end_offsets_to_log_end(
+        &mut self,
+        log_end: impl Fn(i32) -> Option<Offset>,
+    ) -> Vec<(TopicPartition, Offset, String)> {
         let mut commits = Vec::new();
         for (topic, ends) in self.0.clone() {
             let clamp = |(&slot, &end): (&i32, &Offset)| (slot, log_end(slot).map_or(end, |log_end| log_end.min(end)));
-            let clamped: SlotEnds = ends.iter().map(clamp).collect();
+            let clamped: EndOffsetByWheelSlot = ends.iter().map(clamp).collect();
             if clamped != ends {
-                commits.push(self.insert(&topic, clamped));
+                commits.push(self.record_deletion(&topic, clamped));
             }
         }
         commits
@@ -66,12 +73,18 @@ impl TopicDeletions {
 
     /// Forgets each deleted topic whose scheduled records have all been removed from the schedule topic. Returns the
     /// keys of the offset commits that stored those deletions.
-    pub(super) fn prune(&mut self, log_start: impl Fn(i32) -> Option<Offset>) -> Vec<TopicPartition> {
+    pub(super) fn remove_obsolete_deletions(
+        &mut self,
+        log_start: impl Fn(i32) -> Option<Offset>,
+    ) -> Vec<TopicPartition> {
         let is_past = |(slot, end): (&i32, &Offset)| log_start(*slot).is_some_and(|start| *end <= start);
-        self.0.extract_if(|_, ends| ends.iter().all(is_past)).map(|(topic, _)| commit_key(&topic)).collect()
+        self.0
+            .extract_if(|_, ends| ends.iter().all(is_past))
+            .map(|(topic, _)| offset_commit_key_for_deletion(&topic))
+            .collect()
     }
 }
 
-fn commit_key(topic: &str) -> TopicPartition {
-    TopicPartition::new(format!("{KEY_PREFIX}{topic}"), 0)
+fn offset_commit_key_for_deletion(topic: &str) -> TopicPartition {
+    TopicPartition::new(format!("{DELETED_TOPIC_KEY_PREFIX}{topic}"), 0)
 }

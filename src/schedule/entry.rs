@@ -8,23 +8,23 @@ use crate::record::Record;
 use crate::types::{Durability, Timestamp};
 
 /// The prefix of the schedule's own header names. Applications may not use it.
-pub(super) const PREFIX: &str = "__schedule.";
+pub(super) const HEADER_PREFIX: &str = "__schedule.";
 
 /// The header with the target topic. It always comes first, so that the first header identifies the kind of entry.
-const TOPIC: &str = "__schedule.topic";
+const TOPIC_HEADER: &str = "__schedule.topic";
 
 /// The header with the target partition as a decimal number, if the partition is already known.
-const PARTITION: &str = "__schedule.partition";
+const PARTITION_HEADER: &str = "__schedule.partition";
 
 /// The header with the durability that the record requests in addition to its topic's.
-const DURABILITY: &str = "__schedule.durability";
+const DURABILITY_HEADER: &str = "__schedule.durability";
 
 /// The header with the scheduled record's id. The id encodes the original location, so the header is only added when
 /// the record is copied to another place in the schedule topic.
-const ID: &str = "__schedule.id";
+const ID_HEADER: &str = "__schedule.id";
 
 /// The only header of a cancellation entry. It holds the id of the cancelled record.
-const CANCELLED: &str = "__schedule.cancelled";
+const CANCELLED_HEADER: &str = "__schedule.cancelled";
 
 pub(super) type HeaderList<'a> = Vec<(&'a str, Option<Cow<'a, [u8]>>)>;
 
@@ -41,34 +41,34 @@ pub(super) struct ScheduledEntry<'a> {
 /// Returns the headers with which a new scheduled record is stored.
 pub(super) fn headers_for_new_entry<'a>(record: &ProducerRecord<'a>, partition: Option<i32>) -> HeaderList<'a> {
     let text = |text: String| Some(Cow::Owned(text.into_bytes()));
-    let mut headers: HeaderList<'a> = vec![(TOPIC, Some(Cow::Borrowed(record.get_topic().as_bytes())))];
-    headers.extend(partition.map(|partition| (PARTITION, text(partition.to_string()))));
+    let mut headers: HeaderList<'a> = vec![(TOPIC_HEADER, Some(Cow::Borrowed(record.get_topic().as_bytes())))];
+    headers.extend(partition.map(|partition| (PARTITION_HEADER, text(partition.to_string()))));
     let durability = match record.get_durability() {
         Durability::Os => None,
-        Durability::Interval => Some(INTERVAL),
-        Durability::Fsync => Some(FSYNC),
+        Durability::Interval => Some(INTERVAL_DURABILITY_VALUE),
+        Durability::Fsync => Some(FSYNC_DURABILITY_VALUE),
     };
-    headers.extend(durability.map(|durability| (DURABILITY, Some(Cow::Borrowed(durability)))));
+    headers.extend(durability.map(|durability| (DURABILITY_HEADER, Some(Cow::Borrowed(durability)))));
     headers.extend(record.get_headers().map(|(name, value)| (name, value.map(Cow::Borrowed))));
     headers
 }
 
-const INTERVAL: &[u8] = b"interval";
-const FSYNC: &[u8] = b"fsync";
+const INTERVAL_DURABILITY_VALUE: &[u8] = b"interval";
+const FSYNC_DURABILITY_VALUE: &[u8] = b"fsync";
 
 /// Returns the headers of an entry that cancels the record `id`.
 pub(super) fn cancellation_headers(id: ScheduledId) -> HeaderList<'static> {
-    vec![(CANCELLED, Some(Cow::Owned(id.to_string().into_bytes())))]
+    vec![(CANCELLED_HEADER, Some(Cow::Owned(id.to_string().into_bytes())))]
 }
 
 /// Returns the headers for copying a scheduled record from schedule partition `slot` to a new offset. The first copy
 /// adds a header with the record's id.
 pub(super) fn headers_for_moved_entry<'a>(entry: &Record<'a>, slot: i32) -> HeaderList<'a> {
     let mut headers: HeaderList<'a> = headers(entry).map(|(name, value)| (name, value.map(Cow::Borrowed))).collect();
-    let has_id = headers.iter().any(|(name, _)| *name == ID || *name == CANCELLED);
+    let has_id = headers.iter().any(|(name, _)| *name == ID_HEADER || *name == CANCELLED_HEADER);
     if !has_id {
         let id = ScheduledId::new(entry.timestamp(), slot, entry.offset());
-        headers.insert(1.min(headers.len()), (ID, Some(Cow::Owned(id.to_string().into_bytes()))));
+        headers.insert(1.min(headers.len()), (ID_HEADER, Some(Cow::Owned(id.to_string().into_bytes()))));
     }
     headers
 }
@@ -83,13 +83,13 @@ pub(super) fn borrow_headers<'a>(
 /// Returns the id of the record that `entry` cancels, or `None` if it is not a cancellation.
 pub(super) fn cancelled_id(entry: &Record<'_>) -> Option<ScheduledId> {
     let (name, value) = headers(entry).next()?;
-    if name == CANCELLED { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
+    if name == CANCELLED_HEADER { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
 }
 
 /// Returns the topic that an entry is for, unless it is a cancellation.
-pub(super) fn topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
+pub(super) fn target_topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
     let (name, value) = headers(entry).next()?;
-    if name == TOPIC { str::from_utf8(value?).ok() } else { None }
+    if name == TOPIC_HEADER { str::from_utf8(value?).ok() } else { None }
 }
 
 impl<'a> ScheduledEntry<'a> {
@@ -101,11 +101,11 @@ impl<'a> ScheduledEntry<'a> {
         for (name, value) in headers(entry) {
             let text = || str::from_utf8(value.unwrap_or_default()).ok();
             match name {
-                TOPIC => scheduled.topic = text()?,
-                PARTITION => scheduled.partition = Some(text()?.parse().ok()?),
-                DURABILITY if value == Some(FSYNC) => scheduled.durability = Durability::Fsync,
-                DURABILITY => scheduled.durability = Durability::Interval,
-                ID => scheduled.id = ScheduledId::parse(text()?)?,
+                TOPIC_HEADER => scheduled.topic = text()?,
+                PARTITION_HEADER => scheduled.partition = Some(text()?.parse().ok()?),
+                DURABILITY_HEADER if value == Some(FSYNC_DURABILITY_VALUE) => scheduled.durability = Durability::Fsync,
+                DURABILITY_HEADER => scheduled.durability = Durability::Interval,
+                ID_HEADER => scheduled.id = ScheduledId::parse(text()?)?,
                 _ => scheduled.headers.push((name, value)),
             }
         }
@@ -122,5 +122,5 @@ fn headers<'a>(entry: &Record<'a>) -> impl Iterator<Item = (&'a str, Option<&'a 
 /// not a cancellation.
 pub(super) fn is_original_entry(entry: &Record<'_>, id: ScheduledId) -> bool {
     let at: Timestamp = entry.timestamp();
-    at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC)
+    at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC_HEADER)
 }

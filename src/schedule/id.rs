@@ -20,25 +20,25 @@ use crate::types::{Offset, Timestamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ScheduledId {
     // The due time comes first, so that the derived order sorts ids by due time.
-    at: Timestamp,
+    due_at: Timestamp,
     /// The partition of the schedule topic, and the offset in it, at which the record was first stored. The record may
     /// have been copied elsewhere since.
-    slot: i32,
+    wheel_slot: i32,
     offset: Offset,
 }
 
 impl ScheduledId {
     pub(super) fn new(at: Timestamp, slot: i32, offset: Offset) -> Self {
-        ScheduledId { at, slot, offset }
+        ScheduledId { due_at: at, wheel_slot: slot, offset }
     }
 
     /// Returns the time for which the record is scheduled, in milliseconds since the Unix epoch.
     pub fn at(&self) -> Timestamp {
-        self.at
+        self.due_at
     }
 
-    pub(super) fn slot(&self) -> i32 {
-        self.slot
+    pub(super) fn wheel_slot(&self) -> i32 {
+        self.wheel_slot
     }
 
     pub(super) fn offset(&self) -> Offset {
@@ -50,13 +50,13 @@ impl ScheduledId {
         let at = parts.next()??.parse().ok()?;
         let slot = parts.next()??.parse().ok()?;
         let offset = parts.next()??.parse().ok()?;
-        parts.next().is_none().then_some(ScheduledId { at, slot, offset })
+        parts.next().is_none().then_some(ScheduledId { due_at: at, wheel_slot: slot, offset })
     }
 }
 
 impl fmt::Display for ScheduledId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}", self.at, self.slot, self.offset)
+        write!(f, "{}-{}-{}", self.due_at, self.wheel_slot, self.offset)
     }
 }
 

@@ -36,7 +36,7 @@ fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limi
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let mut broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
-        broker.engine().schedule.limit_memory(150);
+        broker.engine().schedule.set_max_entries_in_memory(150);
         let producer = broker.producer(ProducerConfig::new()).unwrap();
         let start = disk.clock().timestamp() + 1000;
         let add = |number: i64| {
@@ -58,7 +58,7 @@ fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limi
                 topic_config(),
                 "the settings are unchanged after reopening"
             );
-            broker.engine().schedule.limit_memory(150);
+            broker.engine().schedule.set_max_entries_in_memory(150);
         }
         disk.clock().advance(Duration::from_millis(1500));
         run_timers(&broker);

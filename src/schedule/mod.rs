@@ -51,6 +51,6 @@ mod wheel;
 pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
-pub(crate) use overdue::Overdue;
+pub(crate) use overdue::OverdueRecordStats;
 pub(crate) use read_only::{read_overdue_counts, read_overdue_records};
 pub(crate) use schedule::Schedule;

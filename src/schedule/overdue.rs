@@ -10,10 +10,10 @@ use uuid::Uuid;
 
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
-use super::progress::{EntryKey, WheelProgress};
+use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
-use super::slot::{end_of_hour, hour_of, pending_slots, slot_of};
-use super::wheel::processed_end;
+use super::slot::{end_of_hour, hour_of, slots_that_may_have_due_entries, wheel_slot_of_hour};
+use super::wheel::processed_entries_end_offset;
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::Record;
@@ -23,20 +23,21 @@ use crate::types::{Offset, Timestamp};
 
 /// The maximum number of not yet due records that are held in memory for one partition of the schedule topic. Records
 /// with later due times are found by reading the partition again.
-const UPCOMING_MAX: usize = 1 << 18;
+const MAX_UPCOMING_ENTRIES_PER_SLOT: usize = 1 << 18;
 
 /// The records for one topic that are due and not yet visible in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Overdue {
+pub(crate) struct OverdueRecordStats {
     pub(crate) count: u64,
     /// The earliest due time. It can be up to a second too early while records are being sent.
-    pub(crate) earliest: Option<Timestamp>,
+    pub(crate) earliest_due_time: Option<Timestamp>,
 }
 
-impl Overdue {
+impl OverdueRecordStats {
     pub(super) fn add(&mut self, count: u64, due: Timestamp) {
         self.count += count;
-        self.earliest = Some(self.earliest.map_or(due, |earliest| earliest.min(due)));
+        self.earliest_due_time =
+            Some(self.earliest_due_time.map_or(due, |earliest_due_time| earliest_due_time.min(due)));
     }
 }
 
@@ -47,62 +48,67 @@ pub(super) struct OverdueIndex {
     progress: WheelProgress,
     /// The schedule partition and offset of each record that the timing wheel has processed since it last reported
     /// `progress`.
-    processed: HashSet<(i32, Offset)>,
+    processed_entry_positions: HashSet<(i32, Offset)>,
     /// Batches that were appended to their topics and may not be visible yet, with their end offsets.
-    appended: Vec<(Arc<Partition>, Offset, Overdue)>,
-    slots: HashMap<i32, SlotCounts>,
+    batches_awaiting_visibility: Vec<(Arc<Partition>, Offset, OverdueRecordStats)>,
+    counts_by_wheel_slot: HashMap<i32, WheelSlotOverdueCounts>,
 }
 
 #[derive(Debug, Default)]
-struct SlotCounts {
-    /// The first offset that was scanned in this partition of the schedule topic. `read_to` is the end of the scanned
+struct WheelSlotOverdueCounts {
+    /// The first offset that was scanned in this partition of the schedule topic. `scan_end_offset` is the end of the scanned
     /// range.
-    start: Offset,
-    read_to: Offset,
+    scan_start_offset: Offset,
+    scan_end_offset: Offset,
     /// Entries that are due by this time are in `due`.
-    counted_until: Timestamp,
-    /// Entries that are due after `counted_until` and up to this time are in `upcoming`.
-    horizon: Timestamp,
-    upcoming: BTreeMap<ScheduledId, Uuid>,
-    due: HashMap<Uuid, TopicCounts>,
+    due_counted_until: Timestamp,
+    /// Entries that are due after `due_counted_until` and up to this time are in `topic_id_by_upcoming_entry`.
+    upcoming_tracked_until: Timestamp,
+    topic_id_by_upcoming_entry: BTreeMap<ScheduledId, Uuid>,
+    overdue_by_topic_id: HashMap<Uuid, TopicOverdueCounts>,
     cancelled: BTreeSet<ScheduledId>,
     /// Whether a record that is counted as due was cancelled, so that this partition of the schedule topic must be
     /// counted again.
-    is_stale: bool,
+    needs_recount: bool,
 }
 
 #[derive(Debug, Default)]
-struct TopicCounts {
+struct TopicOverdueCounts {
     total: u64,
-    by_second: BTreeMap<Timestamp, Overdue>,
+    overdue_by_due_second: BTreeMap<Timestamp, OverdueRecordStats>,
 }
 
 impl OverdueIndex {
     pub(super) fn new(progress: WheelProgress) -> Self {
-        OverdueIndex { progress, processed: HashSet::new(), appended: Vec::new(), slots: HashMap::new() }
+        OverdueIndex {
+            progress,
+            processed_entry_positions: HashSet::new(),
+            batches_awaiting_visibility: Vec::new(),
+            counts_by_wheel_slot: HashMap::new(),
+        }
     }
 
     /// Stores the timing wheel's sending progress. All scheduled records that `progress` covers are durable at their
     /// destination.
-    pub(super) fn advance(&mut self, progress: WheelProgress) {
+    pub(super) fn set_wheel_progress(&mut self, progress: WheelProgress) {
         if progress.hour != self.progress.hour {
-            self.slots.remove(&slot_of(self.progress.hour));
+            self.counts_by_wheel_slot.remove(&wheel_slot_of_hour(self.progress.hour));
         }
         self.progress = progress;
-        self.processed.clear();
-        self.appended.clear();
+        self.processed_entry_positions.clear();
+        self.batches_awaiting_visibility.clear();
     }
 
     /// Removes the records `keys` of schedule partition `slot` from the overdue counts. `topic` is the id of the target
     /// topic that they were counted for, if any.
-    pub(super) fn mark_processed(&mut self, slot: i32, keys: &[EntryKey], topic: Option<Uuid>) {
+    pub(super) fn mark_entries_processed(&mut self, slot: i32, keys: &[DueTimeAndOffset], topic: Option<Uuid>) {
         for &(time, offset) in keys {
-            if self.processed.insert((slot, offset))
+            if self.processed_entry_positions.insert((slot, offset))
                 && let Some(topic) = topic
-                && let Some(counts) = self.slots.get_mut(&slot)
-                && offset < counts.read_to
+                && let Some(counts) = self.counts_by_wheel_slot.get_mut(&slot)
+                && offset < counts.scan_end_offset
             {
-                counts.count_until(time);
+                counts.count_entries_due_until(time);
                 counts.remove(topic, time);
             }
         }
@@ -110,110 +116,125 @@ impl OverdueIndex {
 
     /// Notes that the records `keys` of schedule partition `slot` were appended to their target `partition`. They still
     /// count as overdue until readers of `partition` can see the offsets below `end`.
-    pub(super) fn mark_appended(&mut self, slot: i32, keys: &[EntryKey], partition: &Arc<Partition>, end: Offset) {
-        self.mark_processed(slot, keys, Some(partition.topic_id()));
-        let mut batch = Overdue::default();
+    pub(super) fn mark_entries_appended_to_target(
+        &mut self,
+        slot: i32,
+        keys: &[DueTimeAndOffset],
+        partition: &Arc<Partition>,
+        end: Offset,
+    ) {
+        self.mark_entries_processed(slot, keys, Some(partition.topic_id()));
+        let mut batch = OverdueRecordStats::default();
         for (time, _) in keys {
             batch.add(1, *time);
         }
-        self.appended.push((Arc::clone(partition), end, batch));
+        self.batches_awaiting_visibility.push((Arc::clone(partition), end, batch));
     }
 
     /// Discards the overdue counts for schedule partition `slot`, because one of its records has become unreadable.
-    pub(super) fn invalidate(&mut self, slot: i32) {
-        self.slots.remove(&slot);
+    pub(super) fn invalidate_slot_counts(&mut self, slot: i32) {
+        self.counts_by_wheel_slot.remove(&slot);
     }
 
     /// Reads the next chunk of `slot`, a partition of the schedule topic, and updates its overdue counts. Returns
     /// whether the whole partition has now been counted.
-    fn read_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
+    fn scan_next_entries_of_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
         let number = slot.name().partition();
         // Skip a schedule partition that cannot be opened. The timing wheel skips it too, and logs the error.
         let (Ok(log_start), Ok(end)) = (slot.log_start(), slot.high_watermark()) else { return Ok(true) };
-        let progress = Some(self.progress).filter(|progress| slot_of(progress.hour) == number);
-        let start = log_start.max(progress.map_or(0, |progress| progress.moved));
-        if end <= start || self.slots.get(&number).is_some_and(|counts| !counts.is_valid(start, now)) {
-            self.slots.remove(&number);
+        let progress = Some(self.progress).filter(|progress| wheel_slot_of_hour(progress.hour) == number);
+        let start = log_start.max(progress.map_or(0, |progress| progress.sent_or_moved_below_offset));
+        if end <= start || self.counts_by_wheel_slot.get(&number).is_some_and(|counts| !counts.is_valid(start, now)) {
+            self.counts_by_wheel_slot.remove(&number);
         }
         if end <= start {
             return Ok(true);
         }
-        let counts =
-            self.slots.entry(number).or_insert_with(|| SlotCounts::new(start.max(processed_end(schedule, slot)), now));
-        counts.count_until(now);
-        let from = counts.read_to.max(start);
+        let counts = self.counts_by_wheel_slot.entry(number).or_insert_with(|| {
+            WheelSlotOverdueCounts::new(start.max(processed_entries_end_offset(schedule, slot)), now)
+        });
+        counts.count_entries_due_until(now);
+        let from = counts.scan_end_offset.max(start);
         if from < end {
             let entries = read_skipping_corruption(slot, from)?;
             for entry in &entries {
-                let is_sent = progress.is_some_and(|progress| progress.covers((entry.timestamp(), entry.offset())));
+                let is_sent =
+                    progress.is_some_and(|progress| progress.is_sent_or_moved((entry.timestamp(), entry.offset())));
                 counts.count_entry(
                     schedule,
                     &entry,
                     number,
-                    is_sent || self.processed.contains(&(number, entry.offset())),
+                    is_sent || self.processed_entry_positions.contains(&(number, entry.offset())),
                 );
             }
-            counts.read_to = entries.next_offset().max(from + 1);
+            counts.scan_end_offset = entries.next_offset().max(from + 1);
         }
-        if end <= counts.read_to && counts.is_stale {
+        if end <= counts.scan_end_offset && counts.needs_recount {
             let cancelled = std::mem::take(&mut counts.cancelled);
-            *counts = SlotCounts { cancelled, ..SlotCounts::new(counts.start.max(start), now) };
+            *counts = WheelSlotOverdueCounts {
+                cancelled,
+                ..WheelSlotOverdueCounts::new(counts.scan_start_offset.max(start), now)
+            };
         }
-        Ok(end <= counts.read_to.max(start))
+        Ok(end <= counts.scan_end_offset.max(start))
     }
 
     /// Brings the counts up to `now`. Returns false after a bounded amount of reading if there is more to read.
-    fn update(&mut self, schedule: &Schedule, slots: &[Arc<Partition>], now: Timestamp) -> Result<bool> {
-        let pending = pending_slots(self.progress.hour, hour_of(now));
-        self.slots.retain(|number, _| pending.clone().any(|pending| pending == *number));
+    fn update_counts(&mut self, schedule: &Schedule, slots: &[Arc<Partition>], now: Timestamp) -> Result<bool> {
+        let pending = slots_that_may_have_due_entries(self.progress.hour, hour_of(now));
+        self.counts_by_wheel_slot.retain(|number, _| pending.clone().any(|pending| pending == *number));
         for slot in pending.filter_map(|number| slots.get(usize::try_from(number).ok()?)) {
-            if !self.read_slot(schedule, slot, now)? {
+            if !self.scan_next_entries_of_slot(schedule, slot, now)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn sum(&self, topic: Uuid) -> Overdue {
-        let due = self.slots.values().filter_map(|counts| counts.due.get(&topic));
-        let due = due.filter_map(|due| Some((due.total, due.by_second.values().next()?.earliest?)));
-        let invisible = self.appended.iter().filter(|(partition, end, _)| {
+    fn total_overdue_for_topic(&self, topic: Uuid) -> OverdueRecordStats {
+        let due = self.counts_by_wheel_slot.values().filter_map(|counts| counts.overdue_by_topic_id.get(&topic));
+        let due =
+            due.filter_map(|due| Some((due.total, due.overdue_by_due_second.values().next()?.earliest_due_time?)));
+        let invisible = self.batches_awaiting_visibility.iter().filter(|(partition, end, _)| {
             partition.topic_id() == topic && partition.high_watermark().is_ok_and(|visible| visible < *end)
         });
-        let mut sum = Overdue::default();
-        for (count, time) in due.chain(invisible.filter_map(|(_, _, batch)| Some((batch.count, batch.earliest?)))) {
+        let mut sum = OverdueRecordStats::default();
+        for (count, time) in
+            due.chain(invisible.filter_map(|(_, _, batch)| Some((batch.count, batch.earliest_due_time?))))
+        {
             sum.add(count, time);
         }
         sum
     }
 }
 
-impl SlotCounts {
-    fn new(start: Offset, now: Timestamp) -> Self {
-        SlotCounts {
-            start,
-            read_to: start,
-            counted_until: now,
-            horizon: end_of_hour(hour_of(now)),
-            ..SlotCounts::default()
+impl WheelSlotOverdueCounts {
+    fn new(scan_start_offset: Offset, now: Timestamp) -> Self {
+        WheelSlotOverdueCounts {
+            scan_start_offset,
+            scan_end_offset: scan_start_offset,
+            due_counted_until: now,
+            upcoming_tracked_until: end_of_hour(hour_of(now)),
+            ..WheelSlotOverdueCounts::default()
         }
     }
 
     /// Returns whether these counts can still be used. They cannot if `now` is outside the time range that they cover,
     /// or if counted records may have been moved to another partition of the schedule topic.
-    fn is_valid(&self, start: Offset, now: Timestamp) -> bool {
-        let is_empty = self.due.is_empty() && self.upcoming.is_empty();
-        (self.counted_until..=self.horizon).contains(&now) && (start <= self.start || is_empty)
+    fn is_valid(&self, scan_start_offset: Offset, now: Timestamp) -> bool {
+        let is_empty = self.overdue_by_topic_id.is_empty() && self.topic_id_by_upcoming_entry.is_empty();
+        (self.due_counted_until..=self.upcoming_tracked_until).contains(&now)
+            && (scan_start_offset <= self.scan_start_offset || is_empty)
     }
 
     fn count_entry(&mut self, schedule: &Schedule, entry: &Record<'_>, slot: i32, is_processed: bool) {
-        if self.horizon < entry.timestamp() {
+        if self.upcoming_tracked_until < entry.timestamp() {
             return;
         }
         if let Some(id) = cancelled_id(entry) {
             let is_new = self.cancelled.insert(id);
-            self.upcoming.remove(&id);
-            self.is_stale |= is_new && id.at() <= self.counted_until;
+            self.topic_id_by_upcoming_entry.remove(&id);
+            self.needs_recount |= is_new && id.at() <= self.due_counted_until;
         } else if !is_processed
             && let Some(scheduled) = ScheduledEntry::decode(entry, slot)
             && !self.cancelled.contains(&scheduled.id)
@@ -224,39 +245,43 @@ impl SlotCounts {
     }
 
     fn insert(&mut self, id: ScheduledId, topic: Uuid) {
-        if id.at() <= self.counted_until {
-            let counts = self.due.entry(topic).or_default();
+        if id.at() <= self.due_counted_until {
+            let counts = self.overdue_by_topic_id.entry(topic).or_default();
             counts.total += 1;
-            counts.by_second.entry(id.at() / 1000).or_default().add(1, id.at());
+            counts.overdue_by_due_second.entry(id.at() / 1000).or_default().add(1, id.at());
             return;
         }
-        self.upcoming.insert(id, topic);
-        if UPCOMING_MAX < self.upcoming.len()
-            && let Some((last, _)) = self.upcoming.last_key_value()
+        self.topic_id_by_upcoming_entry.insert(id, topic);
+        if MAX_UPCOMING_ENTRIES_PER_SLOT < self.topic_id_by_upcoming_entry.len()
+            && let Some((last, _)) = self.topic_id_by_upcoming_entry.last_key_value()
         {
-            self.horizon = last.at() - 1;
-            self.upcoming.split_off(&ScheduledId::new(self.horizon + 1, i32::MIN, Offset::MIN));
+            self.upcoming_tracked_until = last.at() - 1;
+            self.topic_id_by_upcoming_entry.split_off(&ScheduledId::new(
+                self.upcoming_tracked_until + 1,
+                i32::MIN,
+                Offset::MIN,
+            ));
         }
     }
 
-    fn count_until(&mut self, time: Timestamp) {
-        self.counted_until = self.counted_until.max(time);
-        while let Some(entry) = self.upcoming.first_entry().filter(|entry| entry.key().at() <= time) {
+    fn count_entries_due_until(&mut self, time: Timestamp) {
+        self.due_counted_until = self.due_counted_until.max(time);
+        while let Some(entry) = self.topic_id_by_upcoming_entry.first_entry().filter(|entry| entry.key().at() <= time) {
             let (id, topic) = entry.remove_entry();
             self.insert(id, topic);
         }
     }
 
     fn remove(&mut self, topic: Uuid, time: Timestamp) {
-        let Some(counts) = self.due.get_mut(&topic) else { return };
-        let Some(second) = counts.by_second.get_mut(&(time / 1000)) else { return };
+        let Some(counts) = self.overdue_by_topic_id.get_mut(&topic) else { return };
+        let Some(second) = counts.overdue_by_due_second.get_mut(&(time / 1000)) else { return };
         second.count -= 1;
         counts.total -= 1;
         if second.count == 0 {
-            counts.by_second.remove(&(time / 1000));
+            counts.overdue_by_due_second.remove(&(time / 1000));
         }
         if counts.total == 0 {
-            self.due.remove(&topic);
+            self.overdue_by_topic_id.remove(&topic);
         }
     }
 }
@@ -267,13 +292,15 @@ impl Schedule {
     ///
     /// Call this before inspecting the topic. A record that is being sent concurrently is then seen at least once: in
     /// this count, in the topic, or in both.
-    pub(crate) fn overdue(&self, topic: &str) -> Result<Overdue> {
-        let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else { return Ok(Overdue::default()) };
+    pub(crate) fn overdue(&self, topic: &str) -> Result<OverdueRecordStats> {
+        let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else {
+            return Ok(OverdueRecordStats::default());
+        };
         loop {
             // Unlocked between fetches, so that a long pass does not stall the wheel.
             let mut index = self.overdue.lock();
-            if index.update(self, slots.partitions(), self.clock.now())? {
-                return Ok(index.sum(topic.id()));
+            if index.update_counts(self, slots.partitions(), self.clock.now())? {
+                return Ok(index.total_overdue_for_topic(topic.id()));
             }
         }
     }

@@ -4,45 +4,56 @@ use super::slot::Hour;
 use crate::types::{Offset, Timestamp};
 
 /// The due time and offset of an entry, which determine the order in which an hour's entries are sent.
-pub(super) type EntryKey = (Timestamp, Offset);
+pub(super) type DueTimeAndOffset = (Timestamp, Offset);
 
 /// The wheel's progress within one hour. Entries that were added in time are sent in order of due time. Entries that
 /// were added after the wheel had passed their due time are sent in offset order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WheelProgress {
     pub(super) hour: Hour,
-    /// The due time and offset up to which records were sent. It applies only to records stored below offset `late`.
-    pub(super) sent: EntryKey,
-    pub(super) late: Offset,
+    /// The due time and offset up to which records were sent. It applies only to records stored below offset `late_entries_start_offset`.
+    pub(super) sent_below_key: DueTimeAndOffset,
+    pub(super) late_entries_start_offset: Offset,
     /// All scheduled records below this offset were either sent or moved to another partition of the schedule topic.
-    pub(super) moved: Offset,
+    pub(super) sent_or_moved_below_offset: Offset,
 }
 
 impl WheelProgress {
     /// Returns the progress of an hour in which nothing has been sent.
-    pub(super) fn start_of(hour: Hour) -> Self {
-        WheelProgress { hour, sent: (Timestamp::MIN, 0), late: 0, moved: 0 }
+    pub(super) fn at_start_of_hour(hour: Hour) -> Self {
+        WheelProgress {
+            hour,
+            sent_below_key: (Timestamp::MIN, 0),
+            late_entries_start_offset: 0,
+            sent_or_moved_below_offset: 0,
+        }
     }
 
     /// Returns whether the scheduled record with this due time and offset was already sent, or moved to another
     /// partition of the schedule topic.
-    pub(super) fn covers(&self, key: EntryKey) -> bool {
+    pub(super) fn is_sent_or_moved(&self, key: DueTimeAndOffset) -> bool {
         let (_, offset) = key;
-        offset < self.moved || (offset < self.late && key < self.sent)
+        offset < self.sent_or_moved_below_offset
+            || (offset < self.late_entries_start_offset && key < self.sent_below_key)
     }
 
-    /// Formats the progress as the metadata string of an offset commit. The field `late` is not included, because it is
+    /// Formats the progress as the metadata string of an offset commit. The field `late_entries_start_offset` is not included, because it is
     /// stored as the committed offset itself.
-    pub(super) fn to_text(self) -> String {
-        let WheelProgress { hour, sent: (time, offset), moved, .. } = self;
-        format!("hour={hour} time={time} offset={offset} moved={moved}")
+    pub(super) fn to_commit_metadata(self) -> String {
+        let WheelProgress { hour, sent_below_key: (time, offset), sent_or_moved_below_offset, .. } = self;
+        format!("hour={hour} time={time} offset={offset} moved={sent_or_moved_below_offset}")
     }
 
-    pub(super) fn from_text(text: &str, late: Offset) -> Option<Self> {
+    pub(super) fn from_commit_metadata(text: &str, late_entries_start_offset: Offset) -> Option<Self> {
         let mut parts = text.split(' ');
         let mut number = |name| parts.next()?.strip_prefix(name)?.strip_prefix('=')?.parse().ok();
         let hour = number("hour")?;
-        Some(WheelProgress { hour, sent: (number("time")?, number("offset")?), late, moved: number("moved")? })
+        Some(WheelProgress {
+            hour,
+            sent_below_key: (number("time")?, number("offset")?),
+            late_entries_start_offset,
+            sent_or_moved_below_offset: number("moved")?,
+        })
     }
 }
 
@@ -52,19 +63,43 @@ mod tests {
 
     #[test]
     fn progress_round_trips_through_commit_metadata() {
-        let initial = WheelProgress::start_of(485_000);
-        for progress in [initial, WheelProgress { sent: (1_746_000_000_000, 17), late: 23, moved: 5, ..initial }] {
-            assert_eq!(WheelProgress::from_text(&progress.to_text(), progress.late), Some(progress));
+        let initial = WheelProgress::at_start_of_hour(485_000);
+        for progress in [
+            initial,
+            WheelProgress {
+                sent_below_key: (1_746_000_000_000, 17),
+                late_entries_start_offset: 23,
+                sent_or_moved_below_offset: 5,
+                ..initial
+            },
+        ] {
+            assert_eq!(
+                WheelProgress::from_commit_metadata(&progress.to_commit_metadata(), progress.late_entries_start_offset),
+                Some(progress)
+            );
         }
         for text in ["", "hour=1", "hour=1 time=2 offset=3", "hour=1 time=2 offset=x moved=4", "a note of mine"] {
-            assert_eq!(WheelProgress::from_text(text, 0), None, "{text}");
+            assert_eq!(WheelProgress::from_commit_metadata(text, 0), None, "{text}");
         }
     }
 
     #[test]
     fn entries_added_after_their_due_time_passed_do_not_count_as_sent() {
-        let progress = WheelProgress { sent: (100, 7), late: 20, moved: 3, ..WheelProgress::start_of(0) };
-        assert!(progress.covers((100, 6)) && progress.covers((99, 19)) && progress.covers((500, 2)));
-        assert!(!progress.covers((100, 7)) && !progress.covers((101, 5)) && !progress.covers((99, 20)));
+        let progress = WheelProgress {
+            sent_below_key: (100, 7),
+            late_entries_start_offset: 20,
+            sent_or_moved_below_offset: 3,
+            ..WheelProgress::at_start_of_hour(0)
+        };
+        assert!(
+            progress.is_sent_or_moved((100, 6))
+                && progress.is_sent_or_moved((99, 19))
+                && progress.is_sent_or_moved((500, 2))
+        );
+        assert!(
+            !progress.is_sent_or_moved((100, 7))
+                && !progress.is_sent_or_moved((101, 5))
+                && !progress.is_sent_or_moved((99, 20))
+        );
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use super::deletions::TopicDeletions;
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
-use super::overdue::{Overdue, read_skipping_corruption};
+use super::overdue::{OverdueRecordStats, read_skipping_corruption};
 use super::progress::WheelProgress;
-use super::schedule::slot_name;
-use super::slot::{first_hour, hour_of, pending_slots, slot_of};
-use super::wheel::{GROUP, PROCESSED_MARKER};
+use super::schedule::slot_topic_partition;
+use super::slot::{hour_of, initial_wheel_hour, slots_that_may_have_due_entries, wheel_slot_of_hour};
+use super::wheel::{PROCESSED_SLOT_COMMIT_METADATA, PROGRESS_GROUP_ID};
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupsSnapshot;
 use crate::record::Record;
@@ -18,8 +18,8 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
 /// as sent.
-pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, Overdue>> {
-    let mut counts = HashMap::<String, Overdue>::new();
+pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, OverdueRecordStats>> {
+    let mut counts = HashMap::<String, OverdueRecordStats>::new();
     for_each_overdue(layout, |scheduled, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
     })?;
@@ -58,28 +58,32 @@ fn for_each_overdue(layout: &DirectoryLayout, mut visit: impl FnMut(&ScheduledEn
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(()),
         described => drop(described?),
     }
-    let offsets = match GroupsSnapshot::read_one(layout, GROUP)?.describe(GROUP) {
+    let offsets = match GroupsSnapshot::read_one(layout, PROGRESS_GROUP_ID)?.describe(PROGRESS_GROUP_ID) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.offsets,
     };
     let (now, deletions) = (layout.clock.now(), TopicDeletions::load(&offsets));
     let commits = || offsets.iter().filter_map(|offset| Some((&offset.partition, offset.committed.as_ref()?)));
-    let progress = commits().filter_map(|(_, commit)| WheelProgress::from_text(commit.metadata(), commit.offset()));
     let progress =
-        progress.max_by_key(|progress| progress.hour).unwrap_or(WheelProgress::start_of(first_hour(hour_of(now))));
-    for number in pending_slots(progress.hour, hour_of(now)) {
-        let slot = layout.open_read_only(&slot_name(number))?;
-        let done = commits().find(|(name, commit)| *name == slot.name() && commit.metadata() == PROCESSED_MARKER);
+        commits().filter_map(|(_, commit)| WheelProgress::from_commit_metadata(commit.metadata(), commit.offset()));
+    let progress = progress
+        .max_by_key(|progress| progress.hour)
+        .unwrap_or(WheelProgress::at_start_of_hour(initial_wheel_hour(hour_of(now))));
+    for number in slots_that_may_have_due_entries(progress.hour, hour_of(now)) {
+        let slot = layout.open_read_only(&slot_topic_partition(number))?;
+        let done = commits()
+            .find(|(name, commit)| *name == slot.name() && commit.metadata() == PROCESSED_SLOT_COMMIT_METADATA);
         let offsets = slot.log_start()?.max(done.map_or(0, |(_, commit)| commit.offset()))..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
         for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
         for_each_entry(&slot, offsets, |entry| {
-            let is_sent = number == slot_of(progress.hour) && progress.covers((entry.timestamp(), entry.offset()));
+            let is_sent = number == wheel_slot_of_hour(progress.hour)
+                && progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
             if entry.timestamp() <= now
                 && !is_sent
                 && let Some(scheduled) = ScheduledEntry::decode(entry, number)
                 && !cancellations.contains(&scheduled.id)
-                && !deletions.is_void(scheduled.topic, number, entry.offset())
+                && !deletions.is_entry_for_deleted_topic(scheduled.topic, number, entry.offset())
             {
                 visit(&scheduled, entry);
             }

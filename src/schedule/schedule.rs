@@ -5,17 +5,17 @@ use std::time::{Duration, Instant};
 
 use super::ack::ScheduleAck;
 use super::counts::{ScheduleCounts, ScheduleStats};
-use super::deletions::{SlotEnds, TopicDeletions};
+use super::deletions::{EndOffsetByWheelSlot, TopicDeletions};
 use super::entry::{
-    HeaderList, PREFIX, borrow_headers, cancellation_headers, headers_for_moved_entry, headers_for_new_entry,
-    is_original_entry, topic_of,
+    HEADER_PREFIX, HeaderList, borrow_headers, cancellation_headers, headers_for_moved_entry, headers_for_new_entry,
+    is_original_entry, target_topic_of,
 };
 use super::id::ScheduledId;
 use super::overdue::OverdueIndex;
 use super::progress::WheelProgress;
-use super::sending::{FailureAction, batch_len_max, check_key, encoding_error, topic_compression};
-use super::slot::{Hour, first_hour, hour_of, slot_of};
-use super::wheel::{GROUP, TimingWheel};
+use super::sending::{FailureAction, encoding_error, max_batch_bytes, require_key_if_compacted, topic_compression};
+use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
+use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
@@ -35,16 +35,16 @@ use crate::wait::{Timer, TimerTask};
 pub(crate) struct Schedule {
     pub(super) topics: Arc<Topics>,
     /// The internal topic that stores the scheduled records. Each of its partitions is one slot of the timing wheel.
-    slots: InternalTopic,
+    wheel_slots_topic: InternalTopic,
     pub(super) coordinator: Arc<GroupCoordinator>,
     pub(super) clock: Arc<dyn Clock>,
     timer: Arc<Timer>,
-    drops_oldest: bool,
+    drops_oldest_data_when_full: bool,
     pub(super) position: RwLock<WheelPosition>,
     /// Read-locked while an entry is checked against the deletions and appended. Locked after `overdue` and `position`.
-    deletions: RwLock<TopicDeletions>,
+    topic_deletions: RwLock<TopicDeletions>,
     pub(super) overdue: Mutex<OverdueIndex>,
-    wheel_cell: Mutex<WheelCell>,
+    wheel_cell: Mutex<TimingWheelHolder>,
     /// Notified when a thread returns the wheel to `wheel_cell`.
     wheel_returned: Condvar,
     closed: AtomicBool,
@@ -58,22 +58,25 @@ pub(super) struct WheelPosition {
     /// The hour that the timing wheel is processing. Records that are due in or before this hour are stored in this
     /// hour's partition of the schedule topic. `None` until the first record is scheduled, which starts the wheel at
     /// the current hour.
-    pub(super) hour: Option<Hour>,
+    pub(super) current_wheel_hour: Option<Hour>,
     /// The wall-clock time of the wheel's last check. Entries due by then may already be in the process of being sent.
-    pub(super) checked_at: Timestamp,
+    pub(super) last_clock_check: Timestamp,
     /// Which records of the current hour the timing wheel has started to send. If the wall clock was set back, this can
-    /// include records that are due after `checked_at`.
-    pub(super) taken: WheelProgress,
+    /// include records that are due after `last_clock_check`.
+    pub(super) taken_for_sending: WheelProgress,
 }
 
 impl WheelPosition {
     /// Returns whether the wheel may already have taken the record for sending, so that it cannot be cancelled.
-    fn has_passed(&self, id: ScheduledId) -> bool {
-        let is_taken = |hour| self.taken.hour == hour && self.taken.covers((id.at(), id.offset()));
+    fn may_have_started_sending(&self, id: ScheduledId) -> bool {
+        let is_taken = |hour| {
+            self.taken_for_sending.hour == hour && self.taken_for_sending.is_sent_or_moved((id.at(), id.offset()))
+        };
         // A record that is due by the current hour is stored either in this hour's partition, where the progress shows
         // whether it was taken, or in the partition of an hour that was already processed.
-        let is_past = |hour| hour_of(id.at()) <= hour && (id.slot() != slot_of(hour) || is_taken(hour));
-        id.at() <= self.checked_at || self.hour.is_some_and(is_past)
+        let is_past =
+            |hour| hour_of(id.at()) <= hour && (id.wheel_slot() != wheel_slot_of_hour(hour) || is_taken(hour));
+        id.at() <= self.last_clock_check || self.current_wheel_hour.is_some_and(is_past)
     }
 }
 
@@ -87,7 +90,7 @@ enum EntryKind<'a> {
 /// Stores the timing wheel while no thread is running it. A thread moves the wheel out of the cell to run it, so that
 /// no lock is held when the wheel wakes application tasks.
 #[derive(Debug)]
-struct WheelCell {
+struct TimingWheelHolder {
     wheel: Option<Box<TimingWheel>>,
     taken_by: Option<ThreadId>,
 }
@@ -96,7 +99,7 @@ struct WheelCell {
 pub(super) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay before the timer retries while another thread is running the wheel.
-const BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
+const WHEEL_BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The segment size of the schedule topic. It also limits the size of a scheduled record, including its added headers.
 const SEGMENT_BYTES: u64 = 128 << 20;
@@ -114,24 +117,29 @@ impl Schedule {
         let now = clock.now();
         // Without committed progress, the timing wheel must scan all partitions of the schedule topic.
         let topic_exists = topics.get(SCHEDULE_TOPIC).is_ok();
-        let committed = if topic_exists { TimingWheel::load_committed(coordinator) } else { None };
-        let wheel = TimingWheel::new(committed, first_hour(hour_of(now)));
-        let deletions = topics.get(SCHEDULE_TOPIC).map(|slots| load_deletions(coordinator, &slots));
+        let committed = if topic_exists { TimingWheel::load_committed_progress(coordinator) } else { None };
+        let wheel = TimingWheel::new(committed, initial_wheel_hour(hour_of(now)));
+        let topic_deletions = topics.get(SCHEDULE_TOPIC).map(|slots| load_deletions(coordinator, &slots));
         let schedule = Arc::new(Schedule {
-            deletions: RwLock::new(deletions.unwrap_or_default()),
+            topic_deletions: RwLock::new(topic_deletions.unwrap_or_default()),
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
-            slots: InternalTopic::on_demand(topics, SCHEDULE_TOPIC, SCHEDULE_PARTITIONS, topic_config()),
+            wheel_slots_topic: InternalTopic::with_on_demand_partitions(
+                topics,
+                SCHEDULE_TOPIC,
+                SCHEDULE_PARTITIONS,
+                topic_config(),
+            ),
             topics: Arc::clone(topics),
             coordinator: Arc::clone(coordinator),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
-            drops_oldest: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
+            drops_oldest_data_when_full: config.get_store_full_policy() == StoreFullPolicy::DropOldest,
             position: RwLock::new(WheelPosition {
-                hour: topic_exists.then(|| wheel.hour()),
-                checked_at: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
-                taken: wheel.progress(),
+                current_wheel_hour: topic_exists.then(|| wheel.hour()),
+                last_clock_check: if topic_exists { now } else { Timestamp::MIN }, // without the topic, nothing can have been sent
+                taken_for_sending: wheel.progress(),
             }),
-            wheel_cell: Mutex::new(WheelCell { wheel: Some(Box::new(wheel)), taken_by: None }),
+            wheel_cell: Mutex::new(TimingWheelHolder { wheel: Some(Box::new(wheel)), taken_by: None }),
             wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
             counts: ScheduleCounts::default(),
@@ -139,7 +147,7 @@ impl Schedule {
         let task: Weak<Schedule> = Arc::downgrade(&schedule);
         timer.add(task);
         if matches!(schedule.topic(), Ok(Some(_))) {
-            schedule.slots.apply_config();
+            schedule.wheel_slots_topic.apply_own_config();
             timer.wake_at(&*schedule, clock.instant());
         }
         schedule
@@ -156,15 +164,16 @@ impl Schedule {
         if at < 0 {
             return Err(Error::illegal_argument(format!("cannot schedule a record for the negative timestamp {at}")));
         }
-        if let Some((name, _)) = record.get_headers().find(|(name, _)| name.starts_with(PREFIX)) {
-            let reason =
-                format!("a header of a scheduled record cannot be called {name}: the prefix {PREFIX} is reserved");
+        if let Some((name, _)) = record.get_headers().find(|(name, _)| name.starts_with(HEADER_PREFIX)) {
+            let reason = format!(
+                "a header of a scheduled record cannot be called {name}: the prefix {HEADER_PREFIX} is reserved"
+            );
             return Err(Error::illegal_argument(reason));
         }
         let topic = self.topics.get(record.get_topic())?;
         partition.map_or(Ok(()), |partition| topic.partition(partition).map(drop))?;
-        check_key(topic.config(), record.get_key())?;
-        check_size(topic.config(), record, at)?;
+        require_key_if_compacted(topic.config(), record.get_key())?;
+        check_record_fits_target_topic(topic.config(), record, at)?;
         let headers = headers_for_new_entry(record, partition);
         let appended = self.append(record.get_key(), record.get_value(), &headers, at, EntryKind::Add(&topic))?;
         let (slot, end) = appended.ok_or_else(|| {
@@ -203,25 +212,25 @@ impl Schedule {
         let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
         let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
         loop {
-            let hour = self.hour().max(hour_of(at));
-            let slot = self.slots.partition(slot_of(hour))?;
+            let hour = self.current_wheel_hour().max(hour_of(at));
+            let slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))?;
             let position = self.position.read();
             if self.closed.load(Ordering::Acquire) {
                 return Err(Error::new(ErrorKind::Closed));
             }
-            let deletions = self.deletions.read();
+            let topic_deletions = self.topic_deletions.read();
             match purpose {
-                EntryKind::Cancel(id) if position.has_passed(id) => return Ok(None),
+                EntryKind::Cancel(id) if position.may_have_started_sending(id) => return Ok(None),
                 EntryKind::Add(topic) if topic.is_deleted() => return Err(topic_deleted_error(topic.name())),
                 _ => {}
             }
-            if position.hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
+            if position.current_wheel_hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
                 continue; // the wheel has advanced meanwhile
             }
             let appended = slot.append(batch, Durability::Os, false);
-            drop((deletions, position));
+            drop((topic_deletions, position));
             slot.wake_waiters();
-            return Ok(Some((slot, appended?.end)));
+            return Ok(Some((slot, appended?.end_offset)));
         }
     }
 
@@ -230,11 +239,15 @@ impl Schedule {
     pub(super) fn target_topic(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
         // The topic is looked up first, because a deletion is recorded before its name can be reused.
         let topic = self.topics.get(name)?;
-        if self.deletions.read().is_void(name, slot, offset) { Err(topic_deleted_error(name)) } else { Ok(topic) }
+        if self.topic_deletions.read().is_entry_for_deleted_topic(name, slot, offset) {
+            Err(topic_deleted_error(name))
+        } else {
+            Ok(topic)
+        }
     }
 
     /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
-    pub(crate) fn invalidate_deleted_topic(&self, name: &str) -> Result<()> {
+    pub(crate) fn drop_records_of_deleted_topic(&self, name: &str) -> Result<()> {
         // A schedule that cannot be opened must not prevent the deletion of topics.
         let Ok(Some(slots)) = self.topic() else { return Ok(()) };
         let end_if_used = |slot: &Arc<Partition>| {
@@ -242,10 +255,11 @@ impl Schedule {
             (start < end).then(|| (slot.name().partition(), end))
         };
         let (commit, ends, obsolete) = {
-            let mut deletions = self.deletions.write();
-            let ends: SlotEnds = slots.partitions().iter().filter_map(end_if_used).collect();
-            let obsolete = deletions.prune(|slot| slots.partition(slot).ok()?.log_start().ok());
-            ((!ends.is_empty()).then(|| deletions.insert(name, ends.clone())), ends, obsolete)
+            let mut topic_deletions = self.topic_deletions.write();
+            let ends: EndOffsetByWheelSlot = slots.partitions().iter().filter_map(end_if_used).collect();
+            let obsolete =
+                topic_deletions.remove_obsolete_deletions(|slot| slots.partition(slot).ok()?.log_start().ok());
+            ((!ends.is_empty()).then(|| topic_deletions.record_deletion(name, ends.clone())), ends, obsolete)
         };
         // Sync the schedule partitions before recording their end offsets. Otherwise a power failure could truncate a
         // partition, and records scheduled later would get offsets below the recorded end and be dropped by mistake.
@@ -253,21 +267,21 @@ impl Schedule {
             slots.partition(slot)?.sync_to(end)?;
         }
         if !obsolete.is_empty()
-            && let Err(error) = self.coordinator.delete_offsets(GROUP, &obsolete)
+            && let Err(error) = self.coordinator.delete_offsets(PROGRESS_GROUP_ID, &obsolete)
         {
             tracing::warn!(
-                "cannot delete obsolete committed offsets of the scheduler's internal group {GROUP}: {error}"
+                "cannot delete obsolete committed offsets of the scheduler's internal group {PROGRESS_GROUP_ID}: {error}"
             );
         }
-        commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(GROUP, &[commit]))
+        commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &[commit]))
     }
 
     /// Returns the wheel's current hour, and starts the wheel at the wall clock's hour if it has none.
-    fn hour(&self) -> Hour {
-        let known = self.position.read().hour;
+    fn current_wheel_hour(&self) -> Hour {
+        let known = self.position.read().current_wheel_hour;
         known.unwrap_or_else(|| {
             let now = self.clock.now();
-            *self.position.write().hour.get_or_insert(hour_of(now))
+            *self.position.write().current_wheel_hour.get_or_insert(hour_of(now))
         })
     }
 
@@ -276,21 +290,23 @@ impl Schedule {
     ///
     /// If the partition for `hour` has failed, the partitions for the next two hours are tried, and the timing wheel
     /// later moves the records again. Records for deleted topics are dropped.
-    pub(super) fn move_entries(
+    pub(super) fn move_entries_to_hour(
         &self,
         slot: &Partition,
         hour: Hour,
         entries: &Records,
         count: usize,
     ) -> Result<Option<(Arc<Partition>, Offset)>> {
-        let (now, number) = (self.hour(), slot.name().partition());
+        let (now, number) = (self.current_wheel_hour(), slot.name().partition());
         let append = |hour| {
-            let target_topic = self.slots.partition(slot_of(hour))?;
-            target_topic.log()?.check_failure()?;
-            let deletions = self.deletions.read();
+            let target_slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))?;
+            target_slot.log()?.check_not_failed()?;
+            let topic_deletions = self.topic_deletions.read();
             let mut batch = BatchBuilder::new();
             for entry in entries.iter().take(count) {
-                if !topic_of(&entry).is_some_and(|topic| deletions.is_void(topic, number, entry.offset())) {
+                if !target_topic_of(&entry)
+                    .is_some_and(|topic| topic_deletions.is_entry_for_deleted_topic(topic, number, entry.offset()))
+                {
                     let headers = headers_for_moved_entry(&entry, number);
                     batch.push(entry.timestamp(), entry.key(), entry.value(), borrow_headers(&headers));
                 }
@@ -300,10 +316,10 @@ impl Schedule {
             }
             let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
             let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
-            let appended = target_topic.append(batch, Durability::Os, true);
-            drop(deletions);
-            target_topic.wake_waiters();
-            Ok(Some((target_topic, appended?.end)))
+            let appended = target_slot.append(batch, Durability::Os, true);
+            drop(topic_deletions);
+            target_slot.wake_waiters();
+            Ok(Some((target_slot, appended?.end_offset)))
         };
         let is_broken = |error: &Error| FailureAction::for_error(error) == FailureAction::Defer;
         let mut outcome = append(hour);
@@ -318,7 +334,7 @@ impl Schedule {
     /// Reads the record at `offset` of `slot`, a partition of the schedule topic. Returns `None` if the record is
     /// missing or corrupt. Corruption is counted and logged.
     pub(super) fn read_entry(&self, slot: &Partition, offset: Offset) -> Result<Option<Records>> {
-        let entries = self.read(slot, offset, &one_batch())?;
+        let entries = self.read(slot, offset, &single_batch_fetch_options())?;
         Ok(entries.iter().next().is_some_and(|first| first.offset() == offset).then_some(entries))
     }
 
@@ -337,27 +353,27 @@ impl Schedule {
 
     /// Checks that `len` more bytes fit within `store.max.bytes`. With the policy to drop the oldest data, it frees
     /// space if necessary.
-    pub(super) fn reserve_space(&self, len: u64) -> Result<()> {
-        let usage = self.topics.usage();
+    pub(super) fn reserve_disk_space(&self, len: u64) -> Result<()> {
+        let usage = self.topics.disk_usage();
         if usage.has_space(len) {
             Ok(())
-        } else if self.drops_oldest {
-            self.topics.drop_oldest(len)
+        } else if self.drops_oldest_data_when_full {
+            self.topics.evict_oldest_segments(len)
         } else {
-            Err(usage.full_error())
+            Err(usage.reject_as_full())
         }
     }
 
     /// Returns the schedule's topic, or `None` if nothing was ever scheduled.
     pub(super) fn topic(&self) -> Result<Option<Arc<Topic>>> {
-        self.slots.existing()
+        self.wheel_slots_topic.get_if_exists()
     }
 
     /// Lowers the limit on how many of the current hour's scheduled records are indexed in memory.
     #[cfg(all(test, feature = "simulation"))]
-    pub(super) fn limit_memory(&self, entries: usize) {
+    pub(super) fn set_max_entries_in_memory(&self, entries: usize) {
         if let Some(wheel) = &mut self.wheel_cell.lock().wheel {
-            wheel.limit_memory(entries);
+            wheel.set_max_entries_in_memory(entries);
         }
     }
 
@@ -390,9 +406,9 @@ impl TimerTask for Schedule {
         if self.closed.load(Ordering::Acquire) {
             return None;
         }
-        let Some(mut guard) = WheelGuard::try_take(self) else { return Some(now + BUSY_RETRY_DELAY) };
+        let Some(mut guard) = WheelGuard::try_take(self) else { return Some(now + WHEEL_BUSY_RETRY_DELAY) };
         let wheel = guard.wheel.as_mut()?;
-        let pause = wheel.run(self);
+        let pause = wheel.process_due_entries(self);
         Some(self.clock.instant() + pause?)
     }
 }
@@ -420,7 +436,7 @@ impl Drop for WheelGuard<'_> {
             // After a panic, the timing wheel's state is unreliable. Restart from the last commit and read the current
             // hour's partition again.
             Some(wheel) if thread::panicking() => {
-                let wheel = wheel.restarted();
+                let wheel = wheel.restarted_from_last_commit();
                 *schedule.overdue.lock() = OverdueIndex::new(wheel.progress());
                 Some(Box::new(wheel))
             }
@@ -443,10 +459,10 @@ pub(super) fn topic_config() -> TopicConfig {
 
 fn load_deletions(coordinator: &GroupCoordinator, slots: &Topic) -> TopicDeletions {
     let mut deletions =
-        coordinator.describe(GROUP).map(|group| TopicDeletions::load(&group.offsets)).unwrap_or_default();
-    let clamped = deletions.clamp(|slot| slots.partition(slot).ok()?.log_end().ok());
+        coordinator.describe(PROGRESS_GROUP_ID).map(|group| TopicDeletions::load(&group.offsets)).unwrap_or_default();
+    let clamped = deletions.clamp_end_offsets_to_log_end(|slot| slots.partition(slot).ok()?.log_end().ok());
     if !clamped.is_empty()
-        && let Err(error) = coordinator.commit_internal_offsets(GROUP, &clamped)
+        && let Err(error) = coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &clamped)
     {
         tracing::error!("cannot record that {SCHEDULE_TOPIC} was truncated: {error}");
     }
@@ -458,8 +474,8 @@ fn topic_deleted_error(topic: &str) -> Error {
 }
 
 /// Rejects a record that would be too large for its topic when it is due.
-fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
-    let limit = batch_len_max(config);
+fn check_record_fits_target_topic(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
+    let limit = max_batch_bytes(config);
     let (key, value) = (record.get_key(), record.get_value());
     if BatchBuilder::single_record_batch_size_max(key, value, record.get_headers()) <= limit {
         return Ok(());
@@ -475,23 +491,23 @@ fn check_size(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) 
 /// Returns false if the schedule topic shows that no record with this id was ever scheduled. Returns true if one was,
 /// or if the record at the offset in the id has been deleted or is not visible yet.
 fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
-    let Ok(slot) = topic.partition(id.slot()) else { return Ok(false) };
+    let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
     if slot.log_end()? <= id.offset() {
         return Ok(false);
     }
     if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
         return Ok(true); // the entry has moved, or is not durable yet
     }
-    let found = slot.fetch(id.offset(), &one_batch())?.decode(true)?;
+    let found = slot.fetch(id.offset(), &single_batch_fetch_options())?.decode(true)?;
     Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_original_entry(&entry, id)))
 }
 
 /// Returns fetch options that read a single batch.
-fn one_batch() -> FetchOptions {
+fn single_batch_fetch_options() -> FetchOptions {
     FetchOptions::new().max_partition_bytes(1)
 }
 
 /// Returns the name of the schedule topic's partition with this number.
-pub(super) fn slot_name(number: i32) -> TopicPartition {
+pub(super) fn slot_topic_partition(number: i32) -> TopicPartition {
     TopicPartition::new(SCHEDULE_TOPIC, number)
 }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::counts::ScheduleCounts;
 use super::entry::ScheduledEntry;
-use super::progress::{EntryKey, WheelProgress};
+use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::Hour;
 use super::waiting::UnsentEntries;
@@ -19,17 +19,17 @@ use crate::types::{Compression, Durability, Offset};
 /// A set of due scheduled records that are being appended to their target topics. If the disk is full, the unsent
 /// records remain in this set for a retry, and no later records are sent before them.
 #[derive(Debug)]
-pub(super) struct DueSend {
+pub(super) struct DueEntriesSender {
     /// The entries that have not been appended to their topics yet, in sending order.
-    unsent: Vec<EntryKey>,
+    unsent: Vec<DueTimeAndOffset>,
     /// The batches that were appended and may not be durable yet.
     appended: Vec<AppendedBatch>,
     /// The wheel's progress once all of these entries are durable.
-    pub(super) progress_after: WheelProgress,
+    pub(super) wheel_progress_when_done: WheelProgress,
     /// A round-robin counter that chooses the partition of records with neither a key nor a partition.
-    round_robin: usize,
+    round_robin_counter: usize,
     /// Whether each record gets its own batch, because a topic has rejected a batch of several.
-    is_unbatched: bool,
+    sends_one_record_per_batch: bool,
 }
 
 /// The source of the entries that are being sent.
@@ -37,24 +37,24 @@ pub(super) struct DueSend {
 struct SendContext<'a> {
     schedule: &'a Schedule,
     /// The partition of the schedule topic that stores the records being sent.
-    slot: &'a Arc<Partition>,
+    wheel_slot: &'a Arc<Partition>,
     /// The hour to which entries for a failed partition are deferred.
     next_hour: Hour,
 }
 
 /// A batch of records that is being built for one target partition.
-struct TargetBatch {
+struct TargetPartitionBatch {
     partition: Arc<Partition>,
     batch: BatchBuilder,
-    keys: Vec<EntryKey>,
+    entry_keys: Vec<DueTimeAndOffset>,
     durability: Durability,
 }
 
 #[derive(Debug)]
 struct AppendedBatch {
     partition: Arc<Partition>,
-    end: Offset,
-    keys: Vec<EntryKey>,
+    end_offset: Offset,
+    entry_keys: Vec<DueTimeAndOffset>,
 }
 
 /// The action to take for records that could not be appended.
@@ -94,11 +94,21 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// A queue's partition that is smaller than this many bytes counts as drained, and accepts due scheduled jobs even
 /// beyond `store.max.bytes`.
-const DRAINED_BYTES_MAX: u64 = 64 << 10;
+const NEARLY_EMPTY_QUEUE_MAX_BYTES: u64 = 64 << 10;
 
-impl DueSend {
-    pub(super) fn new(unsent: Vec<EntryKey>, progress_after: WheelProgress, round_robin: usize) -> Self {
-        DueSend { unsent, appended: Vec::new(), progress_after, round_robin, is_unbatched: false }
+impl DueEntriesSender {
+    pub(super) fn new(
+        unsent: Vec<DueTimeAndOffset>,
+        wheel_progress_when_done: WheelProgress,
+        round_robin_counter: usize,
+    ) -> Self {
+        DueEntriesSender {
+            unsent,
+            appended: Vec::new(),
+            wheel_progress_when_done,
+            round_robin_counter,
+            sends_one_record_per_batch: false,
+        }
     }
 
     /// Returns whether some entries have not been appended yet.
@@ -107,21 +117,21 @@ impl DueSend {
     }
 
     /// Appends the records to their topics and syncs them. Records for a failed partition are moved to the slot of hour
-    /// `next`. The caller must not hold a lock.
+    /// `next_hour`. The caller must not hold a lock.
     ///
     /// # Errors
     ///
     /// The error that prevents sending some of the records for now. Call this method again to resume.
-    pub(super) fn run(
+    pub(super) fn send_and_sync(
         &mut self,
         schedule: &Schedule,
         slot: &Arc<Partition>,
-        waiting: &UnsentEntries,
-        next: Hour,
+        unsent_entries: &UnsentEntries,
+        next_hour: Hour,
     ) -> Result<()> {
-        let context = SendContext { schedule, slot, next_hour: next };
+        let context = SendContext { schedule, wheel_slot: slot, next_hour };
         let mut processed = HashSet::new();
-        let appended = self.append_unsent(context, waiting, &mut processed);
+        let appended = self.append_unsent(context, unsent_entries, &mut processed);
         self.unsent.retain(|key| !processed.contains(key));
         appended?;
         self.make_durable(context)
@@ -130,21 +140,22 @@ impl DueSend {
     fn append_unsent(
         &mut self,
         context: SendContext<'_>,
-        waiting: &UnsentEntries,
-        processed: &mut HashSet<EntryKey>,
+        unsent_entries: &UnsentEntries,
+        processed: &mut HashSet<DueTimeAndOffset>,
     ) -> Result<()> {
-        let SendContext { schedule, slot, .. } = context;
-        let (mut target_batches, mut bytes) = (Vec::<TargetBatch>::new(), 0);
+        let SendContext { schedule, wheel_slot: slot, .. } = context;
+        let (mut target_batches, mut bytes) = (Vec::<TargetPartitionBatch>::new(), 0);
         for key in self.unsent.clone() {
             let Some(entries) = schedule.read_entry(slot, key.1)? else {
-                schedule.overdue.lock().invalidate(slot.name().partition());
+                schedule.overdue.lock().invalidate_slot_counts(slot.name().partition());
                 processed.insert(key); // already counted as unreadable
                 continue;
             };
             let first = entries.iter().next();
             let scheduled =
                 first.and_then(|entry| Some((entry, ScheduledEntry::decode(&entry, slot.name().partition())?)));
-            let Some((entry, scheduled)) = scheduled.filter(|(_, scheduled)| !waiting.is_cancelled(&scheduled.id))
+            let Some((entry, scheduled)) =
+                scheduled.filter(|(_, scheduled)| !unsent_entries.is_cancelled(&scheduled.id))
             else {
                 processed.insert(key);
                 continue;
@@ -155,19 +166,20 @@ impl DueSend {
                 Ok(found) => found,
                 Err(error) => {
                     self.handle_append_failure(context, &[key], &error, processed)?;
-                    schedule.overdue.lock().mark_processed(slot.name().partition(), &[key], topic_id);
+                    schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
                     continue;
                 }
             };
-            let len_max = if self.is_unbatched { 0 } else { batch_len_max(topic.config()).min(BATCH_BYTES_MAX) };
+            let len_max =
+                if self.sends_one_record_per_batch { 0 } else { max_batch_bytes(topic.config()).min(BATCH_BYTES_MAX) };
             let index = target_batches.iter().position(|target_batch| Arc::ptr_eq(&target_batch.partition, &partition));
             let index = index.unwrap_or_else(|| {
-                target_batches.push(TargetBatch::new(&partition));
+                target_batches.push(TargetPartitionBatch::new(&partition));
                 target_batches.len() - 1
             });
             let Some(target_batch) = target_batches.get_mut(index) else { continue };
             if !target_batch.push(len_max, key, &scheduled, &entry) {
-                let full = std::mem::replace(target_batch, TargetBatch::new(&partition));
+                let full = std::mem::replace(target_batch, TargetPartitionBatch::new(&partition));
                 self.append(context, full, processed)?;
                 target_batch.push(usize::MAX, key, &scheduled, &entry);
             }
@@ -193,9 +205,9 @@ impl DueSend {
         let number = match (scheduled.partition, key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, count),
-            (None, None) => i32::try_from(self.round_robin % topic.partitions().len().max(1)).unwrap_or(0),
+            (None, None) => i32::try_from(self.round_robin_counter % topic.partitions().len().max(1)).unwrap_or(0),
         };
-        check_key(topic.config(), key)?;
+        require_key_if_compacted(topic.config(), key)?;
         let partition = Arc::clone(topic.partition(number)?);
         Ok((topic, partition))
     }
@@ -203,31 +215,33 @@ impl DueSend {
     fn append(
         &mut self,
         context: SendContext<'_>,
-        mut target_batch: TargetBatch,
-        processed: &mut HashSet<EntryKey>,
+        mut target_batch: TargetPartitionBatch,
+        processed: &mut HashSet<DueTimeAndOffset>,
     ) -> Result<()> {
-        if target_batch.keys.is_empty() {
+        if target_batch.entry_keys.is_empty() {
             return Ok(());
         }
-        let (schedule, slot) = (context.schedule, context.slot.name().partition());
+        let (schedule, slot) = (context.schedule, context.wheel_slot.name().partition());
         match target_batch.append(schedule, slot) {
             Ok(end) => {
-                let TargetBatch { partition, keys, .. } = target_batch;
+                let TargetPartitionBatch { partition, entry_keys: keys, .. } = target_batch;
                 schedule.counts.sent.fetch_add(keys.len() as u64, Ordering::Relaxed);
                 processed.extend(keys.iter().copied());
-                self.appended.push(AppendedBatch { partition, end, keys });
+                self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: keys });
                 Ok(())
             }
             // The batch may only be too large, so retry its records one by one.
-            Err(error) if FailureAction::for_error(&error) == FailureAction::Reject && target_batch.keys.len() > 1 => {
-                self.is_unbatched = true;
+            Err(error)
+                if FailureAction::for_error(&error) == FailureAction::Reject && target_batch.entry_keys.len() > 1 =>
+            {
+                self.sends_one_record_per_batch = true;
                 Ok(())
             }
             Err(error) => {
-                self.handle_append_failure(context, &target_batch.keys, &error, processed)?;
-                schedule.overdue.lock().mark_processed(
+                self.handle_append_failure(context, &target_batch.entry_keys, &error, processed)?;
+                schedule.overdue.lock().mark_entries_processed(
                     slot,
-                    &target_batch.keys,
+                    &target_batch.entry_keys,
                     Some(target_batch.partition.topic_id()),
                 );
                 Ok(())
@@ -239,12 +253,13 @@ impl DueSend {
     fn handle_append_failure(
         &mut self,
         context: SendContext<'_>,
-        keys: &[EntryKey],
+        keys: &[DueTimeAndOffset],
         error: &Error,
-        processed: &mut HashSet<EntryKey>,
+        processed: &mut HashSet<DueTimeAndOffset>,
     ) -> Result<()> {
-        let SendContext { schedule, slot, next_hour } = context;
-        let ScheduleCounts { without_topic, rejected: refused, deferred: put_off, .. } = &schedule.counts;
+        let SendContext { schedule, wheel_slot: slot, next_hour } = context;
+        let ScheduleCounts { dropped_for_missing_target: without_topic, rejected: refused, deferred: put_off, .. } =
+            &schedule.counts;
         let count = match FailureAction::for_error(error) {
             FailureAction::Retry => return Err(error.clone()),
             FailureAction::Drop => without_topic,
@@ -255,8 +270,10 @@ impl DueSend {
             FailureAction::Defer => {
                 for (_, offset) in keys {
                     let Some(entries) = schedule.read_entry(slot, *offset)? else { continue };
-                    let Some((partition, end)) = schedule.move_entries(slot, next_hour, &entries, 1)? else { continue };
-                    self.appended.push(AppendedBatch { partition, end, keys: Vec::new() });
+                    let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1)? else {
+                        continue;
+                    };
+                    self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: Vec::new() });
                 }
                 tracing::error!(
                     "deferred {} scheduled records to the next hour, because their partition cannot be written: \
@@ -274,23 +291,24 @@ impl DueSend {
     /// Syncs the records that were appended to their target topics, regardless of those topics' durability modes. Once
     /// a record counts as sent, its copy in the schedule topic may be deleted.
     fn make_durable(&mut self, context: SendContext<'_>) -> Result<()> {
-        let is_unsynced = |appended: &&AppendedBatch| appended.partition.durable_end() < appended.end;
+        let is_unsynced = |appended: &&AppendedBatch| appended.partition.durable_end_offset() < appended.end_offset;
         let unsynced = self.appended.iter().filter(is_unsynced);
-        let unsynced: Vec<_> = unsynced.map(|appended| (Arc::clone(&appended.partition), appended.end)).collect();
+        let unsynced: Vec<_> =
+            unsynced.map(|appended| (Arc::clone(&appended.partition), appended.end_offset)).collect();
         if unsynced.len() > 1 {
             context.schedule.topics.flusher().sync_thread.sync_to(&unsynced);
         }
         while let Some(appended) = self.appended.last() {
             if is_unsynced(&appended)
-                && let Err(error) = appended.partition.sync_to(appended.end)
+                && let Err(error) = appended.partition.sync_to(appended.end_offset)
             {
-                if FailureAction::for_error(&error) == FailureAction::Retry || appended.keys.is_empty() {
+                if FailureAction::for_error(&error) == FailureAction::Retry || appended.entry_keys.is_empty() {
                     return Err(error);
                 }
                 // The sync failed, so the records may or may not be stored.
-                let keys = appended.keys.clone();
+                let keys = appended.entry_keys.clone();
                 self.handle_append_failure(context, &keys, &error, &mut HashSet::new())?;
-                self.appended.retain(|appended| appended.keys != keys);
+                self.appended.retain(|appended| appended.entry_keys != keys);
                 continue;
             }
             self.appended.pop();
@@ -299,55 +317,62 @@ impl DueSend {
     }
 }
 
-impl TargetBatch {
+impl TargetPartitionBatch {
     fn new(partition: &Arc<Partition>) -> Self {
         let (partition, batch) = (Arc::clone(partition), BatchBuilder::new());
-        TargetBatch { partition, batch, keys: Vec::new(), durability: Durability::Os }
+        TargetPartitionBatch { partition, batch, entry_keys: Vec::new(), durability: Durability::Os }
     }
 
     /// Adds a record and returns true, unless the batch is not empty and would exceed `len_max` bytes.
-    fn push(&mut self, len_max: usize, key: EntryKey, scheduled: &ScheduledEntry<'_>, entry: &Record<'_>) -> bool {
-        let len_max = if self.keys.is_empty() { usize::MAX } else { len_max };
+    fn push(
+        &mut self,
+        len_max: usize,
+        key: DueTimeAndOffset,
+        scheduled: &ScheduledEntry<'_>,
+        entry: &Record<'_>,
+    ) -> bool {
+        let len_max = if self.entry_keys.is_empty() { usize::MAX } else { len_max };
         let record = (entry.key(), entry.value());
         let is_added =
-            self.batch.push_within(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
+            self.batch.push_if_fits(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
         if is_added {
-            self.keys.push(key);
+            self.entry_keys.push(key);
             self.durability = self.durability.max(scheduled.durability);
         }
         is_added
     }
 
     fn append(&mut self, schedule: &Schedule, slot: i32) -> Result<Offset> {
-        let TargetBatch { partition, batch, durability, keys } = self;
+        let TargetPartitionBatch { partition, batch, durability, entry_keys } = self;
         let log = partition.log()?;
-        log.check_failure()?;
+        log.check_not_failed()?;
         // Space in the schedule topic is freed only after its jobs have been appended to their queue. So a nearly empty
         // queue accepts them even beyond `store.max.bytes`.
-        let is_drained_queue = log.config().get_retention_share_hold() && partition.size()? < DRAINED_BYTES_MAX;
+        let is_drained_queue =
+            log.config().get_retention_share_hold() && partition.size()? < NEARLY_EMPTY_QUEUE_MAX_BYTES;
         if !is_drained_queue {
-            schedule.reserve_space(batch.len() as u64)?;
+            schedule.reserve_disk_space(batch.len() as u64)?;
         }
         let (compression, level) = topic_compression(&log.config());
         let batch = batch
             .finish(compression, level)
-            .map_err(|malformed| encoding_error(&malformed, batch_len_max(&log.config())))?;
+            .map_err(|malformed| encoding_error(&malformed, max_batch_bytes(&log.config())))?;
         // Hold the lock on the overdue counts during the append, so that no caller counts a record both as overdue and
         // as part of its topic.
         let mut overdue = schedule.overdue.lock();
         // A job passed the queue's size limit when it was scheduled, so it is appended even if that limit has been
         // lowered since.
         let appended = if log.config().get_retention_share_hold() {
-            partition.append_copy(batch)
+            partition.append_ignoring_max_message_bytes(batch)
         } else {
             partition.append(batch, *durability, true)
         };
         if let Ok(appended) = &appended {
-            overdue.mark_appended(slot, keys, partition, appended.end);
+            overdue.mark_entries_appended_to_target(slot, entry_keys, partition, appended.end_offset);
         }
         drop(overdue);
         partition.wake_waiters();
-        Ok(appended?.end)
+        Ok(appended?.end_offset)
     }
 }
 
@@ -355,26 +380,24 @@ impl TargetBatch {
 pub(super) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
     match malformed {
         Malformed::TooLarge { limit } => Error::new(ErrorKind::RecordTooLarge { size: *limit + 1, limit: *limit }),
-        Malformed::UnsupportedCompression(topic_compression) => {
-            Error::new(ErrorKind::UnsupportedCompression { codec: *topic_compression })
-        }
+        Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec: *codec }),
         _ => Error::new(ErrorKind::RecordTooLarge { size: limit + 1, limit }),
     }
 }
 
 /// Returns the compression type and level with which a topic stores uncompressed input.
 pub(super) fn topic_compression(config: &TopicConfig) -> (Compression, Option<i32>) {
-    let compression = config.get_compression_type().target(Compression::None);
+    let compression = config.get_compression_type().codec_to_store(Compression::None);
     (compression, config.get_compression_level(compression))
 }
 
 /// Returns the size in bytes of the largest batch that a topic accepts.
-pub(super) fn batch_len_max(config: &TopicConfig) -> usize {
+pub(super) fn max_batch_bytes(config: &TopicConfig) -> usize {
     config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX))
 }
 
 /// Rejects a record without a key if the topic is compacted.
-pub(super) fn check_key(config: &TopicConfig, key: Option<&[u8]>) -> Result<()> {
+pub(super) fn require_key_if_compacted(config: &TopicConfig, key: Option<&[u8]>) -> Result<()> {
     if key.is_none() && config.get_cleanup_policy().compacts() {
         return Err(Error::new(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }));
     }

@@ -4,53 +4,53 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use super::id::ScheduledId;
-use super::progress::EntryKey;
+use super::progress::DueTimeAndOffset;
 use crate::types::{Offset, Timestamp};
 
 /// The maximum number of entries of an hour that are held in memory, at 16 bytes each.
-pub(super) const IN_MEMORY_MAX: usize = 4 << 20;
+pub(super) const MAX_ENTRIES_IN_MEMORY: usize = 4 << 20;
 
 /// An in-memory index of the current hour's unsent scheduled records. If there are too many, those with the latest due
 /// times are evicted, and are found again later by rereading the hour's partition.
 #[derive(Debug)]
 pub(super) struct UnsentEntries {
-    max: usize,
-    due: BinaryHeap<Reverse<EntryKey>>,
+    max_entries: usize,
+    by_due_time: BinaryHeap<Reverse<DueTimeAndOffset>>,
     /// The entries that were added after the wheel had passed their due time, by offset.
-    late: BTreeMap<Offset, Timestamp>,
+    added_after_due_time: BTreeMap<Offset, Timestamp>,
     cancelled: BTreeSet<ScheduledId>,
     /// Entries at or after this key were evicted, and are not in memory.
-    evicted_from: Option<EntryKey>,
+    first_evicted_key: Option<DueTimeAndOffset>,
 }
 
 impl UnsentEntries {
-    pub(super) fn new(max: usize) -> Self {
+    pub(super) fn new(max_entries: usize) -> Self {
         UnsentEntries {
-            max,
-            due: BinaryHeap::new(),
-            late: BTreeMap::new(),
+            max_entries,
+            by_due_time: BinaryHeap::new(),
+            added_after_due_time: BTreeMap::new(),
             cancelled: BTreeSet::new(),
-            evicted_from: None,
+            first_evicted_key: None,
         }
     }
 
-    pub(super) fn add(&mut self, key: EntryKey) {
-        if self.evicted_from.is_some_and(|evicted_from| evicted_from <= key) {
+    pub(super) fn add(&mut self, key: DueTimeAndOffset) {
+        if self.first_evicted_key.is_some_and(|first_evicted_key| first_evicted_key <= key) {
             return;
         }
-        self.due.push(Reverse(key));
-        if self.max <= self.due.len() {
-            self.evict_latest();
+        self.by_due_time.push(Reverse(key));
+        if self.max_entries <= self.by_due_time.len() {
+            self.evict_entries_due_last();
         }
     }
 
-    pub(super) fn add_late(&mut self, key: EntryKey) {
+    pub(super) fn add_already_due_entry(&mut self, key: DueTimeAndOffset) {
         let (time, offset) = key;
-        self.late.insert(offset, time);
+        self.added_after_due_time.insert(offset, time);
     }
 
     pub(super) fn cancel(&mut self, id: ScheduledId) {
-        if self.evicted_from.is_none_or(|(time, _)| id.at() <= time) {
+        if self.first_evicted_key.is_none_or(|(time, _)| id.at() <= time) {
             self.cancelled.insert(id);
         }
     }
@@ -61,70 +61,70 @@ impl UnsentEntries {
 
     /// Evicts the quarter of the entries with the latest due times. Evicting in bulk keeps the amortised cost per entry
     /// constant.
-    fn evict_latest(&mut self) {
-        let mut keys = std::mem::take(&mut self.due).into_vec();
+    fn evict_entries_due_last(&mut self) {
+        let mut keys = std::mem::take(&mut self.by_due_time).into_vec();
         let kept = keys.len() / 4 * 3;
         let (_, Reverse(first), _) = keys.select_nth_unstable_by_key(kept, |Reverse(key)| *key);
         let first = *first;
         keys.truncate(kept);
-        self.due = keys.into();
-        self.evicted_from = Some(first);
+        self.by_due_time = keys.into();
+        self.first_evicted_key = Some(first);
         self.cancelled.retain(|id| id.at() <= first.0);
     }
 
     /// Returns whether no entry is in memory.
     pub(super) fn is_empty(&self) -> bool {
-        self.due.is_empty() && self.late.is_empty()
+        self.by_due_time.is_empty() && self.added_after_due_time.is_empty()
     }
 
     /// Returns whether the in-memory limit is reached by records that were already overdue when they were added. These
     /// must be sent before more of the hour's partition is read.
     pub(super) fn is_full(&self) -> bool {
-        self.max <= self.late.len()
+        self.max_entries <= self.added_after_due_time.len()
     }
 
     /// Returns whether the hour's partition must be read again, because all remaining records were evicted from memory.
-    /// If so, resets `evicted_from`.
-    pub(super) fn take_needs_reread(&mut self) -> bool {
-        self.due.is_empty() && self.evicted_from.take().is_some()
+    /// If so, resets `first_evicted_key`.
+    pub(super) fn take_slot_reread_request(&mut self) -> bool {
+        self.by_due_time.is_empty() && self.first_evicted_key.take().is_some()
     }
 
     /// Removes and returns up to `count` entries that are due at `now`. Entries that were already overdue when they
     /// were added come first.
     pub(super) fn take_due(&mut self, now: Timestamp, count: usize) -> DueEntries {
-        let late = self.late.iter().filter(|(_, time)| **time <= now).take(count);
+        let late = self.added_after_due_time.iter().filter(|(_, time)| **time <= now).take(count);
         let mut keys: Vec<_> = late.map(|(offset, time)| (*time, *offset)).collect();
         for (_, offset) in &keys {
-            self.late.remove(offset);
+            self.added_after_due_time.remove(offset);
         }
         let mut last = None;
         while keys.len() < count
-            && let Some(Reverse(key)) = self.due.peek().copied().filter(|Reverse((time, _))| *time <= now)
+            && let Some(Reverse(key)) = self.by_due_time.peek().copied().filter(|Reverse((time, _))| *time <= now)
         {
-            self.due.pop();
+            self.by_due_time.pop();
             keys.push(key);
             last = Some(key);
         }
-        DueEntries { keys, last }
+        DueEntries { keys, last_on_time_key: last }
     }
 
     /// Returns the lowest offset among the unsent entries that were already overdue when they were added.
-    pub(super) fn first_late(&self) -> Option<Offset> {
-        self.late.first_key_value().map(|(offset, _)| *offset)
+    pub(super) fn first_late_entry_offset(&self) -> Option<Offset> {
+        self.added_after_due_time.first_key_value().map(|(offset, _)| *offset)
     }
 
     /// Returns the earliest due time among the entries, ignoring those that were already overdue when they were added.
     pub(super) fn next_due_time(&self) -> Option<Timestamp> {
-        self.due.peek().map(|Reverse((time, _))| *time)
+        self.by_due_time.peek().map(|Reverse((time, _))| *time)
     }
 }
 
 /// The due entries to send next.
 pub(super) struct DueEntries {
-    pub(super) keys: Vec<EntryKey>,
+    pub(super) keys: Vec<DueTimeAndOffset>,
     /// The due time and offset of the last of these entries, ignoring those that were already overdue when they were
     /// added.
-    pub(super) last: Option<EntryKey>,
+    pub(super) last_on_time_key: Option<DueTimeAndOffset>,
 }
 
 #[cfg(test)]
@@ -138,14 +138,14 @@ mod tests {
             waiting.add(key);
         }
         for key in [(9, 6), (8, 5), (95, 7)] {
-            waiting.add_late(key);
+            waiting.add_already_due_entry(key);
         }
         let taken = waiting.take_due(50, 4);
-        assert_eq!((taken.keys, taken.last), (vec![(8, 5), (9, 6), (10, 1), (10, 3)], Some((10, 3))));
+        assert_eq!((taken.keys, taken.last_on_time_key), (vec![(8, 5), (9, 6), (10, 1), (10, 3)], Some((10, 3))));
         assert_eq!(waiting.take_due(50, 9).keys, [(20, 2), (30, 0)]);
         assert!(waiting.take_due(50, 9).keys.is_empty());
         assert_eq!(
-            (waiting.next_due_time(), waiting.first_late()),
+            (waiting.next_due_time(), waiting.first_late_entry_offset()),
             (Some(90), Some(7)),
             "after the clock was set back"
         );
@@ -154,7 +154,7 @@ mod tests {
     /// Rereads the hour as the wheel does, and checks that every entry is returned once, in order.
     #[test]
     fn hour_with_more_entries_than_the_memory_limit_is_read_in_several_passes() {
-        let hour: Vec<EntryKey> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
+        let hour: Vec<DueTimeAndOffset> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
         let mut waiting = UnsentEntries::new(1000);
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));
         loop {
@@ -162,10 +162,10 @@ mod tests {
             for key in hour.iter().filter(|key| last < **key) {
                 waiting.add(*key);
             }
-            assert!(waiting.due.len() < 1000);
+            assert!(waiting.by_due_time.len() < 1000);
             sent.extend(waiting.take_due(Timestamp::MAX, usize::MAX).keys);
             last = *sent.last().unwrap();
-            if !waiting.take_needs_reread() {
+            if !waiting.take_slot_reread_request() {
                 break;
             }
         }

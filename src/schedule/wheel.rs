@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
-use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, slot_name};
-use super::sending::{DueSend, FailureAction};
-use super::slot::{Hour, hour_of, next_hour, slot_of};
-use super::waiting::{IN_MEMORY_MAX, UnsentEntries};
+use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, slot_topic_partition};
+use super::sending::{DueEntriesSender, FailureAction};
+use super::slot::{Hour, hour_of, next_hour_to_process, wheel_slot_of_hour};
+use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
 use crate::client::OffsetAndMetadata;
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupCoordinator;
@@ -27,98 +27,98 @@ use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
 use crate::types::{Offset, TopicPartition};
 
 /// The group whose committed offsets store the wheel's progress.
-pub(super) const GROUP: &str = "__schedule";
+pub(super) const PROGRESS_GROUP_ID: &str = "__schedule";
 
 /// The maximum number of records that are sent between two commits.
 const RECORDS_PER_COMMIT: usize = 1000;
 
 /// The number of fetches, of up to 1 MiB each, after which the wheel yields the timer thread to other tasks.
-const FETCHES_PER_RUN: usize = 8;
+const MAX_FETCHES_BEFORE_YIELD: usize = 8;
 
 /// The maximum number of scheduled records per batch when they are copied within the schedule topic. It is small,
 /// because each record is later read individually, which reads its whole batch.
-const MOVE_BATCH_RECORDS: usize = 32;
+const MAX_MOVED_ENTRIES_PER_BATCH: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct TimingWheel {
     progress: WheelProgress,
     /// Whether `progress` is only a guess, because nothing was committed. The first scheduled record then sets the
     /// starting hour.
-    is_new: bool,
+    is_start_hour_provisional: bool,
     /// The progress in the last commit.
     last_commit: Option<WheelProgress>,
     last_commit_at: Option<Instant>,
     /// The number of records that were sent since the last commit.
-    uncommitted_count: usize,
+    records_sent_since_commit: usize,
     /// The offset up to which the current hour's partition has been read, or `None` if reading has not started.
-    read_to: Option<Offset>,
+    slot_read_offset: Option<Offset>,
     /// The end offset of the current hour's partition at the last check. Nothing is sent until the partition is read up
     /// to here, because a later record may cancel an earlier one. Sending starts sooner only if [overdue records fill
     /// the in-memory index](UnsentEntries::is_full).
-    read_target: Offset,
+    slot_read_target_offset: Offset,
     unsent: UnsentEntries,
-    sending: Option<DueSend>,
+    sending: Option<DueEntriesSender>,
     /// Whether the current hour's partition also holds records that are due in a later revolution of the wheel.
-    has_later_entries: bool,
+    has_entries_for_later_revolution: bool,
     /// Set once the current hour has ended.
-    ending: Option<EndingHour>,
+    hour_rollover: Option<HourRollover>,
     /// The schedule partitions that records were copied to, with their end offsets, kept until those writes are synced.
-    moved_to: Vec<(Arc<Partition>, Offset)>,
+    unsynced_move_targets: Vec<(Arc<Partition>, Offset)>,
     /// The schedule partitions whose processed records could not be deleted, each with the offset after those records.
     /// They are persisted with the next offset commit.
-    uncleared: Vec<(TopicPartition, Offset, String)>,
+    undeletable_slot_commits: Vec<(TopicPartition, Offset, String)>,
     /// The number of sends so far, which drives the round-robin choice of partitions.
     send_count: usize,
-    in_memory_max: usize,
+    max_entries_in_memory: usize,
     /// Whether the error that currently blocks the wheel has been logged.
     has_logged_error: bool,
 }
 
 /// The state of an hour that has ended, while its partition of the schedule topic is being emptied.
 #[derive(Clone, Copy, Debug)]
-struct EndingHour {
-    next: Hour,
+struct HourRollover {
+    next_hour: Hour,
     /// The end offset of the hour's partition at the moment when new records were redirected to the next hour's
     /// partition.
-    end: Offset,
+    slot_end_offset: Offset,
 }
 
 impl TimingWheel {
     /// Creates a wheel that resumes at the committed progress, or starts at hour `first` if there is none.
     pub(super) fn new(last_commit: Option<WheelProgress>, first: Hour) -> Self {
         TimingWheel {
-            progress: last_commit.unwrap_or(WheelProgress::start_of(first)),
-            is_new: last_commit.is_none(),
+            progress: last_commit.unwrap_or(WheelProgress::at_start_of_hour(first)),
+            is_start_hour_provisional: last_commit.is_none(),
             last_commit,
             last_commit_at: None,
-            uncommitted_count: 0,
-            read_to: None,
-            read_target: 0,
-            unsent: UnsentEntries::new(IN_MEMORY_MAX),
+            records_sent_since_commit: 0,
+            slot_read_offset: None,
+            slot_read_target_offset: 0,
+            unsent: UnsentEntries::new(MAX_ENTRIES_IN_MEMORY),
             sending: None,
-            has_later_entries: false,
-            ending: None,
-            moved_to: Vec::new(),
-            uncleared: Vec::new(),
+            has_entries_for_later_revolution: false,
+            hour_rollover: None,
+            unsynced_move_targets: Vec::new(),
+            undeletable_slot_commits: Vec::new(),
             send_count: 0,
-            in_memory_max: IN_MEMORY_MAX,
+            max_entries_in_memory: MAX_ENTRIES_IN_MEMORY,
             has_logged_error: false,
         }
     }
 
     /// Returns the progress that was committed before the broker was opened, if any.
-    pub(super) fn load_committed(coordinator: &GroupCoordinator) -> Option<WheelProgress> {
-        let slots: Vec<_> = (0..SCHEDULE_PARTITIONS).map(slot_name).collect();
-        let load_committed = coordinator.committed(GROUP, &slots).ok()?;
-        let progress = |load_committed: OffsetAndMetadata| {
-            WheelProgress::from_text(load_committed.metadata(), load_committed.offset())
+    pub(super) fn load_committed_progress(coordinator: &GroupCoordinator) -> Option<WheelProgress> {
+        let slots: Vec<_> = (0..SCHEDULE_PARTITIONS).map(slot_topic_partition).collect();
+        let committed = coordinator.committed(PROGRESS_GROUP_ID, &slots).ok()?;
+        let progress = |committed: OffsetAndMetadata| {
+            WheelProgress::from_commit_metadata(committed.metadata(), committed.offset())
         };
-        load_committed.into_iter().flatten().filter_map(progress).max_by_key(|progress| progress.hour)
+        committed.into_iter().flatten().filter_map(progress).max_by_key(|progress| progress.hour)
     }
 
     #[cfg(all(test, feature = "simulation"))]
-    pub(super) fn limit_memory(&mut self, entries: usize) {
-        self.in_memory_max = entries;
+    pub(super) fn set_max_entries_in_memory(&mut self, entries: usize) {
+        self.max_entries_in_memory = entries;
         self.unsent = UnsentEntries::new(entries);
     }
 
@@ -131,16 +131,19 @@ impl TimingWheel {
     }
 
     /// Returns a new wheel that restarts from the last commit, discarding all other state.
-    pub(super) fn restarted(&self) -> Self {
-        TimingWheel { is_new: self.is_new, ..TimingWheel::new(self.last_commit, self.progress.hour) }
+    pub(super) fn restarted_from_last_commit(&self) -> Self {
+        TimingWheel {
+            is_start_hour_provisional: self.is_start_hour_provisional,
+            ..TimingWheel::new(self.last_commit, self.progress.hour)
+        }
     }
 
     /// Does a bounded amount of due work, and returns the delay until the next call. Returns `None` if nothing was ever
     /// scheduled or the broker is closed. The caller must not hold a lock.
-    pub(super) fn run(&mut self, schedule: &Schedule) -> Option<Duration> {
+    pub(super) fn process_due_entries(&mut self, schedule: &Schedule) -> Option<Duration> {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.advance(schedule, &topic)).transpose());
-        if self.sending.is_none() && self.moved_to.is_empty() && self.uncleared.is_empty() {
-            schedule.overdue.lock().advance(self.progress);
+        if self.sending.is_none() && self.unsynced_move_targets.is_empty() && self.undeletable_slot_commits.is_empty() {
+            schedule.overdue.lock().set_wheel_progress(self.progress);
         }
         let error = match outcome {
             Ok(next_delay) => {
@@ -161,55 +164,57 @@ impl TimingWheel {
     fn advance(&mut self, schedule: &Schedule, topic: &Topic) -> Result<Duration> {
         const IMMEDIATELY: Duration = Duration::ZERO;
         if self.sending.is_none() {
-            self.poll_clock_and_slot(schedule, topic)?;
-            let slot = topic.partition(slot_of(self.progress.hour))?;
+            self.refresh_time_and_slot_end_offset(schedule, topic)?;
+            let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
             if !self.read_slot(schedule, slot)? {
                 return Ok(IMMEDIATELY);
             }
-            self.start_due_send(schedule)?;
+            self.start_sending_due_entries(schedule)?;
         }
-        let slot = topic.partition(slot_of(self.progress.hour))?;
+        let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
         if let Some(sending) = &mut self.sending {
-            let next = self.ending.map_or(self.progress.hour + 1, |ending| ending.next);
-            sending.run(schedule, slot, &self.unsent, next)?;
+            let next = self.hour_rollover.map_or(self.progress.hour + 1, |hour_rollover| hour_rollover.next_hour);
+            sending.send_and_sync(schedule, slot, &self.unsent, next)?;
             if !sending.has_unsent() {
-                self.progress = sending.progress_after;
+                self.progress = sending.wheel_progress_when_done;
                 self.sending = None;
             }
             return Ok(IMMEDIATELY);
         }
-        if self.unsent.take_needs_reread() {
-            self.read_to = Some(self.first_offset(slot)?);
+        if self.unsent.take_slot_reread_request() {
+            self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
             return Ok(IMMEDIATELY);
         }
-        if let Some(ending) = self.ending {
-            self.end_hour(schedule, slot, ending)?;
+        if let Some(hour_rollover) = self.hour_rollover {
+            self.continue_hour_rollover(schedule, slot, hour_rollover)?;
             return Ok(IMMEDIATELY);
         }
         self.commit_periodically(schedule)?;
-        Ok(self.next_delay(schedule))
+        Ok(self.delay_until_next_wakeup(schedule))
     }
 
     /// Reads the wall clock and the end offset of the current hour's partition, and skips past hours whose partitions
     /// are empty.
-    fn poll_clock_and_slot(&mut self, schedule: &Schedule, topic: &Topic) -> Result<()> {
-        if self.ending.is_some() || self.read_to.is_some_and(|read_to| read_to < self.read_target) {
+    fn refresh_time_and_slot_end_offset(&mut self, schedule: &Schedule, topic: &Topic) -> Result<()> {
+        if self.hour_rollover.is_some()
+            || self.slot_read_offset.is_some_and(|slot_read_offset| slot_read_offset < self.slot_read_target_offset)
+        {
             return Ok(()); // finish the work in progress first
         }
         let now = schedule.clock.now();
-        self.adopt_initial_hour(schedule);
+        self.start_at_first_scheduled_hour(schedule);
         loop {
-            let slot = topic.partition(slot_of(self.progress.hour))?;
-            let next = next_hour(self.progress.hour, hour_of(now));
+            let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
+            let next = next_hour_to_process(self.progress.hour, hour_of(now));
             let mut position = schedule.position.write();
-            position.checked_at = now;
+            position.last_clock_check = now;
             let (start, end) = match (slot.log_start(), slot.log_end()) {
                 (Ok(start), Ok(end)) => (start, end),
                 (Err(error), _) | (_, Err(error)) => {
                     let Some(next) = next else { return Err(error) };
                     // Skip this hour. If its partition is repaired, its records are sent in the wheel's next
                     // revolution.
-                    position.hour = Some(next);
+                    position.current_wheel_hour = Some(next);
                     drop(position);
                     tracing::error!(
                         "skipping one hour's scheduled records, because the partition that stores them cannot be \
@@ -221,21 +226,22 @@ impl TimingWheel {
             };
             match next {
                 Some(next) if start == end => {
-                    position.hour = Some(next);
+                    position.current_wheel_hour = Some(next);
                     drop(position);
                     self.start_hour(next);
                 }
                 next => {
                     if let Some(next) = next {
-                        position.hour = Some(next);
-                        self.ending = Some(EndingHour { next, end });
+                        position.current_wheel_hour = Some(next);
+                        self.hour_rollover = Some(HourRollover { next_hour: next, slot_end_offset: end });
                     }
                     drop(position);
-                    if self.read_to.is_none() {
-                        self.progress.moved = self.progress.moved.max(processed_end(schedule, slot));
-                        self.read_to = Some(self.first_offset(slot)?);
+                    if self.slot_read_offset.is_none() {
+                        self.progress.sent_or_moved_below_offset =
+                            self.progress.sent_or_moved_below_offset.max(processed_entries_end_offset(schedule, slot));
+                        self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
                     }
-                    self.read_target = end;
+                    self.slot_read_target_offset = end;
                     return Ok(());
                 }
             }
@@ -243,55 +249,60 @@ impl TimingWheel {
     }
 
     /// If the wheel has no committed progress, moves it to the hour in which the first record was scheduled.
-    fn adopt_initial_hour(&mut self, schedule: &Schedule) {
-        if std::mem::replace(&mut self.is_new, false)
-            && let Some(hour) = schedule.position.read().hour
+    fn start_at_first_scheduled_hour(&mut self, schedule: &Schedule) {
+        if std::mem::replace(&mut self.is_start_hour_provisional, false)
+            && let Some(hour) = schedule.position.read().current_wheel_hour
         {
-            self.progress = WheelProgress::start_of(hour);
+            self.progress = WheelProgress::at_start_of_hour(hour);
         }
     }
 
     /// Returns the offset of the first record in the schedule partition `slot` that has been neither deleted nor moved
     /// elsewhere.
-    fn first_offset(&self, slot: &Partition) -> Result<Offset> {
-        Ok(slot.log_start()?.max(self.progress.moved))
+    fn first_unprocessed_offset(&self, slot: &Partition) -> Result<Offset> {
+        Ok(slot.log_start()?.max(self.progress.sent_or_moved_below_offset))
     }
 
     fn start_hour(&mut self, hour: Hour) {
-        self.progress = WheelProgress::start_of(hour);
-        (self.read_to, self.read_target) = (None, 0);
-        self.unsent = UnsentEntries::new(self.in_memory_max);
-        (self.has_later_entries, self.ending) = (false, None);
+        self.progress = WheelProgress::at_start_of_hour(hour);
+        (self.slot_read_offset, self.slot_read_target_offset) = (None, 0);
+        self.unsent = UnsentEntries::new(self.max_entries_in_memory);
+        (self.has_entries_for_later_revolution, self.hour_rollover) = (false, None);
     }
 
-    /// Reads more of `slot`, the current hour's partition, up to `read_target`. Returns false if more must be read
+    /// Reads more of `slot`, the current hour's partition, up to `slot_read_target_offset`. Returns false if more must be read
     /// before records can be sent.
     fn read_slot(&mut self, schedule: &Schedule, slot: &Arc<Partition>) -> Result<bool> {
-        if slot.high_watermark()? < self.read_target
-            && let Err(error) = slot.sync_to(self.read_target)
+        if slot.high_watermark()? < self.slot_read_target_offset
+            && let Err(error) = slot.sync_to(self.slot_read_target_offset)
         {
             if FailureAction::for_error(&error) != FailureAction::Defer {
                 return Err(error);
             }
             // Entries above the high watermark were never acknowledged, and stay invisible until the broker is
             // reopened.
-            self.read_target = slot.high_watermark()?;
-            if let Some(ending) = &mut self.ending {
-                ending.end = self.read_target;
+            self.slot_read_target_offset = slot.high_watermark()?;
+            if let Some(hour_rollover) = &mut self.hour_rollover {
+                hour_rollover.slot_end_offset = self.slot_read_target_offset;
             }
         }
-        for _ in 0..FETCHES_PER_RUN {
-            let Some(read_to) = self.read_to.filter(|read_to| *read_to < self.read_target) else { return Ok(true) };
+        for _ in 0..MAX_FETCHES_BEFORE_YIELD {
+            let Some(slot_read_offset) =
+                self.slot_read_offset.filter(|slot_read_offset| *slot_read_offset < self.slot_read_target_offset)
+            else {
+                return Ok(true);
+            };
             if self.unsent.is_full() {
                 return Ok(true);
             }
-            let (from, read_target) = (read_to.max(slot.log_start()?), self.read_target);
+            let (from, slot_read_target_offset) =
+                (slot_read_offset.max(slot.log_start()?), self.slot_read_target_offset);
             let entries = schedule.read(slot, from, &FetchOptions::new())?;
-            for entry in entries.iter().take_while(|entry| entry.offset() < read_target) {
+            for entry in entries.iter().take_while(|entry| entry.offset() < slot_read_target_offset) {
                 self.index_entry(&entry);
             }
-            let next = entries.next_offset().min(read_target);
-            self.read_to = Some(if next <= read_to { read_target } else { next }); // without progress, no more entries are visible
+            let next = entries.next_offset().min(slot_read_target_offset);
+            self.slot_read_offset = Some(if next <= slot_read_offset { slot_read_target_offset } else { next }); // without progress, no more entries are visible
         }
         Ok(false)
     }
@@ -299,50 +310,57 @@ impl TimingWheel {
     fn index_entry(&mut self, entry: &Record<'_>) {
         let key = (entry.timestamp(), entry.offset());
         if self.progress.hour < hour_of(key.0) {
-            self.has_later_entries = true;
+            self.has_entries_for_later_revolution = true;
         } else if let Some(id) = cancelled_id(entry) {
             self.unsent.cancel(id);
-        } else if self.progress.covers(key) {
+        } else if self.progress.is_sent_or_moved(key) {
             // The entry was already sent.
-        } else if key < self.progress.sent {
-            self.unsent.add_late(key);
+        } else if key < self.progress.sent_below_key {
+            self.unsent.add_already_due_entry(key);
         } else {
             self.unsent.add(key);
         }
     }
 
     /// Starts sending the entries that are due.
-    fn start_due_send(&mut self, schedule: &Schedule) -> Result<()> {
-        if RECORDS_PER_COMMIT <= self.uncommitted_count {
+    fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Result<()> {
+        if RECORDS_PER_COMMIT <= self.records_sent_since_commit {
             self.commit(schedule)?;
         }
-        let now = schedule.position.read().checked_at;
-        let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT - self.uncommitted_count);
+        let now = schedule.position.read().last_clock_check;
+        let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT - self.records_sent_since_commit);
         if taken.keys.is_empty() {
             return Ok(());
         }
-        let read_to = self.read_to.unwrap_or(self.read_target);
+        let slot_read_offset = self.slot_read_offset.unwrap_or(self.slot_read_target_offset);
         let after = WheelProgress {
-            sent: taken.last.map_or(self.progress.sent, |(time, offset)| (time, offset + 1)),
-            late: self.unsent.first_late().unwrap_or(read_to),
+            sent_below_key: taken
+                .last_on_time_key
+                .map_or(self.progress.sent_below_key, |(time, offset)| (time, offset + 1)),
+            late_entries_start_offset: self.unsent.first_late_entry_offset().unwrap_or(slot_read_offset),
             ..self.progress
         };
-        schedule.position.write().taken = after;
-        self.uncommitted_count += taken.keys.len();
+        schedule.position.write().taken_for_sending = after;
+        self.records_sent_since_commit += taken.keys.len();
         self.send_count += 1;
-        self.sending = Some(DueSend::new(taken.keys, after, self.send_count));
+        self.sending = Some(DueEntriesSender::new(taken.keys, after, self.send_count));
         Ok(())
     }
 
     /// Performs the next step of emptying `slot`, the schedule partition of an hour that has ended.
-    fn end_hour(&mut self, schedule: &Schedule, slot: &Arc<Partition>, ending: EndingHour) -> Result<()> {
-        let from = self.first_offset(slot)?;
+    fn continue_hour_rollover(
+        &mut self,
+        schedule: &Schedule,
+        slot: &Arc<Partition>,
+        hour_rollover: HourRollover,
+    ) -> Result<()> {
+        let from = self.first_unprocessed_offset(slot)?;
         // Entries of this hour can only be unsent if the clock was set back.
-        if from < ending.end && (self.has_later_entries || !self.unsent.is_empty()) {
-            return self.move_unsent_entries(schedule, slot, from, ending);
+        if from < hour_rollover.slot_end_offset && (self.has_entries_for_later_revolution || !self.unsent.is_empty()) {
+            return self.move_unsent_entries(schedule, slot, from, hour_rollover);
         }
-        self.sync_moved(schedule)?;
-        let cleared = slot.delete_records(ending.end).map(drop);
+        self.sync_moved_entries(schedule)?;
+        let cleared = slot.delete_records(hour_rollover.slot_end_offset).map(drop);
         if let Err(error) = &cleared {
             if FailureAction::for_error(error) != FailureAction::Defer {
                 return cleared;
@@ -351,18 +369,22 @@ impl TimingWheel {
             tracing::error!(
                 "cannot delete the already processed scheduled records of a past hour; they stay on disk: {error}"
             );
-            self.uncleared.push((slot.name().clone(), ending.end, PROCESSED_MARKER.to_owned()));
+            self.undeletable_slot_commits.push((
+                slot.name().clone(),
+                hour_rollover.slot_end_offset,
+                PROCESSED_SLOT_COMMIT_METADATA.to_owned(),
+            ));
         }
-        self.start_hour(ending.next);
+        self.start_hour(hour_rollover.next_hour);
         cleared.or_else(|_| self.commit(schedule))
     }
 
     /// Syncs the schedule partitions that records were copied to. Until the copies are durable, the originals must not
     /// be recorded as moved.
-    fn sync_moved(&mut self, schedule: &Schedule) -> Result<()> {
-        let synced = schedule.topics.flusher().sync_thread.sync_to(&self.moved_to);
+    fn sync_moved_entries(&mut self, schedule: &Schedule) -> Result<()> {
+        let synced = schedule.topics.flusher().sync_thread.sync_to(&self.unsynced_move_targets);
         synced.into_iter().collect::<Result<()>>()?;
-        self.moved_to.clear();
+        self.unsynced_move_targets.clear();
         Ok(())
     }
 
@@ -373,41 +395,43 @@ impl TimingWheel {
         schedule: &Schedule,
         slot: &Arc<Partition>,
         from: Offset,
-        ending: EndingHour,
+        hour_rollover: HourRollover,
     ) -> Result<()> {
-        if 0 < self.uncommitted_count {
+        if 0 < self.records_sent_since_commit {
             self.commit(schedule)?; // so that a crash repeats sends or moves, but not both
         }
-        let now = schedule.position.read().checked_at;
+        let now = schedule.position.read().last_clock_check;
         let mut records = schedule.read(slot, from, &FetchOptions::new())?;
         let mut moved = 0;
         while moved < RECORDS_PER_COMMIT {
             let target = |entry: &Record<'_>| {
                 let hour = hour_of(entry.timestamp());
                 let key = (entry.timestamp(), entry.offset());
-                let is_processed = if cancelled_id(entry).is_some() { key.0 <= now } else { self.progress.covers(key) };
-                (self.progress.hour < hour || !is_processed).then_some(hour.max(ending.next))
+                let is_processed =
+                    if cancelled_id(entry).is_some() { key.0 <= now } else { self.progress.is_sent_or_moved(key) };
+                (self.progress.hour < hour || !is_processed).then_some(hour.max(hour_rollover.next_hour))
             };
-            let rest = || records.iter().take_while(|entry| entry.offset() < ending.end);
+            let rest = || records.iter().take_while(|entry| entry.offset() < hour_rollover.slot_end_offset);
             let Some(hour) = rest().next().map(|first| target(&first)) else {
                 let next = records.next_offset();
-                self.progress.moved = if next <= from { ending.end } else { next.min(ending.end) };
+                self.progress.sent_or_moved_below_offset =
+                    if next <= from { hour_rollover.slot_end_offset } else { next.min(hour_rollover.slot_end_offset) };
                 break;
             };
-            let batch_records = MOVE_BATCH_RECORDS.min(RECORDS_PER_COMMIT - moved);
+            let batch_records = MAX_MOVED_ENTRIES_PER_BATCH.min(RECORDS_PER_COMMIT - moved);
             let count = rest().take(batch_records).take_while(|entry| target(entry) == hour).count();
             let run = records.split_to(count);
             if let Some(hour) = hour {
-                self.moved_to.extend(schedule.move_entries(slot, hour, &run, count)?);
+                self.unsynced_move_targets.extend(schedule.move_entries_to_hour(slot, hour, &run, count)?);
                 moved += count;
             }
-            self.progress.moved = run.next_offset();
+            self.progress.sent_or_moved_below_offset = run.next_offset();
         }
         self.commit(schedule)
     }
 
     /// Returns the delay until the wheel must run again.
-    fn next_delay(&self, schedule: &Schedule) -> Duration {
+    fn delay_until_next_wakeup(&self, schedule: &Schedule) -> Duration {
         let next = self.unsent.next_due_time().map(|next| next.saturating_sub(schedule.clock.now()).max(1));
         let next = next.and_then(|next| u64::try_from(next).ok()).map(Duration::from_millis);
         next.unwrap_or(CLOCK_CHECK_INTERVAL).min(CLOCK_CHECK_INTERVAL)
@@ -427,20 +451,22 @@ impl TimingWheel {
         if schedule.topic()?.is_none() {
             return Ok(());
         }
-        self.adopt_initial_hour(schedule);
+        self.start_at_first_scheduled_hour(schedule);
         if self.last_commit == Some(self.progress) {
             return Ok(());
         }
-        self.sync_moved(schedule)?;
-        let offset_of = |progress: WheelProgress| (slot_name(slot_of(progress.hour)), progress.late);
+        self.sync_moved_entries(schedule)?;
+        let offset_of = |progress: WheelProgress| {
+            (slot_topic_partition(wheel_slot_of_hour(progress.hour)), progress.late_entries_start_offset)
+        };
         let (slot, late) = offset_of(self.progress);
         let previous = self.last_commit.map(offset_of).filter(|(previous, _)| *previous != slot);
         let previous = previous.map(|(previous, late)| (previous, late, String::new()));
-        let mut offsets: Vec<_> = previous.into_iter().chain(self.uncleared.iter().cloned()).collect(); // a later entry for the same slot wins
-        offsets.push((slot, late, self.progress.to_text()));
-        schedule.coordinator.commit_internal_offsets(GROUP, &offsets)?;
-        self.uncleared.clear();
-        (self.last_commit, self.last_commit_at, self.uncommitted_count) =
+        let mut offsets: Vec<_> = previous.into_iter().chain(self.undeletable_slot_commits.iter().cloned()).collect(); // a later entry for the same slot wins
+        offsets.push((slot, late, self.progress.to_commit_metadata()));
+        schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
+        self.undeletable_slot_commits.clear();
+        (self.last_commit, self.last_commit_at, self.records_sent_since_commit) =
             (Some(self.progress), Some(schedule.clock.instant()), 0);
         Ok(())
     }
@@ -448,12 +474,13 @@ impl TimingWheel {
 
 /// Returns the offset after the already processed records of the schedule partition `slot`, if they could not be
 /// deleted when their hour ended. Otherwise returns 0.
-pub(super) fn processed_end(schedule: &Schedule, slot: &Partition) -> Offset {
-    let committed = schedule.coordinator.committed(GROUP, std::slice::from_ref(slot.name())).unwrap_or_default();
-    let done = committed.into_iter().flatten().find(|committed| committed.metadata() == PROCESSED_MARKER);
+pub(super) fn processed_entries_end_offset(schedule: &Schedule, slot: &Partition) -> Offset {
+    let committed =
+        schedule.coordinator.committed(PROGRESS_GROUP_ID, std::slice::from_ref(slot.name())).unwrap_or_default();
+    let done = committed.into_iter().flatten().find(|committed| committed.metadata() == PROCESSED_SLOT_COMMIT_METADATA);
     done.map_or(0, |done| done.offset())
 }
 
 /// The offset commit metadata which means that all records of a schedule partition below the committed offset were
 /// processed.
-pub(super) const PROCESSED_MARKER: &str = "done";
+pub(super) const PROCESSED_SLOT_COMMIT_METADATA: &str = "done";

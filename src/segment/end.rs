@@ -27,11 +27,11 @@ impl AtomicSegmentEnd {
 
     /// Advances the end, unless it is already further. Release ordering ensures that a reader that loads the new end
     /// also sees the bytes and index entries before it.
-    pub(super) fn raise(&self, base: Offset, end: SegmentEnd) {
+    pub(super) fn advance_to(&self, base: Offset, end: SegmentEnd) {
         self.0.fetch_max(pack(base, end), Ordering::Release);
     }
 
-    /// Like [`raise`](AtomicSegmentEnd::raise), but with a plain store. The caller must be the only writer, or know that the
+    /// Like [`advance_to`](AtomicSegmentEnd::advance_to), but with a plain store. The caller must be the only writer, or know that the
     /// end is not already further.
     #[inline]
     pub(super) fn set(&self, base: Offset, end: SegmentEnd) {

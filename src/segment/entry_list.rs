@@ -4,20 +4,20 @@ use crate::sync::{AtomicU64, AtomicUsize, OnceLock, Ordering};
 
 /// Number of slots in the first chunk. Chunk `k` has 2^k times as many, so the list can hold 2^31 entries, more than
 /// any segment needs.
-const FIRST_CHUNK: usize = 256;
-const CHUNKS: usize = 24;
+const FIRST_CHUNK_LEN: usize = 256;
+const CHUNK_COUNT: usize = 24;
 
 /// An append-only list of `u64`. It is stored in chunks that double in size and never move, so reads need no lock and
 /// appends copy nothing.
 #[derive(Debug, Default)]
-pub(super) struct EntryList {
-    chunks: [OnceLock<Box<[AtomicU64]>>; CHUNKS],
+pub(super) struct AppendOnlyEntryList {
+    chunks: [OnceLock<Box<[AtomicU64]>>; CHUNK_COUNT],
     /// Number of readable entries. The writer stores it with release ordering after writing the entry, and readers load
     /// it with acquire ordering. A stale value only hides the newest entries, so a lookup starts earlier in the file.
     len: AtomicUsize,
 }
 
-impl EntryList {
+impl AppendOnlyEntryList {
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
@@ -28,7 +28,7 @@ impl EntryList {
         if index >= self.len() {
             return None;
         }
-        let (chunk, slot) = locate(index);
+        let (chunk, slot) = chunk_and_index_of(index);
         let chunk = self.chunks.get(chunk)?.get()?;
         Some(chunk.get(slot)?.load(Ordering::Relaxed))
     }
@@ -37,7 +37,7 @@ impl EntryList {
     /// because the index is sparse.
     pub(super) fn push(&self, entry: u64) {
         let index = self.len.load(Ordering::Relaxed);
-        let (chunk, slot) = locate(index);
+        let (chunk, slot) = chunk_and_index_of(index);
         let Some(chunk) = self.chunks.get(chunk) else { return };
         let chunk = chunk.get_or_init(|| (0..chunk_len(index)).map(|_| AtomicU64::new(0)).collect());
         if let Some(slot) = chunk.get(slot) {
@@ -46,9 +46,9 @@ impl EntryList {
         }
     }
 
-    /// Iterates over the entries in order, skipping the first `known`.
-    pub(super) fn iter_from(&self, known: usize) -> impl Iterator<Item = u64> + '_ {
-        (known..self.len()).map_while(|index| self.get(index))
+    /// Iterates over the entries in order, skipping the first `skip_count`.
+    pub(super) fn iter_from(&self, skip_count: usize) -> impl Iterator<Item = u64> + '_ {
+        (skip_count..self.len()).map_while(|index| self.get(index))
     }
 
     /// Returns the number of leading entries that satisfy `before`, using an exponential search that starts at index
@@ -83,13 +83,13 @@ impl EntryList {
 
 /// Returns the chunk and slot of an entry. Chunk `k` starts at entry `FIRST_CHUNK * (2^k - 1)`.
 #[inline]
-fn locate(index: usize) -> (usize, usize) {
-    let chunk = (index / FIRST_CHUNK + 1).ilog2() as usize;
-    (chunk, index - FIRST_CHUNK * ((1 << chunk) - 1))
+fn chunk_and_index_of(index: usize) -> (usize, usize) {
+    let chunk = (index / FIRST_CHUNK_LEN + 1).ilog2() as usize;
+    (chunk, index - FIRST_CHUNK_LEN * ((1 << chunk) - 1))
 }
 
 fn chunk_len(index: usize) -> usize {
-    FIRST_CHUNK << locate(index).0
+    FIRST_CHUNK_LEN << chunk_and_index_of(index).0
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn entries_are_returned_in_push_order() {
-        let list = EntryList::default();
+        let list = AppendOnlyEntryList::default();
         for index in 0..10_000 {
             assert_eq!(list.get(index as usize), None);
             list.push(index * 3);
@@ -110,9 +110,9 @@ mod tests {
     fn chunks_cover_consecutive_indexes() {
         let mut expected = (0, 0);
         for index in 0..100_000 {
-            assert_eq!(locate(index), expected, "{index}");
+            assert_eq!(chunk_and_index_of(index), expected, "{index}");
             expected.1 += 1;
-            if expected.1 == FIRST_CHUNK << expected.0 {
+            if expected.1 == FIRST_CHUNK_LEN << expected.0 {
                 expected = (expected.0 + 1, 0);
             }
         }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn partition_point_matches_slice_partition_point() {
-        let list = EntryList::default();
+        let list = AppendOnlyEntryList::default();
         let reference: Vec<u64> = (0..1000).map(|index| index * 2).collect();
         reference.iter().for_each(|entry| list.push(*entry));
         for target in 0..2100 {
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn concurrent_reader_sees_only_fully_written_entries() {
-        let list = EntryList::default();
+        let list = AppendOnlyEntryList::default();
         std::thread::scope(|scope| {
             scope.spawn(|| (0..200_000).for_each(|index| list.push(index + 1)));
             scope.spawn(|| {

@@ -3,12 +3,12 @@
 use std::io;
 
 use super::end::SegmentEnd;
-use super::headers::ignore_damage;
+use super::headers::treat_corruption_as_none;
 use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::OffsetIndex;
-use super::reader::{SegmentReader, follows};
-use super::scan::{ScanOffsets, has_batch_after, has_nonzero_header, scan_valid_prefix};
+use super::reader::{SegmentReader, has_expected_base_offset};
+use super::scan::{ExpectedOffsets, has_nonzero_header, has_valid_batch_after_damage, scan_valid_prefix};
 use super::segment::{Segment, SegmentContext};
 use crate::sync::Arc;
 use crate::sys::{FollowedFile, OpenMode, SyncPoint, is_sync_denied};
@@ -23,11 +23,11 @@ pub(crate) struct SegmentFollower {
     file: FollowedFile,
     indexer: Indexer,
     /// The end of the indexed batches. It can be ahead of the visible end if an error occurred after indexing.
-    indexed: SegmentEnd,
+    indexed_end: SegmentEnd,
     /// Whether the file's directory entry is known to be durable.
-    entry_synced: bool,
+    is_dir_entry_synced: bool,
     /// The offset below which the owning process has made the records durable.
-    durable_below: Offset,
+    durable_offset: Offset,
     /// The boundary up to which the owning process has synced the file. An invalid batch before it is corrupt, not
     /// merely incomplete.
     durable_end: Option<SegmentEnd>,
@@ -35,8 +35,8 @@ pub(crate) struct SegmentFollower {
 
 impl SegmentFollower {
     /// Starts following a segment that can grow to `capacity` bytes, with no batches visible yet. The owning process
-    /// has made the records below `durable_below` durable.
-    pub(crate) fn new(context: SegmentContext, capacity: FilePos, durable_below: Offset) -> io::Result<Self> {
+    /// has made the records below `durable_offset` durable.
+    pub(crate) fn new(context: SegmentContext, capacity: FilePos, durable_offset: Offset) -> io::Result<Self> {
         let file = FollowedFile::open(
             &*context.disk,
             &context.path(SegmentFile::Log),
@@ -48,8 +48,9 @@ impl SegmentFollower {
         let mut segment = Segment::open(context.clone(), end);
         let files = segment.files.get_mut();
         let indexes = Some(Arc::<Indexes>::default());
-        let reader = Arc::new(SegmentReader::new(context, files.readers(), Arc::clone(file.bytes()), end, indexes));
-        files.followed = true;
+        let reader =
+            Arc::new(SegmentReader::new(context, files.reader_token(), Arc::clone(file.bytes()), end, indexes));
+        files.is_written_by_other_process = true;
         segment.reader.store(Some(Arc::clone(&reader)));
         let segment = Arc::new(segment);
         Ok(SegmentFollower {
@@ -57,9 +58,9 @@ impl SegmentFollower {
             reader,
             file,
             indexer,
-            indexed: end,
-            entry_synced: false,
-            durable_below,
+            indexed_end: end,
+            is_dir_entry_synced: false,
+            durable_offset,
             durable_end: None,
         })
     }
@@ -82,56 +83,64 @@ impl SegmentFollower {
 
     /// Returns whether the batch after the known end is corrupt. An invalid batch that is followed by valid ones cannot
     /// be a write in progress.
-    pub(crate) fn ends_in_damage(&mut self, durable: bool) -> io::Result<bool> {
-        let (end, base, file) = (self.segment.written(), self.segment.base(), self.file.file());
+    pub(crate) fn ends_in_corrupt_batch(&mut self, durable: bool) -> io::Result<bool> {
+        let (end, base, file) = (self.segment.written_end(), self.segment.base(), self.file.file());
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
         if len <= end.file_pos
             || !has_nonzero_header(file, end.file_pos)?
-            || !has_batch_after(file, end.file_pos..len, base, end.offset)?
+            || !has_valid_batch_after_damage(file, end.file_pos..len, base, end.offset)?
         {
             return Ok(false);
         }
-        self.catch_up(durable)?; // the batch may have been completed meanwhile
-        Ok(self.segment.written().file_pos == end.file_pos)
+        self.catch_up_with_writer(durable)?; // the batch may have been completed meanwhile
+        Ok(self.segment.written_end().file_pos == end.file_pos)
     }
 
-    /// Makes the complete batches that the other process has appended visible. If `durable` is set, syncs them first.
-    pub(crate) fn catch_up(&mut self, durable: bool) -> io::Result<()> {
-        let (from, context) = (self.segment.written(), &self.segment.context);
+    /// Makes the complete batches that the other process has appended visible. If `sync_first` is set, syncs them first.
+    pub(crate) fn catch_up_with_writer(&mut self, sync_first: bool) -> io::Result<()> {
+        let (from, context) = (self.segment.written_end(), &self.segment.context);
         let file = self.file.file();
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
         let durable_end = self.durable_end.filter(|end| from.file_pos < end.file_pos && end.file_pos <= len);
         if len <= from.file_pos || (durable_end.is_none() && !has_nonzero_header(file, from.file_pos)?) {
             return Ok(());
         }
-        let offsets = ScanOffsets { base: context.base, from: from.offset, gaps_below: context.gaps_below };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: context.base,
+            first_batch_offset: from.offset,
+            offset_gaps_allowed_below: context.offset_gaps_allowed_below,
+        };
         let mut scanned = scan_valid_prefix(file, from.file_pos..len, offsets, |_, _| {})?;
         if let Some(end) =
             durable_end.filter(|end| scanned.valid_end < end.file_pos && scanned.next_offset < end.offset)
         {
             // Expose the corrupt batches as the owning process does: reading them fails.
-            scanned =
-                scan_valid_prefix(file, end.file_pos..len, ScanOffsets { from: end.offset, ..offsets }, |_, _| {})?;
+            scanned = scan_valid_prefix(
+                file,
+                end.file_pos..len,
+                ExpectedOffsets { first_batch_offset: end.offset, ..offsets },
+                |_, _| {},
+            )?;
         }
         if scanned.valid_end == from.file_pos {
             return Ok(());
         }
-        if durable {
+        if sync_first {
             match self.file.sync(&*context.disk) {
-                Err(error) if is_sync_denied(&error) && scanned.next_offset <= self.durable_below => {}
+                Err(error) if is_sync_denied(&error) && scanned.next_offset <= self.durable_offset => {}
                 synced => synced?,
             }
-            if !self.entry_synced {
+            if !self.is_dir_entry_synced {
                 context.disk.sync_dir(&context.dir, SyncPoint::FollowedSegmentName)?;
-                self.entry_synced = true;
+                self.is_dir_entry_synced = true;
             }
         }
-        self.file.publish(scanned.valid_end)?;
+        self.file.publish_up_to(scanned.valid_end)?;
         let end = SegmentEnd { offset: scanned.next_offset, file_pos: scanned.valid_end };
         // Do this last, so that an earlier error leaves no partial state. If indexing fails, the next call resumes it.
         self.index_up_to(end)?;
-        self.segment.written.raise(self.segment.base(), end);
-        self.segment.advance_visible(end);
+        self.segment.written_end.advance_to(self.segment.base(), end);
+        self.segment.advance_visible_end(end);
         Ok(())
     }
 
@@ -139,19 +148,22 @@ impl SegmentFollower {
     fn index_up_to(&mut self, end: SegmentEnd) -> io::Result<()> {
         let context = &self.segment.context;
         let (indexes, mut headers) = (self.reader.indexes()?, self.reader.headers(end));
-        while self.indexed.file_pos < end.file_pos {
-            let SegmentEnd { offset, file_pos } = self.indexed;
-            let batch = ignore_damage(headers.at(file_pos))?;
-            if let Some(batch) =
-                batch.filter(|batch| follows(batch, offset, context.gaps_below) && batch.next_offset() <= end.offset)
-            {
+        while self.indexed_end.file_pos < end.file_pos {
+            let SegmentEnd { offset, file_pos } = self.indexed_end;
+            let batch = treat_corruption_as_none(headers.header_at(file_pos))?;
+            if let Some(batch) = batch.filter(|batch| {
+                has_expected_base_offset(batch, offset, context.offset_gaps_allowed_below)
+                    && batch.next_offset() <= end.offset
+            }) {
                 self.indexer.index_batch(context.base, file_pos, batch, indexes);
-                self.indexed = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
+                self.indexed_end =
+                    SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
                 continue;
             }
-            let stored = stored_index(context, end.file_pos).and_then(|index| index.entry_from(file_pos + 1));
+            let stored =
+                load_offset_index(context, end.file_pos).and_then(|index| index.entry_at_or_after(file_pos + 1));
             let indexed = match stored {
-                Some(entry) => ignore_damage(headers.at(entry.file_pos))?
+                Some(entry) => treat_corruption_as_none(headers.header_at(entry.file_pos))?
                     .filter(|batch| {
                         batch.last_offset() == context.base.saturating_add(Offset::from(entry.relative_offset))
                     })
@@ -159,7 +171,7 @@ impl SegmentFollower {
                 None => None,
             };
             let known = indexed.into_iter().chain(self.durable_end);
-            self.indexed =
+            self.indexed_end =
                 known.filter(|known| file_pos < known.file_pos).min_by_key(|known| known.file_pos).unwrap_or(end);
             // Lookups cannot scan across the corruption, so the next batch needs an index entry.
             self.indexer.add_time_entry(indexes);
@@ -170,7 +182,7 @@ impl SegmentFollower {
 }
 
 /// Reads the owning process's offset index, if it is valid for a segment of `len` bytes.
-fn stored_index(context: &SegmentContext, len: FilePos) -> Option<OffsetIndex> {
+fn load_offset_index(context: &SegmentContext, len: FilePos) -> Option<OffsetIndex> {
     let file = context.disk.open(&context.path(SegmentFile::OffsetIndex), OpenMode::Read).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?.min(u64::from(len))).ok()?];
     let read = file.read_at(&mut bytes, 0).ok()?;

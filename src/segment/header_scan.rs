@@ -4,10 +4,10 @@
 use std::io;
 
 use super::end::SegmentEnd;
-use super::headers::{HeaderReader, ignore_damage};
-use super::index_files::{IndexFiles, last_indexed};
+use super::headers::{HeaderReader, treat_corruption_as_none};
+use super::index_files::{IndexFiles, resume_from_last_indexed_batch};
 use super::indexes::{Indexer, Indexes};
-use super::reader::follows;
+use super::reader::has_expected_base_offset;
 use super::segment::SegmentContext;
 use crate::record::BatchHeader;
 use crate::sync::Arc;
@@ -19,12 +19,12 @@ use crate::types::{FilePos, ReadMode};
 #[derive(Debug)]
 pub(crate) struct HeaderScan {
     /// The boundary before the last batch.
-    pub(crate) last: SegmentEnd,
+    pub(crate) last_batch_start: SegmentEnd,
     indexer: Indexer,
     indexes: Indexes,
     /// How much of the indexes has been written to the index files, or `None` if the in-memory indexes are not a
     /// continuation of those files.
-    files: Option<IndexFiles>,
+    index_files: Option<IndexFiles>,
 }
 
 /// Scans the batch headers in `file` up to byte `len`. Starts at `from`, or at the last indexed batch if that is later.
@@ -37,7 +37,8 @@ pub(crate) fn scan_headers(
 ) -> io::Result<HeaderScan> {
     let bytes = FileBytes::with_fixed_len(ReadMode::Pread, Arc::clone(file), len)?;
     let mut headers = HeaderReader::new(&bytes, SegmentEnd { offset: from.offset, file_pos: len });
-    let indexed = last_indexed(context, &mut headers, len)?.filter(|(indexed, ..)| from.file_pos <= indexed.file_pos);
+    let indexed = resume_from_last_indexed_batch(context, &mut headers, len)?
+        .filter(|(indexed, ..)| from.file_pos <= indexed.file_pos);
     let (mut next, indexer, indexes, files) = match indexed {
         Some((indexed, indexer, indexes, files)) => (indexed, indexer, indexes, Some(files)),
         None => {
@@ -45,17 +46,17 @@ pub(crate) fn scan_headers(
             (from, Indexer::new(context.index_interval), Indexes::default(), files)
         }
     };
-    let mut result = HeaderScan { last: next, indexer, indexes, files };
+    let mut result = HeaderScan { last_batch_start: next, indexer, indexes, index_files: files };
     let mut last: Option<BatchHeader> = None;
-    while let Some(batch) = ignore_damage(headers.at(next.file_pos))? {
-        if !follows(batch, next.offset, context.gaps_below) {
+    while let Some(batch) = treat_corruption_as_none(headers.header_at(next.file_pos))? {
+        if !has_expected_base_offset(batch, next.offset, context.offset_gaps_allowed_below) {
             break;
         }
         let end = SegmentEnd { offset: batch.next_offset(), file_pos: next.file_pos + batch.size() as FilePos };
         if let Some(batch) = last.replace(*batch) {
-            result.index_batch(context, result.last.file_pos, &batch);
+            result.index_batch(context, result.last_batch_start.file_pos, &batch);
         }
-        result.last = next;
+        result.last_batch_start = next;
         next = end;
     }
     Ok(result)
@@ -69,7 +70,7 @@ impl HeaderScan {
 
     /// Updates the index files if the segment, which has `len` bytes, has grown enough to make that worthwhile.
     pub(crate) fn write_indexes(mut self, context: &SegmentContext, len: FilePos) {
-        if let Some(files) = self.files.as_mut().filter(|files| files.are_due(len)) {
+        if let Some(files) = self.index_files.as_mut().filter(|files| files.is_write_due(len)) {
             self.indexer.add_time_entry(&self.indexes);
             files.write(context, &self.indexes, len);
         }

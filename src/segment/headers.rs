@@ -26,21 +26,21 @@ enum HeaderSource<'a> {
 #[derive(Debug)]
 struct HeaderBuffer<'a> {
     file: &'a FileBytes,
-    from: FilePos,
+    start_position: FilePos,
     bytes: Vec<u8>,
     /// Size of the last read in bytes.
-    len: FilePos,
+    last_read_len: FilePos,
 }
 
 /// Size of the first read: the default distance between two index entries.
-const WINDOW_MIN: FilePos = 4096;
+const READ_WINDOW_BYTES_MIN: FilePos = 4096;
 
 /// Maximum size of a read during a long sequential scan.
-const WINDOW_MAX: FilePos = 64 * 1024;
+const READ_WINDOW_BYTES_MAX: FilePos = 64 * 1024;
 
 /// Corruption in a `.log` file, with its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DamageAt {
+pub(crate) struct LocatedCorruption {
     /// The position at which the invalid batch starts.
     pub(crate) file_pos: FilePos,
     /// The format violation.
@@ -54,7 +54,7 @@ pub(crate) enum ReadFailure {
     /// The read failed.
     Io(io::Error),
     /// The bytes differ from what was written.
-    Damage(DamageAt),
+    Damage(LocatedCorruption),
 }
 
 impl From<io::Error> for ReadFailure {
@@ -63,14 +63,14 @@ impl From<io::Error> for ReadFailure {
     }
 }
 
-impl From<DamageAt> for ReadFailure {
-    fn from(damage: DamageAt) -> Self {
+impl From<LocatedCorruption> for ReadFailure {
+    fn from(damage: LocatedCorruption) -> Self {
         ReadFailure::Damage(damage)
     }
 }
 
 /// Converts corruption into `Ok(None)`, for callers that treat it as the end of the data. I/O errors are passed on.
-pub(super) fn ignore_damage<T>(result: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
+pub(super) fn treat_corruption_as_none<T>(result: Result<Option<T>, ReadFailure>) -> io::Result<Option<T>> {
     match result {
         Ok(result) => Ok(result),
         Err(ReadFailure::Damage(_)) => Ok(None),
@@ -86,7 +86,7 @@ impl<'a> HeaderReader<'a> {
         let source = if bytes.is_mapped() {
             HeaderSource::Mapped(bytes.mapped(0..end).unwrap_or_default())
         } else {
-            HeaderSource::Read(HeaderBuffer { file: bytes, from: 0, bytes: Vec::new(), len: 0 })
+            HeaderSource::Read(HeaderBuffer { file: bytes, start_position: 0, bytes: Vec::new(), last_read_len: 0 })
         };
         HeaderReader { source, end }
     }
@@ -111,40 +111,41 @@ impl<'a> HeaderReader<'a> {
 
     /// Returns the header of the batch at `file_pos`, or `None` at the end. Does not verify the CRC.
     #[inline]
-    pub(crate) fn at(&mut self, file_pos: FilePos) -> Result<Option<&BatchHeader>, ReadFailure> {
+    pub(crate) fn header_at(&mut self, file_pos: FilePos) -> Result<Option<&BatchHeader>, ReadFailure> {
         if file_pos >= self.end {
             return Ok(None);
         }
         let bytes = match &mut self.source {
             HeaderSource::Mapped(bytes) => bytes.get(file_pos as usize..).unwrap_or_default(),
-            HeaderSource::Read(window) => window.at(file_pos, self.end)?,
+            HeaderSource::Read(window) => window.bytes_at(file_pos, self.end)?,
         };
-        match BatchHeader::first(bytes, (self.end - file_pos) as usize) {
+        match BatchHeader::parse_first(bytes, (self.end - file_pos) as usize) {
             Ok(Some(header)) => Ok(Some(header)),
             // `end` is a batch boundary, so a batch that extends beyond it has a corrupt size field.
-            Ok(None) => Err(DamageAt { file_pos, malformed: Malformed::SizeBeyondEnd }.into()),
-            Err(malformed) => Err(DamageAt { file_pos, malformed }.into()),
+            Ok(None) => Err(LocatedCorruption { file_pos, malformed: Malformed::SizeBeyondEnd }.into()),
+            Err(malformed) => Err(LocatedCorruption { file_pos, malformed }.into()),
         }
     }
 }
 
 impl HeaderBuffer<'_> {
     /// Returns the bytes from `file_pos` onward: at least a full header, if that many exist before `end`.
-    fn at(&mut self, file_pos: FilePos, end: FilePos) -> io::Result<&[u8]> {
+    fn bytes_at(&mut self, file_pos: FilePos, end: FilePos) -> io::Result<&[u8]> {
         let needed_end = end.min(file_pos.saturating_add(HEADER_LEN as FilePos));
-        let window_end = self.from + self.bytes.len() as FilePos;
-        if file_pos < self.from || window_end < needed_end {
+        let window_end = self.start_position + self.bytes.len() as FilePos;
+        if file_pos < self.start_position || window_end < needed_end {
             // If the header starts within or right after the window, the batches are small and more will follow, so
             // read more.
-            let is_sequential = self.from <= file_pos && file_pos <= window_end && self.len > 0;
-            self.len = if is_sequential { (self.len * 2).min(WINDOW_MAX) } else { WINDOW_MIN };
-            self.file.read(&mut self.bytes, file_pos..end.min(file_pos.saturating_add(self.len))).inspect_err(
-                |_| {
+            let is_sequential = self.start_position <= file_pos && file_pos <= window_end && self.last_read_len > 0;
+            self.last_read_len =
+                if is_sequential { (self.last_read_len * 2).min(READ_WINDOW_BYTES_MAX) } else { READ_WINDOW_BYTES_MIN };
+            self.file
+                .read(&mut self.bytes, file_pos..end.min(file_pos.saturating_add(self.last_read_len)))
+                .inspect_err(|_| {
                     self.bytes.clear(); // the buffer's content is now invalid
-                },
-            )?;
-            self.from = file_pos;
+                })?;
+            self.start_position = file_pos;
         }
-        Ok(self.bytes.get((file_pos - self.from) as usize..).unwrap_or_default())
+        Ok(self.bytes.get((file_pos - self.start_position) as usize..).unwrap_or_default())
     }
 }

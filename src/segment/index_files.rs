@@ -8,11 +8,11 @@ use std::io;
 use std::path::Path;
 
 use super::end::SegmentEnd;
-use super::headers::{HeaderReader, ignore_damage};
+use super::headers::{HeaderReader, treat_corruption_as_none};
 use super::indexes::{Indexer, Indexes};
 use super::names::{SegmentFile, segment_path};
 use super::offset_index::{self, OffsetIndex};
-use super::reader::follows;
+use super::reader::has_expected_base_offset;
 use super::segment::SegmentContext;
 use super::time_check::BatchSpan;
 use super::time_index::{self, TimeIndex};
@@ -27,14 +27,14 @@ pub(super) struct IndexFiles {
     in_files: EntryCounts,
     in_memory: EntryCounts,
     /// The segment size in bytes at which the next write is due.
-    due: FilePos,
+    next_write_segment_len: FilePos,
 }
 
 /// The number of entries in the offset index and in the time index.
 #[derive(Clone, Copy, Debug, Default)]
 struct EntryCounts {
-    offsets: usize,
-    times: usize,
+    offset_index: usize,
+    time_index: usize,
 }
 
 /// Bytes of batches between two writes of the index files.
@@ -42,20 +42,24 @@ const WRITE_INTERVAL_BYTES: FilePos = 16 << 20;
 
 /// Number of entries read from the end of an index file. With the default `index.interval.bytes` they cover
 /// [`WRITE_INTERVAL_BYTES`].
-const TAIL_ENTRIES: usize = 4096;
+const TAIL_ENTRIES_TO_READ: usize = 4096;
 
 impl Default for IndexFiles {
     /// Assumes nothing about the files, so the first write recreates them.
     fn default() -> Self {
-        IndexFiles { in_files: EntryCounts::default(), in_memory: EntryCounts::default(), due: WRITE_INTERVAL_BYTES }
+        IndexFiles {
+            in_files: EntryCounts::default(),
+            in_memory: EntryCounts::default(),
+            next_write_segment_len: WRITE_INTERVAL_BYTES,
+        }
     }
 }
 
 impl IndexFiles {
     /// Returns whether the files should be updated, given that the segment has `len` bytes.
     #[inline]
-    pub(super) fn are_due(&self, len: FilePos) -> bool {
-        self.due <= len
+    pub(super) fn is_write_due(&self, len: FilePos) -> bool {
+        self.next_write_segment_len <= len
     }
 
     /// Appends the entries of `indexes` that the files lack. The segment has `len` bytes. Errors are ignored because
@@ -63,28 +67,32 @@ impl IndexFiles {
     #[cold]
     pub(super) fn write(&mut self, context: &SegmentContext, indexes: &Indexes, len: FilePos) {
         let IndexFiles { in_files, in_memory, .. } = std::mem::take(self);
-        let now = EntryCounts { offsets: indexes.offsets.len(), times: indexes.times.len() };
-        if append(context, indexes, in_memory, in_files).is_ok() {
+        let now = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
+        if append_missing_entries(context, indexes, in_memory, in_files).is_ok() {
             let add = |in_files, in_memory, now| in_files + (now - in_memory);
             self.in_files = EntryCounts {
-                offsets: add(in_files.offsets, in_memory.offsets, now.offsets),
-                times: add(in_files.times, in_memory.times, now.times),
+                offset_index: add(in_files.offset_index, in_memory.offset_index, now.offset_index),
+                time_index: add(in_files.time_index, in_memory.time_index, now.time_index),
             };
             self.in_memory = now;
         }
-        self.due = len.saturating_add(WRITE_INTERVAL_BYTES);
+        self.next_write_segment_len = len.saturating_add(WRITE_INTERVAL_BYTES);
     }
 }
 
-fn append(
+fn append_missing_entries(
     context: &SegmentContext,
     indexes: &Indexes,
     in_memory: EntryCounts,
     in_files: EntryCounts,
 ) -> io::Result<()> {
     // Write the time index first, so that it always covers every entry of the offset index.
-    let times = (indexes.times.bytes_from(in_memory.times), in_files.times * time_index::ENTRY_LEN);
-    let offsets = (indexes.offsets.bytes_from(in_memory.offsets), in_files.offsets * offset_index::ENTRY_LEN);
+    let times =
+        (indexes.times.serialize_entries_from(in_memory.time_index), in_files.time_index * time_index::ENTRY_LEN);
+    let offsets = (
+        indexes.offsets.serialize_entries_from(in_memory.offset_index),
+        in_files.offset_index * offset_index::ENTRY_LEN,
+    );
     for (file, (bytes, position)) in [(SegmentFile::TimeIndex, times), (SegmentFile::OffsetIndex, offsets)] {
         let mode = if position == 0 { OpenMode::Create } else { OpenMode::Write };
         context.disk.open(&context.path(file), mode)?.write_at(&bytes, position as u64)?;
@@ -94,12 +102,12 @@ fn append(
 
 /// Finds the last batch listed in the index files of a `.log` file of `len` bytes. Returns the boundary before that
 /// batch and the state needed to continue indexing, or `None` if the files are missing or do not match the log.
-pub(super) fn last_indexed(
+pub(super) fn resume_from_last_indexed_batch(
     context: &SegmentContext,
     headers: &mut HeaderReader<'_>,
     len: FilePos,
 ) -> io::Result<Option<(SegmentEnd, Indexer, Indexes, IndexFiles)>> {
-    let tail = |file, entry_len| read_tail(&*context.disk, &context.path(file), entry_len, TAIL_ENTRIES);
+    let tail = |file, entry_len| read_tail(&*context.disk, &context.path(file), entry_len, TAIL_ENTRIES_TO_READ);
     let tails = tail(SegmentFile::OffsetIndex, offset_index::ENTRY_LEN)
         .zip(tail(SegmentFile::TimeIndex, time_index::ENTRY_LEN));
     let Some(((offsets, offsets_before), (times, times_before))) = tails else { return Ok(None) };
@@ -117,18 +125,26 @@ pub(super) fn last_indexed(
         None if offsets_before == 0 => 0,
         None => return Ok(None),
     };
-    let span = BatchSpan { from, through: last.relative_offset };
-    if !span.has_maximum(largest, context.base, headers)? {
+    let span = BatchSpan { start_position: from, last_relative_offset: last.relative_offset };
+    if !span.max_timestamp_matches_entry(largest, context.base, headers)? {
         return Ok(None);
     }
-    let found = ignore_damage(headers.at(last.file_pos))?;
+    let found = treat_corruption_as_none(headers.header_at(last.file_pos))?;
     let indexed_offset = context.base.saturating_add(Offset::from(last.relative_offset));
     let Some(batch) = found.filter(|batch| batch.last_offset() == indexed_offset) else { return Ok(None) };
     let from = SegmentEnd { offset: batch.base_offset(), file_pos: last.file_pos };
     let indexer = Indexer::resume(context.index_interval, &indexes, last.file_pos);
-    let in_memory = EntryCounts { offsets: indexes.offsets.len(), times: indexes.times.len() };
-    let in_files = EntryCounts { offsets: offsets_before + in_memory.offsets, times: times_before + in_memory.times };
-    Ok(Some((from, indexer, indexes, IndexFiles { in_files, in_memory, due: last.file_pos.saturating_add(1) })))
+    let in_memory = EntryCounts { offset_index: indexes.offsets.len(), time_index: indexes.times.len() };
+    let in_files = EntryCounts {
+        offset_index: offsets_before + in_memory.offset_index,
+        time_index: times_before + in_memory.time_index,
+    };
+    Ok(Some((
+        from,
+        indexer,
+        indexes,
+        IndexFiles { in_files, in_memory, next_write_segment_len: last.file_pos.saturating_add(1) },
+    )))
 }
 
 /// Returns the offset after the last batch of the segment at `base`, or `None` if its headers are corrupt. Reads only the
@@ -141,13 +157,13 @@ pub(crate) fn end_offset(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Resul
     let tail = read_tail(disk, &segment_path(dir, base, SegmentFile::OffsetIndex), offset_index::ENTRY_LEN, 1);
     let mut end = SegmentEnd { offset: base, file_pos: 0 };
     if let Some(entry) = tail.and_then(|(tail, _)| OffsetIndex::from_bytes(&tail, len)?.last())
-        && let Some(batch) = ignore_damage(headers.at(entry.file_pos))?
+        && let Some(batch) = treat_corruption_as_none(headers.header_at(entry.file_pos))?
         && batch.last_offset() == base.saturating_add(Offset::from(entry.relative_offset))
     {
         end = SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos };
     }
-    while let Some(batch) = ignore_damage(headers.at(end.file_pos))?
-        && follows(batch, end.offset, Offset::MAX)
+    while let Some(batch) = treat_corruption_as_none(headers.header_at(end.file_pos))?
+        && has_expected_base_offset(batch, end.offset, Offset::MAX)
     {
         end = SegmentEnd { offset: batch.next_offset(), file_pos: end.file_pos + batch.size() as FilePos };
     }

@@ -16,26 +16,30 @@ pub(crate) struct Indexes {
 #[derive(Debug)]
 pub(crate) struct Indexer {
     /// The value of `index.interval.bytes`: the bytes of batches between two index entries.
-    interval: u32,
+    index_interval_bytes: u32,
     /// Bytes since the start of the last indexed batch, or since the start of the file.
-    bytes_since: u64,
+    bytes_since_last_entry: u64,
     /// The segment's largest timestamp so far, and the relative last offset of the first batch that has it.
-    largest: (Timestamp, u32),
+    max_timestamp_and_offset: (Timestamp, u32),
 }
 
 impl Indexer {
     /// Creates the indexer of an empty segment.
     pub(crate) fn new(interval: u32) -> Self {
-        Indexer { interval, bytes_since: 0, largest: (NO_TIMESTAMP, 0) }
+        Indexer {
+            index_interval_bytes: interval,
+            bytes_since_last_entry: 0,
+            max_timestamp_and_offset: (NO_TIMESTAMP, 0),
+        }
     }
 
     /// Creates an indexer that continues `indexes`, for a segment of `len` bytes.
     pub(crate) fn resume(interval: u32, indexes: &Indexes, len: FilePos) -> Self {
         let last_indexed = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
         Indexer {
-            interval,
-            bytes_since: u64::from(len.saturating_sub(last_indexed)),
-            largest: indexes.times.last().unwrap_or((NO_TIMESTAMP, 0)),
+            index_interval_bytes: interval,
+            bytes_since_last_entry: u64::from(len.saturating_sub(last_indexed)),
+            max_timestamp_and_offset: indexes.times.last().unwrap_or((NO_TIMESTAMP, 0)),
         }
     }
 
@@ -47,33 +51,33 @@ impl Indexer {
     pub(crate) fn index_batch(&mut self, base: Offset, file_pos: FilePos, batch: &BatchHeader, indexes: &Indexes) {
         let relative = relative_last_offset(base, batch);
         self.update_largest_timestamp(base, batch);
-        if self.bytes_since > u64::from(self.interval) {
+        if self.bytes_since_last_entry > u64::from(self.index_interval_bytes) {
             // Add the time entry first: readers load the offset index first, and must then find a time index that is at
             // least as recent.
             self.add_time_entry(indexes);
             indexes.offsets.push(relative, file_pos);
-            self.bytes_since = 0;
+            self.bytes_since_last_entry = 0;
         }
-        self.bytes_since += batch.size() as u64;
+        self.bytes_since_last_entry += batch.size() as u64;
     }
 
     /// Updates the largest timestamp with that of `batch`.
     pub(super) fn update_largest_timestamp(&mut self, base: Offset, batch: &BatchHeader) {
-        if batch.max_timestamp() > self.largest.0 {
-            self.largest = (batch.max_timestamp(), relative_last_offset(base, batch));
+        if batch.max_timestamp() > self.max_timestamp_and_offset.0 {
+            self.max_timestamp_and_offset = (batch.max_timestamp(), relative_last_offset(base, batch));
         }
     }
 
     /// Returns the largest timestamp so far, if any, and the relative last offset of the first batch that has it.
-    pub(super) fn largest(&self) -> Option<(Timestamp, u32)> {
-        Some(self.largest).filter(|(timestamp, _)| NO_TIMESTAMP < *timestamp)
+    pub(super) fn max_timestamp_and_offset(&self) -> Option<(Timestamp, u32)> {
+        Some(self.max_timestamp_and_offset).filter(|(timestamp, _)| NO_TIMESTAMP < *timestamp)
     }
 
     /// Adds a time index entry for the largest timestamp so far, unless it exists. Every sealed segment ends with such
     /// an entry.
     pub(crate) fn add_time_entry(&self, indexes: &Indexes) {
-        if self.largest.0 > NO_TIMESTAMP {
-            indexes.times.push(self.largest.0, self.largest.1);
+        if self.max_timestamp_and_offset.0 > NO_TIMESTAMP {
+            indexes.times.push(self.max_timestamp_and_offset.0, self.max_timestamp_and_offset.1);
         }
     }
 }
@@ -99,7 +103,7 @@ mod tests {
             builder.push(*timestamp, None, Some(&[0; 39]), std::iter::empty());
             let bytes = builder.finish(Compression::None, None).unwrap();
             assign_offsets(bytes, offset as Offset, 0);
-            let batch = Batch::first(bytes).unwrap().unwrap();
+            let batch = Batch::parse_first(bytes).unwrap().unwrap();
             size = batch.size() as FilePos;
             indexer.index_batch(0, file_pos, &batch, &indexes);
             file_pos += size;

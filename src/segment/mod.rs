@@ -51,14 +51,14 @@ mod time_index;
 pub(crate) use end::SegmentEnd;
 pub(crate) use follower::SegmentFollower;
 pub(crate) use header_scan::{HeaderScan, scan_headers};
-pub(crate) use headers::{DamageAt, ReadFailure};
+pub(crate) use headers::{LocatedCorruption, ReadFailure};
 pub(crate) use index_files::end_offset;
 pub(crate) use indexes::{Indexer, Indexes};
-pub(crate) use names::{CLEANED, SWAP, SegmentFile, segment_path, with_suffix};
-pub(crate) use reader::{ReaderToken, SegmentReader, bad_offsets, follows};
+pub(crate) use names::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
+pub(crate) use reader::{ReaderLivenessToken, SegmentReader, bad_offsets_error, has_expected_base_offset};
 pub(crate) use replacement::ReplacementSegment;
 pub(crate) use scan::{
-    Damage, MAPPED_APPEND_MAX, ScanOffsets, ScanResult, data_end, find_batch_after, has_batch_after,
-    has_nonzero_header, scan, scan_until, scan_valid_prefix,
+    Damage, ExpectedOffsets, MAPPED_APPEND_BYTES_MAX, ScanResult, find_valid_batch_after_damage, has_nonzero_header,
+    has_valid_batch_after_damage, nonzero_data_end, scan, scan_until, scan_valid_prefix,
 };
 pub(crate) use segment::{AppendOptions, Segment, SegmentContext, SegmentWriter};

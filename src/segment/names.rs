@@ -25,7 +25,7 @@ impl SegmentFile {
     }
 
     /// Returns the base offset if `name` is exactly the name of a segment file of this kind.
-    pub(crate) fn base_of(self, name: &str) -> Option<Offset> {
+    pub(crate) fn parse_base_offset(self, name: &str) -> Option<Offset> {
         let stem = name.strip_suffix(self.extension())?.strip_suffix('.')?;
         if stem.len() != 20 || !stem.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
@@ -35,10 +35,10 @@ impl SegmentFile {
 }
 
 /// Suffix of a replacement segment that is still being written.
-pub(crate) const CLEANED: &str = ".cleaned";
+pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
 
 /// Suffix of a complete replacement segment, which supersedes the old segments even if they still exist.
-pub(crate) const SWAP: &str = ".swap";
+pub(crate) const SWAP_SUFFIX: &str = ".swap";
 
 /// Returns `path` with `suffix` appended after its extension.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -61,8 +61,8 @@ mod tests {
         for base in [0, 1, 4711, Offset::MAX] {
             let path = segment_path(Path::new("t-0"), base, SegmentFile::TimeIndex);
             let name = path.file_name().unwrap().to_str().unwrap();
-            assert_eq!(SegmentFile::TimeIndex.base_of(name), Some(base));
-            assert_eq!(SegmentFile::OffsetIndex.base_of(name), None);
+            assert_eq!(SegmentFile::TimeIndex.parse_base_offset(name), Some(base));
+            assert_eq!(SegmentFile::OffsetIndex.parse_base_offset(name), None);
         }
         assert_eq!(segment_path(Path::new("d"), 42, SegmentFile::Log), Path::new("d/00000000000000000042.log"));
     }
@@ -79,7 +79,7 @@ mod tests {
             "00000000000000000000log",
             ".log",
         ] {
-            assert_eq!(SegmentFile::Log.base_of(name), None, "{name}");
+            assert_eq!(SegmentFile::Log.parse_base_offset(name), None, "{name}");
         }
     }
 }

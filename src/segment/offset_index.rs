@@ -1,6 +1,6 @@
 //! The offset index, which maps offsets to positions in the `.log` file.
 
-use super::entry_list::EntryList;
+use super::entry_list::AppendOnlyEntryList;
 use crate::types::FilePos;
 
 /// Size of an entry in the file, as in Kafka's `OffsetIndex`.
@@ -20,7 +20,7 @@ pub(super) struct IndexEntry {
 /// In memory, an entry is one word with the offset in the high half, so that it is read and written atomically.
 #[derive(Debug, Default)]
 pub(super) struct OffsetIndex {
-    entries: EntryList,
+    entries: AppendOnlyEntryList,
 }
 
 impl OffsetIndex {
@@ -34,14 +34,14 @@ impl OffsetIndex {
 
     /// Returns the largest entry at or below `relative_offset`, from which a scan can start, and the entry after it.
     pub(super) fn lookup(&self, relative_offset: u32) -> (Option<IndexEntry>, Option<IndexEntry>) {
-        let guess = self.guess(relative_offset).unwrap_or(0);
+        let guess = self.interpolate_entry_index(relative_offset).unwrap_or(0);
         let found = self.entries.partition_point_near(guess, |entry| offset_of(entry) <= relative_offset);
-        (self.before(found), self.before(found + 1))
+        (self.entry_before_index(found), self.entry_before_index(found + 1))
     }
 
     /// Estimates the number of entries at or below an offset by linear interpolation. If records are of similar size, a
     /// search from this estimate touches few entries regardless of the index size.
-    fn guess(&self, relative_offset: u32) -> Option<usize> {
+    fn interpolate_entry_index(&self, relative_offset: u32) -> Option<usize> {
         let last_index = self.entries.len().checked_sub(1)?; // read once: the writer may add the first entry concurrently
         let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_index)?));
         let above_first = u64::from(relative_offset.checked_sub(first)?);
@@ -49,12 +49,14 @@ impl OffsetIndex {
     }
 
     /// Returns the last entry whose batch starts at or before `file_pos`.
-    pub(super) fn entry_before(&self, file_pos: FilePos) -> Option<IndexEntry> {
-        self.before(self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) <= file_pos))
+    pub(super) fn entry_at_or_before(&self, file_pos: FilePos) -> Option<IndexEntry> {
+        self.entry_before_index(
+            self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) <= file_pos),
+        )
     }
 
     /// Returns the first entry whose batch starts at or after `file_pos`.
-    pub(super) fn entry_from(&self, file_pos: FilePos) -> Option<IndexEntry> {
+    pub(super) fn entry_at_or_after(&self, file_pos: FilePos) -> Option<IndexEntry> {
         let before = self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) < file_pos);
         let entry = self.entries.get(before)?;
         Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
@@ -62,22 +64,22 @@ impl OffsetIndex {
 
     /// Returns the last entry.
     pub(super) fn last(&self) -> Option<IndexEntry> {
-        self.before(self.entries.len())
+        self.entry_before_index(self.entries.len())
     }
 
-    fn before(&self, index: usize) -> Option<IndexEntry> {
+    fn entry_before_index(&self, index: usize) -> Option<IndexEntry> {
         let entry = self.entries.get(index.checked_sub(1)?)?;
         Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
     }
 
     /// Serializes the index in its file format.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        self.bytes_from(0)
+        self.serialize_entries_from(0)
     }
 
-    /// Serializes the entries in the file format, skipping the first `known`.
-    pub(super) fn bytes_from(&self, known: usize) -> Vec<u8> {
-        self.entries.iter_from(known).flat_map(u64::to_be_bytes).collect()
+    /// Serializes the entries in the file format, skipping the first `skip_count`.
+    pub(super) fn serialize_entries_from(&self, skip_count: usize) -> Vec<u8> {
+        self.entries.iter_from(skip_count).flat_map(u64::to_be_bytes).collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -145,7 +147,7 @@ mod tests {
     #[test]
     fn entry_before_finds_last_batch_at_or_before_position() {
         let index = index_of(&[(9, 100), (19, 5000), (29, 9000)]);
-        let found = |pos| index.entry_before(pos).map_or(0, |entry| entry.file_pos);
+        let found = |pos| index.entry_at_or_before(pos).map_or(0, |entry| entry.file_pos);
         assert_eq!([0, 99, 100, 4999, 5000, 8999, 9000, 20_000].map(found), [0, 0, 100, 100, 5000, 5000, 9000, 9000]);
     }
 

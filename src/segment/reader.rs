@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 
 use super::end::SegmentEnd;
-use super::headers::{DamageAt, HeaderReader, ReadFailure, ignore_damage};
+use super::headers::{HeaderReader, LocatedCorruption, ReadFailure, treat_corruption_as_none};
 use super::indexes::{Indexer, Indexes};
 use super::names::SegmentFile;
 use super::offset_index::{IndexEntry, OffsetIndex};
@@ -32,18 +32,18 @@ pub(crate) struct SegmentReader {
     index_load_lock: Mutex<()>,
     /// Cached maximum timestamp of the first batch, which never changes.
     first_timestamp: OnceLock<Timestamp>,
-    _token: Arc<ReaderToken>,
+    _liveness_token: Arc<ReaderLivenessToken>,
 }
 
 /// Maps of at least this many bytes are unmapped on a background thread.
-const BACKGROUND_UNMAP_MIN: FilePos = 16 << 20;
+const BACKGROUND_UNMAP_BYTES_MIN: FilePos = 16 << 20;
 
 impl Drop for SegmentReader {
     fn drop(&mut self) {
-        if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_MIN {
+        if self.bytes.is_mapped() && self.bytes.capacity() >= BACKGROUND_UNMAP_BYTES_MIN {
             // Hand a clone of the map to the background thread. This reader drops its own reference right afterwards,
             // so the background thread normally drops the last one and does the slow unmapping.
-            self.context.open_files.drop_queue.defer(Arc::clone(&self.bytes));
+            self.context.open_files.drop_queue.defer_drop(Arc::clone(&self.bytes));
         }
     }
 }
@@ -51,13 +51,13 @@ impl Drop for SegmentReader {
 /// A token that exists as long as any reader of a segment does. A segment can have several readers, if one was evicted
 /// while slices of it were still held.
 #[derive(Debug)]
-pub(crate) struct ReaderToken;
+pub(crate) struct ReaderLivenessToken;
 
 impl SegmentReader {
     /// Creates a reader of `bytes`, which must cover the segment's `.log` file at least up to `end`.
     pub(super) fn new(
         context: SegmentContext,
-        readers: Arc<ReaderToken>,
+        readers: Arc<ReaderLivenessToken>,
         bytes: Arc<FileBytes>,
         end: SegmentEnd,
         indexes: Option<Arc<Indexes>>,
@@ -70,7 +70,7 @@ impl SegmentReader {
             indexes,
             index_load_lock: Mutex::new(()),
             first_timestamp: OnceLock::new(),
-            _token: readers,
+            _liveness_token: readers,
         }
     }
 
@@ -99,8 +99,8 @@ impl SegmentReader {
 
     /// Returns whether one byte in every `step` bytes of `range` is known to be in the page cache.
     #[cfg(feature = "server")]
-    pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
-        self.bytes.are_samples_cached(range, step)
+    pub(crate) fn are_sampled_pages_cached(&self, range: Range<FilePos>, step: usize) -> bool {
+        self.bytes.are_sampled_pages_cached(range, step)
     }
 
     /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully written.
@@ -121,39 +121,41 @@ impl SegmentReader {
     }
 
     /// Returns the bytes of the batch at `file_pos` with the given header. They are not validated; parse them with
-    /// [`Batch::first`].
+    /// [`Batch::parse_first`].
     pub(crate) fn batch_bytes(&self, file_pos: FilePos, header: &BatchHeader) -> io::Result<Cow<'_, [u8]>> {
         self.bytes(file_pos..file_pos.saturating_add(header.size() as FilePos))
     }
 
-    /// Like [`find`](SegmentReader::find), but also returns whether an index entry confirmed the batch's last offset.
+    /// Like [`find_batch`](SegmentReader::find_batch), but also returns whether an index entry confirmed the batch's last offset.
     #[inline]
-    pub(crate) fn find_with_index_check(
+    pub(crate) fn find_batch_with_index_check(
         &self,
         offset: Offset,
         end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader, bool)>, ReadFailure> {
         let index = &self.indexes()?.offsets;
-        let (below, above) = index.lookup(self.relative(offset));
+        let (below, above) = index.lookup(self.to_relative_offset(offset));
         self.prefetch_headers(below, above, offset);
-        if let Some((file_pos, batch)) = self.find_at_entry_above(below, above, offset, &mut self.headers(end))? {
+        if let Some((file_pos, batch)) =
+            self.find_batch_at_next_index_entry(below, above, offset, &mut self.headers(end))?
+        {
             return Ok(Some((file_pos, batch, true)));
         }
-        Ok(self.find_from(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
+        Ok(self.find_batch_from_entry(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
     }
 
     /// Prefetches the headers between the index entry below `offset` and its batch, so that their cache misses overlap
     /// instead of occurring one by one. Does nothing if batches are large, because there are few headers to scan then.
     #[inline]
     fn prefetch_headers(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
-        const PREFETCH_MAX: FilePos = 8192;
+        const PREFETCH_BYTES_MAX: FilePos = 8192;
         let (Some(below), Some(above)) = (below, above) else { return };
         let bytes = above.file_pos - below.file_pos;
-        if bytes <= PREFETCH_MAX {
+        if bytes <= PREFETCH_BYTES_MAX {
             // Estimate the distance to the end of the target batch, assuming that all batches between the entries have
             // the same size.
             let offsets = u64::from((above.relative_offset - below.relative_offset).max(1));
-            let offsets_to_target = u64::from(self.relative(offset) - below.relative_offset) + 1;
+            let offsets_to_target = u64::from(self.to_relative_offset(offset) - below.relative_offset) + 1;
             let distance = (u64::from(bytes) * offsets_to_target / offsets) as FilePos;
             let range = below.file_pos..below.file_pos + distance.min(bytes);
             prefetch(self.mapped(range).unwrap_or_default());
@@ -164,54 +166,58 @@ impl SegmentReader {
     ///
     /// The CRC does not cover base offsets, so a base offset that does not follow from the previous batch counts as
     /// corruption. Such a batch does not hide later ones, because its size still leads to the next batch.
-    pub(crate) fn find(&self, offset: Offset, end: SegmentEnd) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
-        self.find_by(&self.indexes()?.offsets, offset, end)
+    pub(crate) fn find_batch(
+        &self,
+        offset: Offset,
+        end: SegmentEnd,
+    ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
+        self.find_batch_using_index(&self.indexes()?.offsets, offset, end)
     }
 
-    fn find_by(
+    fn find_batch_using_index(
         &self,
         index: &OffsetIndex,
         offset: Offset,
         end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
-        self.find_from(index, index.lookup(self.relative(offset)).0, offset, end)
+        self.find_batch_from_entry(index, index.lookup(self.to_relative_offset(offset)).0, offset, end)
     }
 
-    /// Like [`find`](SegmentReader::find), but starts from `below`, the largest entry of `index` at or below `offset`.
-    fn find_from(
+    /// Like [`find_batch`](SegmentReader::find_batch), but starts from `below`, the largest entry of `index` at or below `offset`.
+    fn find_batch_from_entry(
         &self,
         index: &OffsetIndex,
         below: Option<IndexEntry>,
         offset: Offset,
         end: SegmentEnd,
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
-        let relative = self.relative(offset);
+        let relative = self.to_relative_offset(offset);
         let mut headers = self.headers(end);
         // The entry may belong to a batch that is not visible yet. In that case, start from the last entry before
         // `end`.
         let entry = below.filter(|entry| entry.file_pos < end.file_pos);
-        let entry = entry.or_else(|| index.entry_before(end.file_pos.checked_sub(1)?));
+        let entry = entry.or_else(|| index.entry_at_or_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
-        let start = self.verify_entry(entry, &mut headers)?.unwrap_or(self.start());
+        let start = self.verify_index_entry(entry, &mut headers)?.unwrap_or(self.start_boundary());
         let (start, mut previous_pos) = headers.skip_to(start, offset);
         let (mut file_pos, mut expected) = (start.file_pos, start.offset);
         let mut first_mismatch = None;
-        while let Some(batch) = headers.at(file_pos)? {
-            let follows = follows(batch, expected, self.context.gaps_below);
+        while let Some(batch) = headers.header_at(file_pos)? {
+            let follows = has_expected_base_offset(batch, expected, self.context.offset_gaps_allowed_below);
             let inferred_next = expected.saturating_add(Offset::from(batch.last_offset_delta())).saturating_add(1);
             let next = if follows { batch.next_offset() } else { inferred_next };
             if offset < next {
                 if !follows {
-                    return Err(DamageAt { file_pos, malformed: bad_offsets(batch) }.into());
+                    return Err(LocatedCorruption { file_pos, malformed: bad_offsets_error(batch) }.into());
                 }
                 let found = *batch;
                 if offset < found.base_offset() {
-                    self.check_before_gap(previous_pos, &mut headers)?;
+                    self.verify_batch_before_offset_gap(previous_pos, &mut headers)?;
                 }
                 return Ok(Some((file_pos, found)));
             }
             if !follows {
-                first_mismatch.get_or_insert(DamageAt { file_pos, malformed: bad_offsets(batch) });
+                first_mismatch.get_or_insert(LocatedCorruption { file_pos, malformed: bad_offsets_error(batch) });
             }
             previous_pos = Some(file_pos);
             file_pos += batch.size() as FilePos;
@@ -220,8 +226,8 @@ impl SegmentReader {
         if let Some(damage) = first_mismatch {
             return Err(damage.into()); // later offsets may have been miscounted, so the target may have been skipped
         }
-        if offset < self.context.gaps_below {
-            self.check_before_gap(previous_pos, &mut headers)?;
+        if offset < self.context.offset_gaps_allowed_below {
+            self.verify_batch_before_offset_gap(previous_pos, &mut headers)?;
         }
         Ok(None)
     }
@@ -229,19 +235,23 @@ impl SegmentReader {
     /// Verifies the CRC of the batch at `file_pos`, which precedes an offset that no batch contains. In a compacted
     /// log, only the CRC distinguishes a real gap from a corrupt last offset delta that hides the offset.
     #[cold]
-    fn check_before_gap(&self, file_pos: Option<FilePos>, headers: &mut HeaderReader<'_>) -> Result<(), ReadFailure> {
+    fn verify_batch_before_offset_gap(
+        &self,
+        file_pos: Option<FilePos>,
+        headers: &mut HeaderReader<'_>,
+    ) -> Result<(), ReadFailure> {
         let Some(file_pos) = file_pos else { return Ok(()) };
-        let Some(header) = headers.at(file_pos)?.copied() else { return Ok(()) };
+        let Some(header) = headers.header_at(file_pos)?.copied() else { return Ok(()) };
         let bytes = self.batch_bytes(file_pos, &header)?;
-        let verify_entry = Batch::first(&bytes).and_then(|batch| batch.map_or(Ok(()), |batch| batch.verify_crc()));
-        verify_entry.map_err(|malformed| DamageAt { file_pos, malformed }.into())
+        let crc_check = Batch::parse_first(&bytes).and_then(|batch| batch.map_or(Ok(()), |batch| batch.verify_crc()));
+        crc_check.map_err(|malformed| LocatedCorruption { file_pos, malformed }.into())
     }
 
     /// Returns the batch that the index entry `above` points to, if that batch contains `offset`. This is a shortcut
     /// for batches that are larger than the index interval. It avoids reading the batch header at `below`, which would
     /// double the cost of a random read. The shortcut is not tried for small batches, where it would rarely succeed.
     #[inline]
-    fn find_at_entry_above(
+    fn find_batch_at_next_index_entry(
         &self,
         below: Option<IndexEntry>,
         above: Option<IndexEntry>,
@@ -254,14 +264,14 @@ impl SegmentReader {
             return Ok(None);
         }
         let indexed_offset = self.base().saturating_add(Offset::from(above.relative_offset));
-        let batch = ignore_damage(headers.at(above.file_pos))?;
+        let batch = treat_corruption_as_none(headers.header_at(above.file_pos))?;
         let batch = batch.filter(|batch| batch.last_offset() == indexed_offset && batch.base_offset() <= offset);
         Ok(batch.filter(|_| offset <= indexed_offset).map(|batch| (above.file_pos, *batch)))
     }
 
     /// Returns the last batch boundary at most `limit` bytes after the start of the batch `first`, which is at
     /// `file_pos`. The result always includes `first`, and never extends past `end` or a visibly corrupt header.
-    pub(crate) fn boundary(
+    pub(crate) fn last_batch_boundary_within(
         &self,
         file_pos: FilePos,
         first: &BatchHeader,
@@ -278,9 +288,10 @@ impl SegmentReader {
             return Ok(first_end); // no other batch fits, so avoid reading further
         }
         let mut headers = self.headers(end);
-        let entry = self.indexes()?.offsets.entry_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
-        let mut position = self.verify_entry(entry, &mut headers)?.unwrap_or(first_end);
-        while let Some(batch) = ignore_damage(headers.at(position.file_pos))? {
+        let entry =
+            self.indexes()?.offsets.entry_at_or_before(target).filter(|entry| first_end.file_pos < entry.file_pos);
+        let mut position = self.verify_index_entry(entry, &mut headers)?.unwrap_or(first_end);
+        while let Some(batch) = treat_corruption_as_none(headers.header_at(position.file_pos))? {
             let next = position.file_pos + batch.size() as FilePos;
             if next > target {
                 break;
@@ -292,16 +303,16 @@ impl SegmentReader {
 
     /// Checks, without any device I/O, whether the `len` bytes from `offset` and the headers needed to find them are in
     /// the page cache. If so, returns how many of the `len` bytes lie beyond `end`.
-    pub(crate) fn is_cached(&self, offset: Offset, len: usize, end: SegmentEnd) -> Option<usize> {
-        let (range, beyond_end) = self.read_range(self.indexes_if_loaded()?, offset, len, end);
+    pub(crate) fn bytes_past_end_if_cached(&self, offset: Offset, len: usize, end: SegmentEnd) -> Option<usize> {
+        let (range, beyond_end) = self.file_range_and_bytes_past_end(self.indexes_if_loaded()?, offset, len, end);
         self.bytes.is_cached(range).then_some(beyond_end)
     }
 
     /// Loads the `len` bytes from `offset`, and the headers needed to find them, into the page cache. Returns how many
     /// of the `len` bytes lie beyond `end`.
-    pub(crate) fn warm_up(&self, offset: Offset, len: usize, end: SegmentEnd) -> io::Result<usize> {
-        let (range, beyond_end) = self.read_range(self.indexes()?, offset, len, end);
-        self.bytes.warm_up(range)?;
+    pub(crate) fn load_into_page_cache(&self, offset: Offset, len: usize, end: SegmentEnd) -> io::Result<usize> {
+        let (range, beyond_end) = self.file_range_and_bytes_past_end(self.indexes()?, offset, len, end);
+        self.bytes.load_into_page_cache(range)?;
         Ok(beyond_end)
     }
 
@@ -309,13 +320,19 @@ impl SegmentReader {
     /// contains `offset`. Also returns how many of the `len` bytes lie beyond `end`.
     ///
     /// That batch starts between the index entries below and above `offset`, and ends before the entry after those.
-    fn read_range(&self, indexes: &Indexes, offset: Offset, len: usize, end: SegmentEnd) -> (Range<FilePos>, usize) {
-        let (below, above) = indexes.offsets.lookup(self.relative(offset));
+    fn file_range_and_bytes_past_end(
+        &self,
+        indexes: &Indexes,
+        offset: Offset,
+        len: usize,
+        end: SegmentEnd,
+    ) -> (Range<FilePos>, usize) {
+        let (below, above) = indexes.offsets.lookup(self.to_relative_offset(offset));
         let visible = |entry: Option<IndexEntry>| entry.filter(|entry| entry.file_pos < end.file_pos);
         let from = visible(below).map_or(0, |entry| entry.file_pos);
         let latest = visible(above).map_or(end.file_pos, |entry| entry.file_pos);
         let target = latest.saturating_add(FilePos::try_from(len).unwrap_or(FilePos::MAX).max(1));
-        let to = visible(indexes.offsets.entry_from(target)).map_or(end.file_pos, |entry| entry.file_pos);
+        let to = visible(indexes.offsets.entry_at_or_after(target)).map_or(end.file_pos, |entry| entry.file_pos);
         // A fetch also reads the header of the following batch.
         let to = to.saturating_add(HEADER_LEN as FilePos).min(end.file_pos);
         (from..to, if target <= end.file_pos { 0 } else { len.saturating_sub((end.file_pos - latest) as usize) })
@@ -324,32 +341,32 @@ impl SegmentReader {
     /// Asks the kernel to read ahead from `from` to `to`, limited to the written bytes. Returns the end of the
     /// requested range.
     pub(crate) fn read_ahead(&self, from: FilePos, to: FilePos) -> FilePos {
-        let to = to.min(self.bytes.published());
+        let to = to.min(self.bytes.published_len());
         self.bytes.read_ahead(from..to);
         to
     }
 
     /// Converts `offset` to the relative offset that the index uses.
     #[inline]
-    fn relative(&self, offset: Offset) -> u32 {
+    fn to_relative_offset(&self, offset: Offset) -> u32 {
         offset.saturating_sub(self.base()).clamp(0, Offset::from(i32::MAX)) as u32
     }
 
     /// Returns the boundary before the first batch.
-    fn start(&self) -> SegmentEnd {
+    fn start_boundary(&self) -> SegmentEnd {
         SegmentEnd { offset: self.base(), file_pos: 0 }
     }
 
     /// Returns the boundary before the batch that `entry` points to, if that batch really has the entry's offset. Index
     /// entries are only hints and must be verified.
     #[inline]
-    fn verify_entry(
+    fn verify_index_entry(
         &self,
         entry: Option<IndexEntry>,
         headers: &mut HeaderReader<'_>,
     ) -> io::Result<Option<SegmentEnd>> {
         let Some(entry) = entry else { return Ok(None) };
-        let batch = ignore_damage(headers.at(entry.file_pos))?;
+        let batch = treat_corruption_as_none(headers.header_at(entry.file_pos))?;
         let indexed_offset = self.base().saturating_add(Offset::from(entry.relative_offset));
         let batch = batch.filter(|batch| batch.last_offset() == indexed_offset);
         Ok(batch.map(|batch| SegmentEnd { offset: batch.base_offset(), file_pos: entry.file_pos }))
@@ -362,7 +379,7 @@ impl SegmentReader {
             Some(first) => *first,
             None => {
                 let mut headers = self.headers(end);
-                let first = headers.at(0).ok()??.max_timestamp();
+                let first = headers.header_at(0).ok()??.max_timestamp();
                 *self.first_timestamp.get_or_init(|| first)
             }
         };
@@ -379,16 +396,16 @@ impl SegmentReader {
         let mut position = indexes.offsets.last().map_or(0, |entry| entry.file_pos);
         let mut indexer = Indexer::resume(self.context.index_interval, indexes, end.file_pos);
         let mut headers = self.headers(end);
-        while let Some(batch) = ignore_damage(headers.at(position))? {
+        while let Some(batch) = treat_corruption_as_none(headers.header_at(position))? {
             indexer.update_largest_timestamp(self.base(), batch);
             position += batch.size() as FilePos;
         }
-        Ok(indexer.largest())
+        Ok(indexer.max_timestamp_and_offset())
     }
 
     /// Returns a position from which a forward scan finds the first batch with a timestamp of at least `timestamp` and
     /// with records at or after `offset`.
-    pub(crate) fn before_timestamp(
+    pub(crate) fn scan_start_for_timestamp(
         &self,
         timestamp: Timestamp,
         offset: Offset,
@@ -397,24 +414,31 @@ impl SegmentReader {
         let indexes = self.indexes()?;
         let mut entry = indexes.times.lookup(timestamp);
         if let Some(found) = entry
-            && !self.time_entry_matches(&indexes.offsets, found, end)?
+            && !self.time_index_entry_matches_log(&indexes.offsets, found, end)?
         {
             entry = None;
         }
         let from = self.base() + entry.map_or(0, |(_, relative)| Offset::from(relative));
-        Ok(self.find(from.max(offset), end)?.map_or(end.file_pos, |(file_pos, _)| file_pos))
+        Ok(self.find_batch(from.max(offset), end)?.map_or(end.file_pos, |(file_pos, _)| file_pos))
     }
 
     /// Returns whether `entry` is the correct last entry of the time index: it matches its batch, and no later batch
     /// has a larger timestamp.
-    fn is_last_time_entry(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: SegmentEnd) -> io::Result<bool> {
+    fn is_valid_last_time_index_entry(
+        &self,
+        index: &OffsetIndex,
+        entry: (Timestamp, u32),
+        end: SegmentEnd,
+    ) -> io::Result<bool> {
         let offset = self.base() + Offset::from(entry.1);
-        if !self.time_entry_matches(index, entry, end)? {
+        if !self.time_index_entry_matches_log(index, entry, end)? {
             return Ok(false);
         }
-        let Some((mut position, _)) = ignore_damage(self.find_by(index, offset, end))? else { return Ok(false) };
+        let Some((mut position, _)) = treat_corruption_as_none(self.find_batch_using_index(index, offset, end))? else {
+            return Ok(false);
+        };
         let mut headers = self.headers(end);
-        while let Some(batch) = ignore_damage(headers.at(position))? {
+        while let Some(batch) = treat_corruption_as_none(headers.header_at(position))? {
             if batch.max_timestamp() > entry.0 {
                 return Ok(false);
             }
@@ -425,19 +449,24 @@ impl SegmentReader {
 
     /// Returns whether the log has a batch with the timestamp and offset of a time index entry. Index entries are only
     /// hints and must be verified.
-    fn time_entry_matches(&self, index: &OffsetIndex, entry: (Timestamp, u32), end: SegmentEnd) -> io::Result<bool> {
+    fn time_index_entry_matches_log(
+        &self,
+        index: &OffsetIndex,
+        entry: (Timestamp, u32),
+        end: SegmentEnd,
+    ) -> io::Result<bool> {
         let (timestamp, relative) = entry;
         let offset = self.base() + Offset::from(relative);
-        let found = ignore_damage(self.find_by(index, offset, end))?;
+        let found = treat_corruption_as_none(self.find_batch_using_index(index, offset, end))?;
         Ok(found.is_some_and(|(_, batch)| batch.base_offset() <= offset && batch.max_timestamp() == timestamp))
     }
 
     /// Returns the position and header of the last batch before `end`.
     pub(crate) fn last_batch(&self, end: SegmentEnd) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let mut headers = self.headers(end);
-        let entry = self.verify_entry(self.indexes()?.offsets.last(), &mut headers)?;
+        let entry = self.verify_index_entry(self.indexes()?.offsets.last(), &mut headers)?;
         let (mut position, mut last) = (entry.map_or(0, |entry| entry.file_pos), None);
-        while let Some(batch) = headers.at(position)? {
+        while let Some(batch) = headers.header_at(position)? {
             last = Some((position, *batch));
             position += batch.size() as FilePos;
         }
@@ -453,7 +482,7 @@ impl SegmentReader {
             Err(ReadFailure::Io(error)) => return Err(error),
         };
         let bytes = self.batch_bytes(last.0, &last.1)?;
-        let batch = Batch::first(&bytes).ok().flatten();
+        let batch = Batch::parse_first(&bytes).ok().flatten();
         Ok(batch.is_some_and(|batch| batch.next_offset() == end.offset && batch.verify_crc().is_ok()))
     }
 
@@ -492,7 +521,7 @@ impl SegmentReader {
         let Some(indexes) = self.read_indexes() else { return Ok(None) };
         let mut headers = self.headers(end);
         let mut file_pos = match indexes.offsets.last() {
-            Some(entry) => match self.verify_entry(Some(entry), &mut headers)? {
+            Some(entry) => match self.verify_index_entry(Some(entry), &mut headers)? {
                 Some(entry) => entry.file_pos,
                 None => return Ok(None),
             },
@@ -500,7 +529,7 @@ impl SegmentReader {
         };
         let (last_entry, last_time) = (indexes.offsets.last(), indexes.times.last());
         let mut indexer = Indexer::resume(self.context.index_interval, &indexes, file_pos);
-        while let Some(batch) = match headers.at(file_pos) {
+        while let Some(batch) = match headers.header_at(file_pos) {
             Err(ReadFailure::Damage(_)) => return Ok(None),
             Err(ReadFailure::Io(error)) => return Err(error),
             Ok(batch) => batch,
@@ -514,12 +543,12 @@ impl SegmentReader {
         indexer.add_time_entry(&indexes);
         // Retention deletes the segment based on the last time entry, so verify it.
         let is_valid = match last_time {
-            Some(entry) => self.is_last_time_entry(&indexes.offsets, entry, end)?,
+            Some(entry) => self.is_valid_last_time_index_entry(&indexes.offsets, entry, end)?,
             None => true,
         };
         let is_valid = is_valid
             && indexes.times.last() == last_time
-            && time_check::is_complete(&indexes, self.base(), &mut headers)?;
+            && time_check::is_time_index_complete(&indexes, self.base(), &mut headers)?;
         Ok(is_valid.then_some(indexes))
     }
 
@@ -535,8 +564,8 @@ impl SegmentReader {
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
         let (mut file_pos, mut expected, mut headers) = (0, self.base(), self.headers(self.end));
-        while let Some(batch) = ignore_damage(headers.at(file_pos))? {
-            if !follows(batch, expected, self.context.gaps_below) {
+        while let Some(batch) = treat_corruption_as_none(headers.header_at(file_pos))? {
+            if !has_expected_base_offset(batch, expected, self.context.offset_gaps_allowed_below) {
                 break; // an entry for this batch would confirm a wrong offset
             }
             indexer.index_batch(self.base(), file_pos, batch, &indexes);
@@ -560,12 +589,12 @@ impl SegmentReader {
 }
 
 /// Returns whether `batch` starts at offset `expected`, or after a gap if gaps are allowed there.
-pub(crate) fn follows(batch: &BatchHeader, expected: Offset, gaps_below: Offset) -> bool {
+pub(crate) fn has_expected_base_offset(batch: &BatchHeader, expected: Offset, gaps_below: Offset) -> bool {
     batch.base_offset() == expected || (expected < gaps_below && expected < batch.base_offset())
 }
 
 /// Returns the error for a batch whose offsets do not follow the previous batch.
-pub(crate) fn bad_offsets(batch: &BatchHeader) -> Malformed {
+pub(crate) fn bad_offsets_error(batch: &BatchHeader) -> Malformed {
     Malformed::BadOffsets { base_offset: batch.base_offset(), last_offset_delta: batch.last_offset_delta() }
 }
 

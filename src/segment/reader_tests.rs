@@ -15,7 +15,7 @@ fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
         dir: dir.path().into(),
         base: 0,
         index_interval: 4096,
-        gaps_below: 0,
+        offset_gaps_allowed_below: 0,
     };
     let mut content = Vec::new();
     for offset in 0..count {
@@ -32,15 +32,16 @@ fn reader(count: Offset, len: usize) -> (tempfile::TempDir, SegmentReader) {
     let end = SegmentEnd { offset: 2 * count, file_pos: content.len() as FilePos };
     let file = disk.open(&path, OpenMode::Read).unwrap();
     let bytes = Arc::new(FileBytes::with_fixed_len(ReadMode::Mmap, file, end.file_pos).unwrap());
-    (dir, SegmentReader::new(context, Arc::new(ReaderToken), bytes, end, None))
+    (dir, SegmentReader::new(context, Arc::new(ReaderLivenessToken), bytes, end, None))
 }
 
 #[track_caller]
 fn assert_spans(len: usize, budget: impl Fn(&BatchHeader) -> usize) {
     let (_dir, reader) = reader(8, len);
     for offset in 0..16 {
-        let (file_pos, batch) = reader.find(offset, reader.end).unwrap().unwrap();
-        let (range, _) = reader.read_range(reader.indexes().unwrap(), offset, budget(&batch), reader.end);
+        let (file_pos, batch) = reader.find_batch(offset, reader.end).unwrap().unwrap();
+        let (range, _) =
+            reader.file_range_and_bytes_past_end(reader.indexes().unwrap(), offset, budget(&batch), reader.end);
         let fetched = file_pos..file_pos + batch.size() as FilePos;
         assert!(
             range.start <= fetched.start && fetched.end <= range.end,

@@ -3,16 +3,16 @@
 use std::io;
 use std::ops::{ControlFlow, Range};
 
-use super::reader::{bad_offsets, follows};
+use super::reader::{bad_offsets_error, has_expected_base_offset};
 use crate::record::{Batch, HEADER_LEN, Malformed};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
-const CHUNK_LEN: usize = 256 * 1024;
+const READ_CHUNK_BYTES: usize = 256 * 1024;
 
 /// Maximum size of a batch that is appended through a writable map. For larger batches a system call is cheaper.
-pub(crate) const MAPPED_APPEND_MAX: FilePos = 16 * 1024;
+pub(crate) const MAPPED_APPEND_BYTES_MAX: FilePos = 16 * 1024;
 
 /// The result of a scan.
 #[derive(Debug)]
@@ -22,30 +22,30 @@ pub(crate) struct ScanResult {
     /// The offset after the last valid batch.
     pub(crate) next_offset: Offset,
     /// Number of valid batches.
-    pub(crate) batches: u64,
+    pub(crate) batch_count: u64,
     /// Why the scan stopped before the end of the file; `None` if it did not.
     pub(crate) damage: Option<Damage>,
     /// The position after which the file has only zeros. It is never before `valid_end`, even if the last valid batch
     /// ends in zeros. It can lie inside an invalid batch.
-    pub(crate) data_end: FilePos,
+    pub(crate) nonzero_data_end: FilePos,
 }
 
 /// The offsets that the batches of a scanned segment may have.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ScanOffsets {
+pub(crate) struct ExpectedOffsets {
     /// The segment's base offset.
-    pub(crate) base: Offset,
+    pub(crate) segment_base_offset: Offset,
     /// The expected base offset of the first scanned batch.
-    pub(crate) from: Offset,
+    pub(crate) first_batch_offset: Offset,
     /// Offset gaps are allowed below this offset.
-    pub(crate) gaps_below: Offset,
+    pub(crate) offset_gaps_allowed_below: Offset,
 }
 
 /// What a scan found instead of the next valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
     /// An interrupted append. The file ends inside the batch, or the batch runs into preallocated zeros, or its size
-    /// field is still zero after an interrupted [mapped append](crate::record::copy_size_last).
+    /// field is still zero after an interrupted [mapped append](crate::record::copy_batch_writing_size_last).
     Torn,
     /// Only zeros up to the end of the file: space that was allocated but never written.
     Zeros,
@@ -71,17 +71,17 @@ impl std::fmt::Display for Damage {
 pub(crate) fn scan(
     file: &dyn DiskFile,
     range: Range<FilePos>,
-    offsets: ScanOffsets,
+    offsets: ExpectedOffsets,
     visit: impl FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<ScanResult> {
     let end = range.end;
     let mut result = scan_valid_prefix(file, range, offsets, visit)?;
     let Some(damage) = result.damage else { return Ok(result) };
-    result.data_end = data_end(file, result.valid_end, end)?;
-    if result.data_end == result.valid_end {
+    result.nonzero_data_end = nonzero_data_end(file, result.valid_end, end)?;
+    if result.nonzero_data_end == result.valid_end {
         result.damage = Some(Damage::Zeros);
     } else if damage == Damage::Malformed(Malformed::BadSize(0))
-        && result.data_end - result.valid_end <= MAPPED_APPEND_MAX
+        && result.nonzero_data_end - result.valid_end <= MAPPED_APPEND_BYTES_MAX
         || matches!(damage, Damage::Malformed(_)) && ends_in_preallocated_tail(file, &result)?
     {
         result.damage = Some(Damage::Torn);
@@ -89,12 +89,12 @@ pub(crate) fn scan(
     Ok(result)
 }
 
-/// Like [`scan`], but does not examine the bytes after the first invalid batch. `data_end` is set to the end of the
+/// Like [`scan`], but does not examine the bytes after the first invalid batch. `nonzero_data_end` is set to the end of the
 /// range, and zeros are reported like any other invalid bytes.
 pub(crate) fn scan_valid_prefix(
     file: &dyn DiskFile,
     range: Range<FilePos>,
-    offsets: ScanOffsets,
+    offsets: ExpectedOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>),
 ) -> io::Result<ScanResult> {
     scan_until(file, range, offsets, |file_pos, batch| {
@@ -108,25 +108,31 @@ pub(crate) fn scan_valid_prefix(
 pub(crate) fn scan_until(
     file: &dyn DiskFile,
     range: Range<FilePos>,
-    offsets: ScanOffsets,
+    offsets: ExpectedOffsets,
     mut visit: impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> io::Result<ScanResult> {
     let Range { start: from, end } = range;
-    let mut result = ScanResult { valid_end: from, next_offset: offsets.from, batches: 0, damage: None, data_end: end };
+    let mut result = ScanResult {
+        valid_end: from,
+        next_offset: offsets.first_batch_offset,
+        batch_count: 0,
+        damage: None,
+        nonzero_data_end: end,
+    };
     let mut chunk = ChunkBuffer::default();
     while result.valid_end < end {
         let left = end - result.valid_end;
-        chunk.fill(file, result.valid_end, left.min(CHUNK_LEN as FilePos))?;
+        chunk.fill(file, result.valid_end, left.min(READ_CHUNK_BYTES as FilePos))?;
         let mut bytes = chunk.bytes.as_slice();
         if bytes.is_empty() {
             result.damage = Some(Damage::Torn); // the file has shrunk
             break;
         }
-        if let Some(size) = declared_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
+        if let Some(size) = declared_batch_size(bytes).filter(|size| bytes.len() < *size && *size <= left as usize) {
             chunk.fill(file, result.valid_end, size as FilePos)?;
             bytes = chunk.bytes.as_slice();
         }
-        let outcome = walk(bytes, offsets, &mut result, &mut visit);
+        let outcome = scan_chunk(bytes, offsets, &mut result, &mut visit);
         if let ControlFlow::Break(damage) = outcome {
             result.damage = damage;
             break;
@@ -137,24 +143,24 @@ pub(crate) fn scan_until(
 
 /// Scans the complete batches in one chunk. Returns `Continue` if the next batch extends beyond the chunk,
 /// `Break(Some)` on an invalid or torn batch, and `Break(None)` if `visit` breaks.
-fn walk(
+fn scan_chunk(
     mut bytes: &[u8],
-    offsets: ScanOffsets,
+    offsets: ExpectedOffsets,
     result: &mut ScanResult,
     visit: &mut impl FnMut(FilePos, &Batch<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<Option<Damage>> {
-    let before = result.batches;
+    let before = result.batch_count;
     while !bytes.is_empty() {
-        let batch = match check(bytes, offsets, result.next_offset) {
+        let batch = match parse_and_verify_batch(bytes, offsets, result.next_offset) {
             Ok(Some(batch)) => batch,
-            Ok(None) if result.batches > before => return ControlFlow::Continue(()),
+            Ok(None) if result.batch_count > before => return ControlFlow::Continue(()),
             Ok(None) => return ControlFlow::Break(Some(Damage::Torn)),
             Err(malformed) => return ControlFlow::Break(Some(Damage::Malformed(malformed))),
         };
         let visited = visit(result.valid_end, &batch);
         result.valid_end += batch.size() as FilePos;
         result.next_offset = batch.next_offset();
-        result.batches += 1;
+        result.batch_count += 1;
         bytes = bytes.get(batch.size()..).unwrap_or_default();
         if visited.is_break() {
             return ControlFlow::Break(None);
@@ -165,21 +171,24 @@ fn walk(
 
 /// Returns whether a complete batch with a valid CRC starts anywhere in `range` after its first byte. If so, the damage
 /// at the start of the range is more than a torn tail.
-pub(crate) fn has_batch_after(
+pub(crate) fn has_valid_batch_after_damage(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     base: Offset,
     expected: Offset,
 ) -> io::Result<bool> {
-    Ok(!matches!(search(file, range, base, expected, CANDIDATE_BYTES_MAX)?, SearchResult::Nothing))
+    Ok(!matches!(
+        search_for_valid_batch(file, range, base, expected, BATCH_SEARCH_READ_BYTES_MAX)?,
+        BatchSearchResult::Nothing
+    ))
 }
 
 /// Limit on the bytes read to verify candidate batches. Producers control record content, and could make every position
 /// in a torn batch look like a batch header. If the limit is reached, valid batches are assumed to follow.
-const CANDIDATE_BYTES_MAX: u64 = 64 << 20;
+const BATCH_SEARCH_READ_BYTES_MAX: u64 = 64 << 20;
 
 /// The result of a search for a valid batch.
-enum SearchResult {
+enum BatchSearchResult {
     Found(FilePos),
     Nothing,
     GaveUp,
@@ -189,52 +198,57 @@ enum SearchResult {
 /// belong to the segment at `base` and have no offset below `expected`.
 ///
 /// Tests every position for a plausible header, and verifies the CRC only at those.
-pub(crate) fn find_batch_after(
+pub(crate) fn find_valid_batch_after_damage(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     base: Offset,
     expected: Offset,
 ) -> io::Result<Option<FilePos>> {
-    match search(file, range, base, expected, u64::MAX)? {
-        SearchResult::Found(file_pos) => Ok(Some(file_pos)),
-        SearchResult::Nothing | SearchResult::GaveUp => Ok(None),
+    match search_for_valid_batch(file, range, base, expected, u64::MAX)? {
+        BatchSearchResult::Found(file_pos) => Ok(Some(file_pos)),
+        BatchSearchResult::Nothing | BatchSearchResult::GaveUp => Ok(None),
     }
 }
 
-fn search(
+fn search_for_valid_batch(
     file: &dyn DiskFile,
     range: Range<FilePos>,
     base: Offset,
     expected: Offset,
     bytes_max: u64,
-) -> io::Result<SearchResult> {
+) -> io::Result<BatchSearchResult> {
     let Range { start: from, end } = range;
     let (mut chunk, mut candidate) = (ChunkBuffer::default(), ChunkBuffer::default());
     let (mut position, mut bytes_left) = (from + 1, bytes_max);
     while position < end {
-        chunk.fill(file, position, (end - position).min(CHUNK_LEN as FilePos))?;
+        chunk.fill(file, position, (end - position).min(READ_CHUNK_BYTES as FilePos))?;
         for (ahead, header) in chunk.bytes.windows(HEADER_LEN).enumerate() {
             let start = position + ahead as FilePos;
-            let Some(size) = plausible_size(header, base, expected).filter(|size| *size <= end - start) else {
+            let Some(size) = batch_size_if_header_plausible(header, base, expected).filter(|size| *size <= end - start)
+            else {
                 continue;
             };
-            let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(SearchResult::GaveUp) };
+            let Some(left) = bytes_left.checked_sub(u64::from(size)) else { return Ok(BatchSearchResult::GaveUp) };
             bytes_left = left;
             candidate.fill(file, start, size)?;
-            let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
-            if matches!(check(&candidate.bytes, offsets, expected), Ok(Some(_))) {
-                return Ok(SearchResult::Found(start));
+            let offsets = ExpectedOffsets {
+                segment_base_offset: base,
+                first_batch_offset: base,
+                offset_gaps_allowed_below: Offset::MAX,
+            };
+            if matches!(parse_and_verify_batch(&candidate.bytes, offsets, expected), Ok(Some(_))) {
+                return Ok(BatchSearchResult::Found(start));
             }
         }
         let Some(walked) = chunk.bytes.len().checked_sub(HEADER_LEN - 1).filter(|walked| *walked > 0) else { break };
         position += walked as FilePos;
     }
-    Ok(SearchResult::Nothing)
+    Ok(BatchSearchResult::Nothing)
 }
 
 /// Returns the batch size from `header`, if all its fields are plausible for this segment. The checks are strict,
 /// because reading a whole candidate batch at millions of positions would take too long.
-fn plausible_size(header: &[u8], base: Offset, expected: Offset) -> Option<FilePos> {
+fn batch_size_if_header_plausible(header: &[u8], base: Offset, expected: Offset) -> Option<FilePos> {
     if header.get(16) != Some(&2) {
         return None;
     }
@@ -247,22 +261,26 @@ fn plausible_size(header: &[u8], base: Offset, expected: Offset) -> Option<FileP
     if last_offset_delta < 0 || record_count < 0 || i64::from(last_offset_delta) + 1 < i64::from(record_count) {
         return None;
     }
-    let size = declared_size(header).filter(|size| *size >= HEADER_LEN)?;
+    let size = declared_batch_size(header).filter(|size| *size >= HEADER_LEN)?;
     FilePos::try_from(size).ok()
 }
 
-fn check(bytes: &[u8], offsets: ScanOffsets, expected: Offset) -> Result<Option<Batch<'_>>, Malformed> {
-    let Some(batch) = Batch::first(bytes)? else { return Ok(None) };
-    let highest = offsets.base.saturating_add(Offset::from(i32::MAX));
-    if !follows(&batch, expected, offsets.gaps_below) || batch.last_offset() > highest {
-        return Err(bad_offsets(&batch));
+fn parse_and_verify_batch(
+    bytes: &[u8],
+    offsets: ExpectedOffsets,
+    expected: Offset,
+) -> Result<Option<Batch<'_>>, Malformed> {
+    let Some(batch) = Batch::parse_first(bytes)? else { return Ok(None) };
+    let highest = offsets.segment_base_offset.saturating_add(Offset::from(i32::MAX));
+    if !has_expected_base_offset(&batch, expected, offsets.offset_gaps_allowed_below) || batch.last_offset() > highest {
+        return Err(bad_offsets_error(&batch));
     }
     batch.verify_crc()?;
     Ok(Some(batch))
 }
 
 /// Returns the total size that the batch at the start of `bytes` declares, without validating it.
-fn declared_size(bytes: &[u8]) -> Option<usize> {
+fn declared_batch_size(bytes: &[u8]) -> Option<usize> {
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
     usize::try_from(length).ok()?.checked_add(12)
 }
@@ -276,11 +294,11 @@ pub(crate) fn has_nonzero_header(file: &dyn DiskFile, position: FilePos) -> io::
 
 /// Returns the position after the last nonzero byte in `from..end`, or `from` if there is none. Reads backward from the
 /// end.
-pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::Result<FilePos> {
+pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::Result<FilePos> {
     let mut chunk = ChunkBuffer::default();
     let mut position = end;
     while from < position {
-        let start = position.saturating_sub(CHUNK_LEN as FilePos).max(from);
+        let start = position.saturating_sub(READ_CHUNK_BYTES as FilePos).max(from);
         chunk.fill(file, start, position - start)?;
         if let Some(last) = chunk.bytes.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as FilePos + 1);
@@ -296,17 +314,17 @@ pub(crate) fn data_end(file: &dyn DiskFile, from: FilePos, end: FilePos) -> io::
 fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Result<bool> {
     let mut header = ChunkBuffer::default();
     header.fill(file, result.valid_end, HEADER_LEN as FilePos)?;
-    let size = declared_size(&header.bytes).unwrap_or(0).max(HEADER_LEN) as u64;
-    let written_end = u64::from(result.data_end).next_multiple_of(SECTOR);
-    Ok(written_end + MISSING_MIN <= u64::from(result.valid_end) + size)
+    let size = declared_batch_size(&header.bytes).unwrap_or(0).max(HEADER_LEN) as u64;
+    let written_end = u64::from(result.nonzero_data_end).next_multiple_of(SECTOR_BYTES);
+    Ok(written_end + TORN_WRITE_ZERO_BYTES_MIN <= u64::from(result.valid_end) + size)
 }
 
 /// Size of a sector, which every device writes atomically.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// Minimum number of zero bytes at the end of an invalid batch that indicate a torn write. Fewer can be real data: a
 /// record without headers ends in one zero byte, and an integer value can end in seven.
-const MISSING_MIN: u64 = 8;
+const TORN_WRITE_ZERO_BYTES_MIN: u64 = 8;
 
 /// A reusable buffer for a part of the file.
 #[derive(Default)]
@@ -341,16 +359,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(bytes, 0).unwrap();
-        let offsets = ScanOffsets { base: 0, from: 0, gaps_below: 2 };
+        let offsets = ExpectedOffsets { segment_base_offset: 0, first_batch_offset: 0, offset_gaps_allowed_below: 2 };
         scan(&*file, 0..bytes.len() as FilePos, offsets, |_, _| {}).unwrap()
     }
 
     #[test]
     fn valid_file_scans_to_the_end() {
-        let large = vec![7; 3 * CHUNK_LEN]; // larger than one chunk
+        let large = vec![7; 3 * READ_CHUNK_BYTES]; // larger than one chunk
         let bytes = [batch(1, b"gap before"), batch(2, &large), batch(3, b"c")].concat();
         let found = scan_bytes(&bytes);
-        assert_eq!((found.valid_end, found.next_offset, found.batches), (bytes.len() as FilePos, 4, 3));
+        assert_eq!((found.valid_end, found.next_offset, found.batch_count), (bytes.len() as FilePos, 4, 3));
         assert_eq!(found.damage, None);
     }
 
@@ -368,14 +386,14 @@ mod tests {
 
     #[test]
     fn truncated_batch_larger_than_a_chunk_is_reported_as_torn() {
-        let bytes = batch(0, &vec![7; 3 * CHUNK_LEN]);
-        assert_eq!(scan_bytes(&bytes[..2 * CHUNK_LEN]).damage, Some(Damage::Torn));
+        let bytes = batch(0, &vec![7; 3 * READ_CHUNK_BYTES]);
+        assert_eq!(scan_bytes(&bytes[..2 * READ_CHUNK_BYTES]).damage, Some(Damage::Torn));
     }
 
     #[test]
     fn trailing_zeros_are_distinguished_from_garbage() {
         let first = batch(0, b"first");
-        let zeros = [first.clone(), vec![0; 2 * CHUNK_LEN]].concat();
+        let zeros = [first.clone(), vec![0; 2 * READ_CHUNK_BYTES]].concat();
         assert_eq!(scan_bytes(&zeros).damage, Some(Damage::Zeros));
         let mut garbage = zeros;
         *garbage.last_mut().unwrap() = 1;
@@ -387,7 +405,7 @@ mod tests {
     fn interrupted_mapped_append_is_reported_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, b"second"));
         let mut stored = vec![0; second.len()];
-        crate::record::copy_size_last(&mut stored, &second);
+        crate::record::copy_batch_writing_size_last(&mut stored, &second);
         assert_eq!(stored, second);
         for missing in [8..12, 0..12, 0..20, 0..second.len() - 2] {
             let mut bytes = [&first[..], &second, &[0; 10_000]].concat();
@@ -406,7 +424,7 @@ mod tests {
             let found = scan_bytes(&bytes);
             assert_eq!((found.valid_end as usize, found.next_offset), (first.len(), 1));
             assert_eq!(found.damage, Some(Damage::Torn), "{written} bytes were written");
-            assert!(found.valid_end < found.data_end && found.data_end as usize <= written);
+            assert!(found.valid_end < found.nonzero_data_end && found.nonzero_data_end as usize <= written);
         }
         let mut flipped = [whole, vec![0; 10_000]].concat();
         assert_eq!(scan_bytes(&flipped).damage, Some(Damage::Zeros));
@@ -423,12 +441,19 @@ mod tests {
     fn scan_reports_end_of_data_right_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
-        let len = 3 * CHUNK_LEN as FilePos;
+        let len = 3 * READ_CHUNK_BYTES as FilePos;
         file.set_len(u64::from(len)).unwrap();
-        assert_eq!(data_end(&*file, 10, len).unwrap(), 10);
-        for position in [10, 11, CHUNK_LEN as FilePos - 1, CHUNK_LEN as FilePos, CHUNK_LEN as FilePos + 10, len - 1] {
+        assert_eq!(nonzero_data_end(&*file, 10, len).unwrap(), 10);
+        for position in [
+            10,
+            11,
+            READ_CHUNK_BYTES as FilePos - 1,
+            READ_CHUNK_BYTES as FilePos,
+            READ_CHUNK_BYTES as FilePos + 10,
+            len - 1,
+        ] {
             file.write_at(b"x", u64::from(position)).unwrap();
-            assert_eq!(data_end(&*file, 10, len).unwrap(), position + 1);
+            assert_eq!(nonzero_data_end(&*file, 10, len).unwrap(), position + 1);
         }
         assert!(has_nonzero_header(&*file, 0).unwrap() && !has_nonzero_header(&*file, 12).unwrap());
     }
@@ -439,12 +464,21 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
             file.write_at(bytes, 0).unwrap();
-            has_batch_after(&*file, 0..bytes.len() as FilePos, 0, 3).unwrap()
+            has_valid_batch_after_damage(&*file, 0..bytes.len() as FilePos, 0, 3).unwrap()
         };
         let good = batch(3, b"good");
-        for len in
-            [1, 60, 61, 62, CHUNK_LEN - 70, CHUNK_LEN - 61, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 3 * CHUNK_LEN]
-        {
+        for len in [
+            1,
+            60,
+            61,
+            62,
+            READ_CHUNK_BYTES - 70,
+            READ_CHUNK_BYTES - 61,
+            READ_CHUNK_BYTES - 1,
+            READ_CHUNK_BYTES,
+            READ_CHUNK_BYTES + 1,
+            3 * READ_CHUNK_BYTES,
+        ] {
             let garbage = vec![2; len]; // every byte looks like the magic byte
             assert!(holds(&[garbage.clone(), good.clone()].concat()), "{len}");
             assert!(!holds(&[&garbage[..], &good[..good.len() - 1]].concat()), "{len}");
@@ -464,9 +498,12 @@ mod tests {
         header[60] = 1; // record count
         let bytes = header.repeat(2000);
         file.write_at(&bytes, 0).unwrap();
-        let found = |bytes_max| search(&*file, 0..bytes.len() as FilePos, 0, 3, bytes_max).unwrap();
-        assert!(matches!(found(1 << 20), SearchResult::GaveUp), "the limit should cover only a few of the candidates");
-        assert!(matches!(found(u64::MAX), SearchResult::Nothing));
+        let found = |bytes_max| search_for_valid_batch(&*file, 0..bytes.len() as FilePos, 0, 3, bytes_max).unwrap();
+        assert!(
+            matches!(found(1 << 20), BatchSearchResult::GaveUp),
+            "the limit should cover only a few of the candidates"
+        );
+        assert!(matches!(found(u64::MAX), BatchSearchResult::Nothing));
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use super::end::{AtomicSegmentEnd, SegmentEnd};
 use super::index_files::IndexFiles;
 use super::indexes::{Indexer, Indexes};
-use super::names::{SWAP, SegmentFile, segment_path, with_suffix};
-use super::reader::{ReaderToken, SegmentReader};
+use super::names::{SWAP_SUFFIX, SegmentFile, segment_path, with_suffix};
+use super::reader::{ReaderLivenessToken, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
@@ -25,23 +25,23 @@ use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 pub(crate) struct Segment {
     pub(super) context: SegmentContext,
     /// The end of the written batches. The writer advances it after writing the bytes and their index entries.
-    pub(super) written: CachePadded<AtomicSegmentEnd>,
+    pub(super) written_end: CachePadded<AtomicSegmentEnd>,
     /// The end of the batches that readers may see. It equals `written`, or lags behind while a sync is pending, and is
-    /// advanced by the thread that moves the high watermark. `visible` and `written` are on separate cache lines,
-    /// because readers poll `visible` while the writer updates `written`.
-    visible: CachePadded<AtomicSegmentEnd>,
+    /// advanced by the thread that moves the high watermark. `visible_end` and `written` are on separate cache lines,
+    /// because readers poll `visible_end` while the writer updates `written`.
+    visible_end: CachePadded<AtomicSegmentEnd>,
     /// The bytes and indexes, while the segment is open. Changed under the `files` lock. A stale value is harmless,
     /// because it shows the same bytes.
     pub(super) reader: ArcSwapOption<SegmentReader>,
     /// Whether the segment was read since the last eviction attempt.
-    used: AtomicBool,
+    is_recently_read: AtomicBool,
     pub(super) files: Mutex<SegmentFiles>,
     /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::ReplacementSegment).
     /// Changed together with the file name, under the `files` lock.
-    pub(super) is_swap: AtomicBool,
+    pub(super) has_swap_suffix: AtomicBool,
     /// Whether the directory entry of the `.log` file is known to be durable. Set by [`sync`](Segment::sync); a stale
     /// `false` costs one extra sync.
-    entry_synced: AtomicBool,
+    is_dir_entry_synced: AtomicBool,
 }
 
 /// The state of a segment's files.
@@ -50,7 +50,7 @@ pub(super) struct SegmentFiles {
     /// The writer state of an unsealed segment. `None` means that this process has no unsynced writes to the file.
     active: Option<Arc<ActiveFile>>,
     /// Whether another process may be appending. The map then has spare capacity and is never evicted.
-    pub(super) followed: bool,
+    pub(super) is_written_by_other_process: bool,
     /// The cached largest timestamp of a sealed segment.
     largest_timestamp: Option<Option<(Timestamp, u32)>>,
     /// The expected inode of the `.log` file, if another process may replace that file.
@@ -59,17 +59,17 @@ pub(super) struct SegmentFiles {
     removed: bool,
     /// A copy of the `removed` flag that is shared with the segment's file handle. The handle checks it before it
     /// reopens the `.log` file after an eviction.
-    retired: Arc<AtomicBool>,
+    shared_removed_flag: Arc<AtomicBool>,
     /// The token shared by all live readers of the segment.
-    readers: Weak<ReaderToken>,
+    reader_token: Weak<ReaderLivenessToken>,
 }
 
 impl SegmentFiles {
     /// Returns the token that all readers of the segment share, and creates it if no reader exists.
-    pub(super) fn readers(&mut self) -> Arc<ReaderToken> {
-        self.readers.upgrade().unwrap_or_else(|| {
-            let readers = Arc::new(ReaderToken);
-            self.readers = Arc::downgrade(&readers);
+    pub(super) fn reader_token(&mut self) -> Arc<ReaderLivenessToken> {
+        self.reader_token.upgrade().unwrap_or_else(|| {
+            let readers = Arc::new(ReaderLivenessToken);
+            self.reader_token = Arc::downgrade(&readers);
             readers
         })
     }
@@ -110,7 +110,7 @@ pub(crate) struct SegmentContext {
     /// The value of `index.interval.bytes`: the bytes of batches between two index entries.
     pub(crate) index_interval: u32,
     /// Compaction may have left offset gaps below this offset. From here on, batches are contiguous.
-    pub(crate) gaps_below: Offset,
+    pub(crate) offset_gaps_allowed_below: Offset,
 }
 
 /// The options for opening a segment for appending.
@@ -143,7 +143,7 @@ impl Segment {
             Arc::clone(&retired),
         );
         let created =
-            created.and_then(|file| if options.preallocate { file.reserve().map(|()| file) } else { Ok(file) });
+            created.and_then(|file| if options.preallocate { file.preallocate().map(|()| file) } else { Ok(file) });
         let opened = created.and_then(|file| file.bytes().map(|bytes| (file, bytes)));
         let (file, bytes) = opened.map_err(|error| match disk.remove_file(&path) {
             Ok(()) => error,
@@ -151,11 +151,11 @@ impl Segment {
         })?;
         let indexer = Indexer::new(context.index_interval);
         let mut segment = Segment::open(context, end);
-        segment.files.get_mut().retired = retired;
-        segment.entry_synced.store(false, Ordering::Relaxed);
+        segment.files.get_mut().shared_removed_flag = retired;
+        segment.is_dir_entry_synced.store(false, Ordering::Relaxed);
         let segment = Arc::new(segment);
         let written = segment.activate(&mut segment.files.lock(), file, bytes, Arc::default());
-        segment.register_active_reader(&written);
+        segment.register_active_reader_for_eviction(&written);
         let (index_files, write_map) = (IndexFiles::default(), None);
         let writer = SegmentWriter {
             active: written,
@@ -173,23 +173,28 @@ impl Segment {
     /// make them durable by other means.
     pub(crate) fn open(context: SegmentContext, end: SegmentEnd) -> Self {
         Segment {
-            written: AtomicSegmentEnd::new(context.base, end).into(),
-            visible: AtomicSegmentEnd::new(context.base, end).into(),
+            written_end: AtomicSegmentEnd::new(context.base, end).into(),
+            visible_end: AtomicSegmentEnd::new(context.base, end).into(),
             reader: ArcSwapOption::empty(),
-            used: AtomicBool::new(false),
+            is_recently_read: AtomicBool::new(false),
             files: Mutex::default(),
-            is_swap: AtomicBool::new(false),
-            entry_synced: AtomicBool::new(true),
+            has_swap_suffix: AtomicBool::new(false),
+            is_dir_entry_synced: AtomicBool::new(true),
             context,
         }
     }
 
     /// Like [`open`](Segment::open), for a file that another process may replace. Reads fail to open it once its inode
     /// differs from `inode`. `is_swap` says that the file name has the `.swap` suffix.
-    pub(crate) fn open_file(context: SegmentContext, end: SegmentEnd, inode: u64, is_swap: bool) -> Self {
+    pub(crate) fn open_with_expected_inode(
+        context: SegmentContext,
+        end: SegmentEnd,
+        inode: u64,
+        is_swap: bool,
+    ) -> Self {
         let mut segment = Segment::open(context, end);
         segment.files.get_mut().inode = Some(inode);
-        segment.is_swap = AtomicBool::new(is_swap);
+        segment.has_swap_suffix = AtomicBool::new(is_swap);
         segment
     }
 
@@ -201,25 +206,25 @@ impl Segment {
     /// Returns the current path of the `.log` file.
     pub(crate) fn path(&self) -> PathBuf {
         let path = self.context.path(SegmentFile::Log);
-        if self.is_swap() { with_suffix(&path, SWAP) } else { path }
+        if self.has_swap_suffix() { with_suffix(&path, SWAP_SUFFIX) } else { path }
     }
 
     /// Returns whether the file still has the `.swap` suffix, so that the segments it replaces may still exist.
     /// [`finish_swap`](Segment::finish_swap) is called once they are deleted.
-    pub(crate) fn is_swap(&self) -> bool {
-        self.is_swap.load(Ordering::Acquire)
+    pub(crate) fn has_swap_suffix(&self) -> bool {
+        self.has_swap_suffix.load(Ordering::Acquire)
     }
 
     /// Renames a replacement segment from `.log.swap` to `.log`, after the replaced segments were deleted. Concurrent
     /// opens of the segment block meanwhile. The rename is durable once the directory is synced.
     pub(crate) fn finish_swap(self: &Arc<Self>) -> io::Result<()> {
         let files = self.files.lock();
-        if self.is_swap() && !files.removed {
+        if self.has_swap_suffix() && !files.removed {
             self.context.disk.rename(&self.path(), &self.context.path(SegmentFile::Log))?;
-            self.is_swap.store(false, Ordering::Release);
+            self.has_swap_suffix.store(false, Ordering::Release);
         }
         drop(files);
-        self.register_sealed_reader();
+        self.register_sealed_reader_for_eviction();
         Ok(())
     }
 
@@ -238,19 +243,19 @@ impl Segment {
     }
 
     /// Returns the end of the written batches.
-    pub(crate) fn written(&self) -> SegmentEnd {
-        self.written.load(self.base())
+    pub(crate) fn written_end(&self) -> SegmentEnd {
+        self.written_end.load(self.base())
     }
 
     /// Returns the end of what readers may see.
-    pub(crate) fn visible(&self) -> SegmentEnd {
-        self.visible.load(self.base())
+    pub(crate) fn visible_end(&self) -> SegmentEnd {
+        self.visible_end.load(self.base())
     }
 
     /// Makes the batches up to `end` visible to readers. They must have been written. The visible end never moves
     /// backward.
-    pub(crate) fn advance_visible(&self, end: SegmentEnd) {
-        self.visible.raise(self.base(), end);
+    pub(crate) fn advance_visible_end(&self, end: SegmentEnd) {
+        self.visible_end.advance_to(self.base(), end);
     }
 
     /// Returns the segment's reader, and opens the segment if necessary.
@@ -262,8 +267,8 @@ impl Segment {
     pub(crate) fn reader(self: &Arc<Self>) -> io::Result<Arc<SegmentReader>> {
         match self.reader.load_full() {
             Some(reader) => {
-                if !self.used.load(Ordering::Relaxed) {
-                    self.used.store(true, Ordering::Relaxed);
+                if !self.is_recently_read.load(Ordering::Relaxed) {
+                    self.is_recently_read.store(true, Ordering::Relaxed);
                 }
                 Ok(reader)
             }
@@ -288,10 +293,10 @@ impl Segment {
         if let Some(written) = files.active.clone() {
             let reader = self.open_active_reader(&mut files, &written, written.file.bytes()?);
             drop(files);
-            self.register_active_reader(&written);
+            self.register_active_reader_for_eviction(&written);
             return Ok(reader);
         }
-        let end = self.written();
+        let end = self.written_end();
         let file = self.context.disk.open(&self.path(), OpenMode::Read)?;
         let is_other_file = match files.inode {
             Some(inode) => file.inode()? != inode,
@@ -301,29 +306,32 @@ impl Segment {
             return Err(io::ErrorKind::NotFound.into());
         }
         let bytes = Arc::new(FileBytes::with_fixed_len(self.context.open_files.read_mode, file, end.file_pos)?);
-        let reader = Arc::new(SegmentReader::new(self.context.clone(), files.readers(), bytes, end, None));
+        let reader = Arc::new(SegmentReader::new(self.context.clone(), files.reader_token(), bytes, end, None));
         self.reader.store(Some(Arc::clone(&reader)));
         drop(files);
-        self.register_sealed_reader();
+        self.register_sealed_reader_for_eviction();
         Ok(reader)
     }
 
-    fn register_sealed_reader(self: &Arc<Self>) {
+    fn register_sealed_reader_for_eviction(self: &Arc<Self>) {
         let weak: Weak<Segment> = Arc::downgrade(self);
         let open_files = &self.context.open_files;
         let is_mapped = self.reader.load().as_ref().is_none_or(|reader| reader.is_mapped());
         // A segment that could not be memory-mapped keeps a file descriptor open instead, so it counts against the
         // limit on descriptors.
-        let queue =
-            if is_mapped || open_files.read_mode == ReadMode::Pread { &open_files.maps } else { &open_files.handles };
+        let queue = if is_mapped || open_files.read_mode == ReadMode::Pread {
+            &open_files.sealed_segment_maps
+        } else {
+            &open_files.handles
+        };
         queue.register(weak);
     }
 
     /// Registers the memory map that [`open_active_reader`](Segment::open_active_reader) created, so that it can be
     /// evicted when too many maps are open. Call this after releasing the `files` lock.
-    fn register_active_reader(&self, active: &Arc<ActiveFile>) {
+    fn register_active_reader_for_eviction(&self, active: &Arc<ActiveFile>) {
         let weak: Weak<ActiveFile> = Arc::downgrade(active);
-        self.context.open_files.active_maps.register(weak);
+        self.context.open_files.active_segment_maps.register(weak);
     }
 
     /// Installs the writer state, which makes the segment active.
@@ -348,7 +356,7 @@ impl Segment {
         bytes: Arc<FileBytes>,
     ) -> Arc<SegmentReader> {
         let indexes = Some(Arc::clone(&active.indexes));
-        let reader = SegmentReader::new(self.context.clone(), files.readers(), bytes, self.written(), indexes);
+        let reader = SegmentReader::new(self.context.clone(), files.reader_token(), bytes, self.written_end(), indexes);
         let reader = Arc::new(reader);
         self.reader.store(Some(Arc::clone(&reader)));
         reader
@@ -358,7 +366,7 @@ impl Segment {
     /// to [`preallocate_if_pending`](SegmentWriter::preallocate_if_pending), which is called once there is something to append.
     pub(crate) fn writer(self: &Arc<Self>, options: AppendOptions) -> io::Result<SegmentWriter> {
         let mut files = self.files.lock();
-        let end = self.written();
+        let end = self.written_end();
         let SegmentContext { disk, open_files, .. } = &self.context;
         if disk.entry(&self.path())?.names > 1 {
             // The file is hard-linked into a backup, which must not see new appends, so replace it with a copy.
@@ -367,16 +375,16 @@ impl Segment {
         }
         let file_options =
             AppendFileOptions { len: end.file_pos, capacity: options.capacity, requires_sync: options.requires_sync };
-        let retired = Arc::clone(&files.retired);
+        let retired = Arc::clone(&files.shared_removed_flag);
         let opened = AppendFile::new(disk, self.path(), None, file_options, open_files, retired)?;
         let bytes = opened.bytes()?;
-        let reader = SegmentReader::new(self.context.clone(), files.readers(), Arc::clone(&bytes), end, None);
+        let reader = SegmentReader::new(self.context.clone(), files.reader_token(), Arc::clone(&bytes), end, None);
         let (indexes, first_timestamp) = (Arc::clone(reader.indexes()?), reader.first_timestamp(end));
         let indexer = Indexer::resume(self.context.index_interval, &indexes, end.file_pos);
         let written = self.activate(&mut files, opened, bytes, indexes);
         files.largest_timestamp = None;
         drop(files);
-        self.register_active_reader(&written);
+        self.register_active_reader_for_eviction(&written);
         let (needs_preallocation, index_files, write_map) = (options.preallocate, IndexFiles::default(), None);
         Ok(SegmentWriter { active: written, indexer, first_timestamp, needs_preallocation, index_files, write_map })
     }
@@ -390,7 +398,7 @@ impl Segment {
             writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
         }
         let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
-        self.written.raise(self.base(), end);
+        self.written_end.advance_to(self.base(), end);
         self.write_indexes_if_due(writer, end);
         Ok(())
     }
@@ -400,33 +408,33 @@ impl Segment {
     #[inline]
     pub(crate) fn append_mapped(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
         let SegmentWriter { active: written, indexer, write_map, .. } = writer;
-        let file_pos = written.file.published();
+        let file_pos = written.file.published_len();
         let Some(destination) = write_map.as_mut().and_then(|write_map| write_map.slice_mut(file_pos, batch.len()))
         else {
             return false;
         };
-        record::copy_size_last(destination, batch);
+        record::copy_batch_writing_size_last(destination, batch);
         indexer.index_batch(self.base(), file_pos, header, &written.indexes);
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
-        written.file.publish(end.file_pos);
-        self.written.set(self.base(), end);
+        written.file.publish_up_to(end.file_pos);
+        self.written_end.set(self.base(), end);
         // Storing the visible end unconditionally is safe, because a concurrent sync can only publish an end that is
         // not beyond this one.
-        self.visible.set(self.base(), end);
+        self.visible_end.set(self.base(), end);
         true
     }
 
     /// Opens a writable map for the next [mapped appends](Segment::append_mapped).
     pub(crate) fn open_write_map(&self, writer: &mut SegmentWriter) -> io::Result<()> {
         writer.write_map = None; // unmap first: maps count against a limit
-        self.write_indexes_if_due(writer, self.written());
+        self.write_indexes_if_due(writer, self.written_end());
         writer.write_map = Some(writer.active.file.open_write_map()?);
         Ok(())
     }
 
     /// Updates the index files if a write is due.
     fn write_indexes_if_due(&self, writer: &mut SegmentWriter, end: SegmentEnd) {
-        if writer.index_files.are_due(end.file_pos) {
+        if writer.index_files.is_write_due(end.file_pos) {
             writer.index_files.write(&self.context, &writer.active.indexes, end.file_pos);
         }
     }
@@ -434,41 +442,41 @@ impl Segment {
     /// Makes all batches written so far durable, including the file's directory entry, and returns their end. Does not
     /// sync a segment that is sealed or removed.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<SegmentEnd> {
-        let end = self.written();
+        let end = self.written_end();
         let written = self.files.lock().active.clone();
         let synced = written.as_ref().map_or(Ok(()), |written| written.file.sync(point));
-        self.after_sync(synced, written.is_some())?;
+        self.sync_dir_entry_after_data(synced, written.is_some())?;
         Ok(end)
     }
 
     /// Like [`sync`](Segment::sync), but for segments of several logs concurrently. The result is `None` for a segment
     /// that another thread is already syncing.
-    pub(crate) fn sync_together(
+    pub(crate) fn sync_concurrently(
         disk: &dyn Disk,
         segments: &[Arc<Segment>],
         point: SyncPoint,
     ) -> Vec<Option<io::Result<SegmentEnd>>> {
         let begun: Vec<_> =
-            segments.iter().map(|segment| (segment.written(), segment.files.lock().active.clone())).collect();
+            segments.iter().map(|segment| (segment.written_end(), segment.files.lock().active.clone())).collect();
         let files: Vec<_> = begun.iter().filter_map(|(_, written)| Some(&written.as_ref()?.file)).collect();
-        let mut synced = AppendFile::sync_together(disk, &files, point).into_iter();
+        let mut synced = AppendFile::sync_concurrently(disk, &files, point).into_iter();
         let ends = segments.iter().zip(begun);
         ends.map(|(segment, (end, file))| {
             let synced = if file.is_some() { synced.next()?? } else { Ok(()) };
-            Some(segment.after_sync(synced, file.is_some()).map(|()| end))
+            Some(segment.sync_dir_entry_after_data(synced, file.is_some()).map(|()| end))
         })
         .collect()
     }
 
     /// Completes a sync by making the file's directory entry durable too.
-    fn after_sync(&self, synced: io::Result<()>, has_file: bool) -> io::Result<()> {
+    fn sync_dir_entry_after_data(&self, synced: io::Result<()>, has_file: bool) -> io::Result<()> {
         match synced {
             Err(_) if self.is_removed() => return Ok(()), // the data is no longer needed
             synced => synced?,
         }
-        if has_file && !self.entry_synced.load(Ordering::Relaxed) {
+        if has_file && !self.is_dir_entry_synced.load(Ordering::Relaxed) {
             self.context.disk.sync_dir(&self.context.dir, SyncPoint::SegmentName)?;
-            self.entry_synced.store(true, Ordering::Relaxed);
+            self.is_dir_entry_synced.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -482,9 +490,9 @@ impl Segment {
 
     /// Truncates the preallocated tail of a rolled segment. Call it before [`seal`](Segment::seal), whose sync makes
     /// the new length durable along with the batches. A crash in between at worst leaves zeros after the batches.
-    pub(crate) fn trim(&self) -> io::Result<()> {
+    pub(crate) fn trim_preallocated_tail(&self) -> io::Result<()> {
         let written = self.files.lock().active.clone();
-        written.map_or(Ok(()), |written| written.file.trim())
+        written.map_or(Ok(()), |written| written.file.trim_preallocated_tail())
     }
 
     /// Syncs a rolled segment and writes its index files, unless it is already sealed. No append may run concurrently,
@@ -496,8 +504,8 @@ impl Segment {
             self.context.write_indexes(&written.indexes);
         }
         self.files.lock().active = None;
-        if self.is_mapped() {
-            self.register_sealed_reader(); // the map now counts as that of a sealed segment
+        if self.is_open_for_reading() {
+            self.register_sealed_reader_for_eviction(); // the map now counts as that of a sealed segment
         }
         Ok(())
     }
@@ -505,17 +513,17 @@ impl Segment {
     /// Returns the segment's largest timestamp, if any record has one, and the last offset of the first batch that has
     /// it.
     pub(crate) fn largest_timestamp(self: &Arc<Self>) -> io::Result<Option<(Timestamp, Offset)>> {
-        if self.written().file_pos == 0 {
+        if self.written_end().file_pos == 0 {
             return Ok(None); // an empty segment may have no files
         }
         let known = self.files.lock().largest_timestamp;
         let largest = match known {
             Some(largest) => largest,
             None => {
-                let end = self.written();
+                let end = self.written_end();
                 let largest = self.reader()?.largest_timestamp(end)?;
                 let mut files = self.files.lock();
-                if files.active.is_none() && !files.followed && end == self.written() {
+                if files.active.is_none() && !files.is_written_by_other_process && end == self.written_end() {
                     files.largest_timestamp = Some(largest);
                 }
                 largest
@@ -525,7 +533,7 @@ impl Segment {
     }
 
     /// Returns the modification time of the `.log` file.
-    pub(crate) fn modified(&self) -> io::Result<Timestamp> {
+    pub(crate) fn modification_time(&self) -> io::Result<Timestamp> {
         self.context.disk.open(&self.path(), OpenMode::Read)?.modified()
     }
 
@@ -557,23 +565,23 @@ impl Segment {
     }
 
     /// Marks the file's directory entry as unsynced, so that the next sync includes it.
-    pub(crate) fn mark_entry_unsynced(&self) {
-        self.entry_synced.store(false, Ordering::Relaxed);
+    pub(crate) fn mark_dir_entry_unsynced(&self) {
+        self.is_dir_entry_synced.store(false, Ordering::Relaxed);
     }
 
     /// Returns whether the segment is open for reading, through a map or a descriptor.
-    pub(crate) fn is_mapped(&self) -> bool {
+    pub(crate) fn is_open_for_reading(&self) -> bool {
         self.reader.load().is_some()
     }
 
     /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a weak
     /// token that stays alive while any reader still holds its bytes.
-    pub(crate) fn retire(&self) -> Weak<ReaderToken> {
+    pub(crate) fn mark_removed(&self) -> Weak<ReaderLivenessToken> {
         let mut files = self.files.lock();
         files.removed = true;
-        files.retired.store(true, Ordering::Release);
+        files.shared_removed_flag.store(true, Ordering::Release);
         files.active = None;
-        let readers = files.readers.clone();
+        let readers = files.reader_token.clone();
         drop(files);
         self.reader.store(None);
         readers
@@ -594,11 +602,11 @@ impl Segment {
 
 impl Evict for Segment {
     fn try_evict(&self) -> Eviction {
-        if self.used.swap(false, Ordering::Relaxed) {
+        if self.is_recently_read.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;
         }
         match self.files.try_lock() {
-            Some(files) if files.active.is_none() && !files.followed => {
+            Some(files) if files.active.is_none() && !files.is_written_by_other_process => {
                 self.reader.store(None); // unmapped when the last slice of it is dropped
                 Eviction::Forget
             }
@@ -611,14 +619,14 @@ impl Evict for Segment {
 impl Evict for ActiveFile {
     fn try_evict(&self) -> Eviction {
         let Some(segment) = self.segment.upgrade() else { return Eviction::Forget };
-        if segment.used.swap(false, Ordering::Relaxed) {
+        if segment.is_recently_read.swap(false, Ordering::Relaxed) {
             return Eviction::Keep;
         }
         let Some(files) = segment.files.try_lock() else { return Eviction::Keep };
         if files.active.is_none() {
             return Eviction::Forget; // sealed, and registered as a sealed segment
         }
-        if !self.file.prepare_for_unmapping() {
+        if !self.file.try_prepare_for_unmapping() {
             return Eviction::Keep;
         }
         segment.reader.store(None); // unmapped when the last slice of it is dropped
@@ -640,7 +648,7 @@ impl SegmentWriter {
     /// Performs the preallocation that was deferred when the segment was reopened, if it is still pending.
     pub(crate) fn preallocate_if_pending(&mut self) -> io::Result<()> {
         if self.needs_preallocation {
-            self.active.file.reserve()?;
+            self.active.file.preallocate()?;
             self.needs_preallocation = false;
         }
         Ok(())
@@ -666,7 +674,7 @@ impl SegmentWriter {
     }
 
     /// Adds the final time index entry when the segment is rolled.
-    pub(crate) fn finish(&self) {
+    pub(crate) fn add_final_time_index_entry(&self) {
         self.indexer.add_time_entry(&self.active.indexes);
     }
 }

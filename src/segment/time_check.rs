@@ -7,27 +7,27 @@
 use std::cmp::Reverse;
 use std::io;
 
-use super::headers::{HeaderReader, ignore_damage};
+use super::headers::{HeaderReader, treat_corruption_as_none};
 use super::indexes::Indexes;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// Bytes of a segment whose batch headers are compared with the time index when the indexes are loaded. The batches
 /// before the first entry, and those in the longest interval between entries, are checked in addition.
-const CHECK_BUDGET_BYTES: u64 = 256 << 10;
+const TIME_INDEX_CHECK_BUDGET_BYTES: u64 = 256 << 10;
 
 /// Consecutive batches of a segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BatchSpan {
     /// Position of the first batch.
-    pub(super) from: FilePos,
+    pub(super) start_position: FilePos,
     /// An offset in the last batch, relative to the segment's base.
-    pub(super) through: u32,
+    pub(super) last_relative_offset: u32,
 }
 
 impl BatchSpan {
     /// Returns whether `entry` names the first batch with the largest timestamp of the span. `None` claims that no batch has a
     /// timestamp.
-    pub(super) fn has_maximum(
+    pub(super) fn max_timestamp_matches_entry(
         self,
         entry: Option<(Timestamp, u32)>,
         base: Offset,
@@ -35,8 +35,8 @@ impl BatchSpan {
     ) -> io::Result<bool> {
         let absolute = |relative| base.saturating_add(Offset::from(relative));
         let (largest, offset) = entry.map_or((NO_TIMESTAMP, None), |(time, relative)| (time, Some(absolute(relative))));
-        let (mut file_pos, mut is_found) = (self.from, offset.is_none());
-        while let Some(batch) = ignore_damage(headers.at(file_pos))? {
+        let (mut file_pos, mut is_found) = (self.start_position, offset.is_none());
+        while let Some(batch) = treat_corruption_as_none(headers.header_at(file_pos))? {
             if largest < batch.max_timestamp() {
                 return Ok(false);
             }
@@ -46,7 +46,7 @@ impl BatchSpan {
                     return Ok(false);
                 }
             }
-            if absolute(self.through) <= batch.last_offset() {
+            if absolute(self.last_relative_offset) <= batch.last_offset() {
                 return Ok(is_found);
             }
             file_pos += batch.size() as FilePos;
@@ -60,14 +60,20 @@ impl BatchSpan {
 /// Returns whether no entry is missing from the time index before its last entry.
 ///
 /// Checks the batches before the first entry, and then the spans of batches between entries, longest first, until
-/// [`CHECK_BUDGET_BYTES`] is used up. Lost entries are consecutive, so they leave a long span. The `verify` command
+/// [`TIME_INDEX_CHECK_BUDGET_BYTES`] is used up. Lost entries are consecutive, so they leave a long span. The `verify` command
 /// checks all spans.
-pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut HeaderReader<'_>) -> io::Result<bool> {
+pub(super) fn is_time_index_complete(
+    indexes: &Indexes,
+    base: Offset,
+    headers: &mut HeaderReader<'_>,
+) -> io::Result<bool> {
     let position = |relative| indexes.offsets.lookup(relative).0.map_or(0, |entry| entry.file_pos);
     let mut entries = indexes.times.entries();
     let first = entries.next();
     let through = first.map_or_else(|| indexes.offsets.last().map_or(0, |last| last.relative_offset), |first| first.1);
-    if !(BatchSpan { from: 0, through }).has_maximum(first, base, headers)? {
+    if !(BatchSpan { start_position: 0, last_relative_offset: through })
+        .max_timestamp_matches_entry(first, base, headers)?
+    {
         return Ok(false);
     }
     let (mut from, mut spans) = (position(through), Vec::new());
@@ -75,21 +81,21 @@ pub(super) fn is_complete(indexes: &Indexes, base: Offset, headers: &mut HeaderR
         let to = position(entry.1);
         // The writer adds a time index entry with every offset index entry, unless the largest timestamp has not
         // changed. So time entries can be missing only from a span that contains offset entries.
-        if indexes.offsets.entry_from(from.saturating_add(1)).is_some_and(|next| next.file_pos < to) {
-            spans.push((to - from, BatchSpan { from, through: entry.1 }, entry));
+        if indexes.offsets.entry_at_or_after(from.saturating_add(1)).is_some_and(|next| next.file_pos < to) {
+            spans.push((to - from, BatchSpan { start_position: from, last_relative_offset: entry.1 }, entry));
         }
         from = to;
     }
-    spans.sort_unstable_by_key(|(len, span, _)| Reverse((*len, span.from)));
+    spans.sort_unstable_by_key(|(len, span, _)| Reverse((*len, span.start_position)));
     let mut checked = 0;
     for (number, (len, span, entry)) in spans.into_iter().enumerate() {
         if number > 0 {
             checked += u64::from(len);
         }
-        if CHECK_BUDGET_BYTES < checked {
+        if TIME_INDEX_CHECK_BUDGET_BYTES < checked {
             break;
         }
-        if !span.has_maximum(Some(entry), base, headers)? {
+        if !span.max_timestamp_matches_entry(Some(entry), base, headers)? {
             return Ok(false);
         }
     }

@@ -1,21 +1,21 @@
 //! The time index, which maps timestamps to the offsets from which to search for them.
 
-use super::entry_list::EntryList;
+use super::entry_list::AppendOnlyEntryList;
 use crate::types::Timestamp;
 
 /// Size of an entry in the file, as in Kafka's `TimeIndex`.
 pub(super) const ENTRY_LEN: usize = 12;
 
 /// Number of trailing entries that are searched first, like the 8192-byte warm section of Kafka's `AbstractIndex`.
-const WARM_ENTRIES: usize = 8192 / ENTRY_LEN;
+const WARM_SECTION_ENTRIES: usize = 8192 / ENTRY_LEN;
 
 /// A list of (timestamp, relative offset) entries, as in Kafka's `TimeIndex`. Each entry holds the largest timestamp
 /// that the segment had when the entry was added, and the last offset of the first batch with that timestamp.
 /// Timestamps strictly increase.
 #[derive(Debug, Default)]
 pub(super) struct TimeIndex {
-    timestamps: EntryList,
-    offsets: EntryList,
+    timestamps: AppendOnlyEntryList,
+    offsets: AppendOnlyEntryList,
 }
 
 impl TimeIndex {
@@ -32,7 +32,7 @@ impl TimeIndex {
     pub(super) fn lookup(&self, timestamp: Timestamp) -> Option<(Timestamp, u32)> {
         let below = |entry: u64| entry as Timestamp <= timestamp;
         let len = self.offsets.len();
-        let warm = len.saturating_sub(1 + WARM_ENTRIES);
+        let warm = len.saturating_sub(1 + WARM_SECTION_ENTRIES);
         let found = match self.timestamps.get(warm) {
             Some(entry) if below(entry) => self.timestamps.partition_point(warm, len, below),
             _ => self.timestamps.partition_point(0, len.min(warm + 1), below),
@@ -56,17 +56,17 @@ impl TimeIndex {
 
     /// Serializes the index in its file format.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        self.bytes_from(0)
+        self.serialize_entries_from(0)
     }
 
     pub(super) fn len(&self) -> usize {
         self.offsets.len()
     }
 
-    /// Serializes the entries in the file format, skipping the first `known`.
-    pub(super) fn bytes_from(&self, known: usize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.offsets.len().saturating_sub(known) * ENTRY_LEN);
-        for (timestamp, offset) in self.timestamps.iter_from(known).zip(self.offsets.iter_from(known)) {
+    /// Serializes the entries in the file format, skipping the first `skip_count`.
+    pub(super) fn serialize_entries_from(&self, skip_count: usize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.offsets.len().saturating_sub(skip_count) * ENTRY_LEN);
+        for (timestamp, offset) in self.timestamps.iter_from(skip_count).zip(self.offsets.iter_from(skip_count)) {
             bytes.extend_from_slice(&timestamp.to_be_bytes());
             bytes.extend_from_slice(&(offset as u32).to_be_bytes());
         }

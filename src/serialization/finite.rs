@@ -63,17 +63,17 @@ struct FiniteChecker;
 /// The traversal state of a sequence, struct or map. `variant` is the name of the enclosing enum variant, or empty.
 struct CompoundChecker {
     variant: &'static str,
-    count: usize,
+    next_element_index: usize,
 }
 
 impl CompoundChecker {
     fn new(variant: &'static str) -> Result<Self, FiniteCheckError> {
-        Ok(CompoundChecker { variant, count: 0 })
+        Ok(CompoundChecker { variant, next_element_index: 0 })
     }
 
     fn check_next<T: Serialize + ?Sized>(&mut self, value: &T) -> CheckResult {
-        let index = self.count;
-        self.count += 1;
+        let index = self.next_element_index;
+        self.next_element_index += 1;
         self.check_element(value, || format!("[{index}]"))
     }
 

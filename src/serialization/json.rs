@@ -35,29 +35,31 @@ pub struct JsonSerializer;
 
 impl<T: Serialize + ?Sized> Serializer<T> for JsonSerializer {
     fn serialize(&self, _: &str, _: &mut AddedHeaders, value: &T, out: &mut Vec<u8>) -> Result<(), SerializerError> {
-        let has_null = Cell::new(false);
-        value
-            .serialize(&mut serde_json::Serializer::with_formatter(out, ExactFloatFormatter { has_null: &has_null }))?;
+        let has_written_null = Cell::new(false);
+        value.serialize(&mut serde_json::Serializer::with_formatter(
+            out,
+            ExactFloatFormatter { has_written_null: &has_written_null },
+        ))?;
         // serde_json writes non-finite floats as null, so only values whose output has a null need a second pass.
-        if has_null.get() { check_finite(value) } else { Ok(()) }
+        if has_written_null.get() { check_finite(value) } else { Ok(()) }
     }
 }
 
 /// An upper bound for the length of a formatted `f32`.
-const F32_LEN_MAX: usize = 32;
+const FORMATTED_F32_LEN_MAX: usize = 32;
 
 /// The length of a number with at most 12 decimals, including the leading `0.`.
-const F32_SAFE_LEN: usize = 14;
+const F32_TEXT_LEN_WITH_12_DECIMALS: usize = 14;
 
 /// A compact JSON formatter that records whether it wrote a null, and writes more digits for the rare `f32` that would
 /// not round-trip.
 struct ExactFloatFormatter<'a> {
-    has_null: &'a Cell<bool>,
+    has_written_null: &'a Cell<bool>,
 }
 
 impl Formatter for ExactFloatFormatter<'_> {
     fn write_null<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.has_null.set(true);
+        self.has_written_null.set(true);
         CompactFormatter.write_null(writer)
     }
 
@@ -65,10 +67,10 @@ impl Formatter for ExactFloatFormatter<'_> {
     /// `f32`, such as 7.038531e-26, may then round to an adjacent `f32`. The digits of the same number as an `f64` do
     /// not.
     fn write_f32<W: Write + ?Sized>(&mut self, writer: &mut W, value: f32) -> io::Result<()> {
-        let mut text = [0; F32_LEN_MAX];
+        let mut text = [0; FORMATTED_F32_LEN_MAX];
         let mut free = &mut text[..];
         CompactFormatter.write_f32(&mut free, value)?;
-        let len = F32_LEN_MAX - free.len();
+        let len = FORMATTED_F32_LEN_MAX - free.len();
         let shortest = text.get(..len).unwrap_or_default();
         let round_trips = || {
             let read = str::from_utf8(shortest).ok().and_then(|text| text.parse::<f64>().ok());
@@ -77,7 +79,7 @@ impl Formatter for ExactFloatFormatter<'_> {
         // Short numbers are safe from double rounding. It can only go wrong if the text parses to the `f64` exactly
         // midway between two `f32`s. A number with no exponent and at most 12 decimals cannot: its distance from that
         // midpoint is at least 1 / 5^12 of the 25th bit, and an `f64` has 28 more bits.
-        if (len <= F32_SAFE_LEN && !shortest.contains(&b'e')) || round_trips() {
+        if (len <= F32_TEXT_LEN_WITH_12_DECIMALS && !shortest.contains(&b'e')) || round_trips() {
             return writer.write_all(shortest);
         }
         CompactFormatter.write_f64(writer, value.into())

@@ -41,15 +41,15 @@ impl<T, S: Serializer<T>> Serializer<[T]> for ListSerializer<S> {
     ) -> Result<(), SerializerError> {
         let count = encode_i32(list.len())?;
         if Serializer::<T>::fixed_len(&self.0).is_some() {
-            out.push(CONSTANT_SIZE);
-            self.put_nulls(list, out)?;
+            out.push(CONSTANT_SIZE_STRATEGY_FLAG);
+            self.put_null_indexes(list, out)?;
             out.extend_from_slice(&count);
             return list
                 .iter()
                 .filter(|value| !self.0.is_null(value))
                 .try_for_each(|value| self.0.serialize(topic, headers, value, out));
         }
-        out.push(VARIABLE_SIZE);
+        out.push(VARIABLE_SIZE_STRATEGY_FLAG);
         out.extend_from_slice(&count);
         list.iter().try_for_each(|value| self.put_with_len(topic, headers, value, out))
     }
@@ -76,7 +76,7 @@ impl<T, S: Serializer<T>> Serializer<Vec<T>> for ListSerializer<S> {
 }
 
 impl<S> ListSerializer<S> {
-    fn put_nulls<T>(&self, list: &[T], out: &mut Vec<u8>) -> Result<(), SerializerError>
+    fn put_null_indexes<T>(&self, list: &[T], out: &mut Vec<u8>) -> Result<(), SerializerError>
     where
         S: Serializer<T>,
     {
@@ -167,7 +167,7 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
     let rest = &mut bytes;
     let mut elements = Vec::new();
     match take(rest, 1)? {
-        [CONSTANT_SIZE] => {
+        [CONSTANT_SIZE_STRATEGY_FLAG] => {
             let len = fixed_len
                 .filter(|len| 0 < *len)
                 .ok_or("the list has fixed-length elements, but the element type has no fixed length")?;
@@ -184,7 +184,7 @@ fn elements(mut bytes: &[u8], fixed_len: Option<usize>) -> Result<Vec<Option<&[u
                 return Err("the list has a null index that is out of order or out of bounds".into());
             }
         }
-        [VARIABLE_SIZE] => {
+        [VARIABLE_SIZE_STRATEGY_FLAG] => {
             for _ in 0..take_count(rest)? {
                 elements.push(if rest.starts_with(&NULL_LEN) {
                     take(rest, NULL_LEN.len())?;
@@ -220,10 +220,10 @@ fn encode_i32(number: usize) -> Result<[u8; 4], SerializerError> {
 }
 
 /// The first byte of a list of fixed-length elements (`Serdes.ListSerde.SerializationStrategy`).
-const CONSTANT_SIZE: u8 = 0;
+const CONSTANT_SIZE_STRATEGY_FLAG: u8 = 0;
 
 /// The first byte of a list of variable-length elements.
-const VARIABLE_SIZE: u8 = 1;
+const VARIABLE_SIZE_STRATEGY_FLAG: u8 = 1;
 
 /// The length prefix of a null element (`Serdes.ListSerde.NULL_ENTRY_VALUE`).
 const NULL_LEN: [u8; 4] = (-1_i32).to_be_bytes();

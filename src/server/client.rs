@@ -8,14 +8,14 @@ use super::protocol::{ApiError, Disconnect, ErrorCode};
 use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
-use crate::group::wire::MemberMemory;
+use crate::group::wire::MemberMemoryBudget;
 use crate::share::wire::{RemoteMembers, ShareSession};
 use crate::sync::{Arc, Mutex, OnceLock};
 use crate::topic::is_internal;
 
 /// Maximum length in bytes of a group id, member id or transactional id. Internal records store these ids in strings of
 /// at most 32,767 bytes, and the difference leaves space for a short suffix that the broker may append.
-pub(super) const MAX_ID_BYTES: usize = 32_700;
+pub(super) const MAX_GROUP_MEMBER_OR_TXN_ID_BYTES: usize = 32_700;
 
 /// The state shared by all connections of a server.
 pub(super) struct ServerContext {
@@ -24,11 +24,11 @@ pub(super) struct ServerContext {
     /// Kafka's `cluster.id` of the data directory.
     pub(super) cluster_id: String,
     /// Kafka's `node.id` of the data directory.
-    pub(super) id: i32,
+    pub(super) node_id: i32,
     pub(super) access: AccessControl,
     pub(super) work_queues: WorkQueues,
-    pub(super) member_memory: MemberMemory,
-    pub(super) share_members: Arc<RemoteMembers>,
+    pub(super) group_member_memory: MemberMemoryBudget,
+    pub(super) share_group_members: Arc<RemoteMembers>,
 }
 
 /// A host name or IP address, and a port.
@@ -47,7 +47,7 @@ impl fmt::Display for HostAndPort {
 
 /// One connected client, as request handlers see it.
 pub(super) struct Client {
-    pub(super) node: Arc<ServerContext>,
+    pub(super) server_context: Arc<ServerContext>,
     /// The advertised address at which this client reaches the server.
     pub(super) server_address: Arc<HostAndPort>,
     pub(super) peer: SocketAddr,
@@ -58,12 +58,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(node: Arc<ServerContext>, server_address: Arc<HostAndPort>, peer: SocketAddr) -> Self {
-        Client { node, server_address, peer, share_sessions: Mutex::default(), principal: OnceLock::new() }
+    pub(super) fn new(server_context: Arc<ServerContext>, server_address: Arc<HostAndPort>, peer: SocketAddr) -> Self {
+        Client { server_context, server_address, peer, share_sessions: Mutex::default(), principal: OnceLock::new() }
     }
 
     pub(super) fn engine(&self) -> &Arc<Engine> {
-        &self.node.engine
+        &self.server_context.engine
     }
 
     /// Returns the client's IP address in Kafka's format, such as `/127.0.0.1`.
@@ -82,7 +82,7 @@ impl Client {
     }
 
     pub(super) fn is_authorized(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.principal().is_some_and(|principal| self.node.access.allows(principal, operation, resource))
+        self.principal().is_some_and(|principal| self.server_context.access.allows(principal, operation, resource))
     }
 
     /// Fails if the ACLs deny the operation, or if the resource is a group id that clients may not use.
@@ -99,14 +99,15 @@ impl Client {
         let Resource::Group(group) = resource else { return Ok(()) };
         // The engine reads each internal topic with a group of the same name. Clients may only describe those groups.
         let is_reserved = is_internal(group) && operation != Operation::Describe;
-        let is_invalid = group.is_empty() || MAX_ID_BYTES < group.len() || is_reserved;
+        let is_invalid = group.is_empty() || MAX_GROUP_MEMBER_OR_TXN_ID_BYTES < group.len() || is_reserved;
         if is_invalid { Err(ErrorCode::InvalidGroupId.into()) } else { Ok(()) }
     }
 
     /// Returns the operations that the client may perform on `resource` as Kafka's bit field, or `i32::MIN` unless
     /// `is_requested`.
     pub(super) fn authorized_operations(&self, resource: Resource<'_>, is_requested: bool) -> i32 {
-        let allowed = resource.operations().iter().filter(|operation| self.is_authorized(**operation, resource));
+        let allowed =
+            resource.applicable_operations().iter().filter(|operation| self.is_authorized(**operation, resource));
         if is_requested { allowed.map(|operation| 1 << *operation as i32).sum() } else { i32::MIN }
     }
 
@@ -117,6 +118,6 @@ impl Client {
         work: impl FnOnce(&Client) -> T + Send + 'static,
     ) -> Result<T, Disconnect> {
         let client = Arc::clone(self);
-        self.node.work_queues.run(queue, move || work(&client)).await
+        self.server_context.work_queues.run(queue, move || work(&client)).await
     }
 }

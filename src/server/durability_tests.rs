@@ -36,13 +36,13 @@ fn produce(server: &Server, acks: i16, timeout_ms: i32) -> (ErrorCode, i64) {
 fn produce_with_acks_all_waits_for_the_sync() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
-    let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
     assert_eq!(produce(&server, -1, 60_000), (ErrorCode::None, 0));
-    faults.hold_syncs();
+    faults.block_syncs();
     let meanwhile = [produce(&server, -1, 50), produce(&server, 1, 50)];
-    faults.release();
+    faults.unblock_all();
     assert_eq!(meanwhile, [(ErrorCode::RequestTimedOut, -1), (ErrorCode::None, 2)]);
     assert_eq!(produce(&server, -1, 60_000), (ErrorCode::None, 3));
 }
@@ -75,15 +75,15 @@ fn read_listed_offset(mut stream: TcpStream) -> Option<i64> {
 fn list_offsets_for_latest_waits_for_pending_sync_but_for_earliest_does_not() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
-    let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
     produce(&server, -1, 60_000);
-    faults.hold_syncs();
+    faults.block_syncs();
     produce(&server, 1, 60_000);
     let latest: Vec<_> = (0..40).map(|_| send_list_offsets(&server, -1)).collect();
     let earliest = read_listed_offset(send_list_offsets(&server, -2));
-    faults.release();
+    faults.unblock_all();
     assert_eq!(earliest, Some(0));
     assert!(latest.into_iter().all(|stream| read_listed_offset(stream) == Some(2)));
 }
@@ -92,7 +92,7 @@ fn list_offsets_for_latest_waits_for_pending_sync_but_for_earliest_does_not() {
 fn large_offset_commit_waiting_for_a_sync_does_not_block_a_large_fetch() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
-    let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();
     broker.alter_group_offsets("g", &[(crate::types::TopicPartition::new("t", 0), 0.into())]).unwrap();
     let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
@@ -108,11 +108,11 @@ fn large_offset_commit_waiting_for_a_sync_does_not_block_a_large_fetch() {
     let mut fetch = BytesMut::from(&[0, 1, 0, 4, 0, 0, 0, 0, 0, 0][..]);
     wire::FetchRequestData { topics, ..Default::default() }.write(&mut fetch, 4).unwrap();
 
-    faults.hold_syncs();
+    faults.block_syncs();
     let mut committing = send(&server, &commit);
     std::thread::sleep(std::time::Duration::from_millis(200)); // let the commit reach the sync
     let fetched = send(&server, &fetch).read_exact(&mut [0; 4]);
-    faults.release();
+    faults.unblock_all();
     fetched.unwrap();
     let mut response = Vec::new();
     committing.read_to_end(&mut response).unwrap();

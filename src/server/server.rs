@@ -15,7 +15,7 @@ use super::threads::{ServerRuntime, WorkQueues};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
 use crate::error::Result;
-use crate::group::wire::MemberMemory;
+use crate::group::wire::MemberMemoryBudget;
 use crate::share::wire::RemoteMembers;
 use crate::sync::Arc;
 
@@ -46,10 +46,10 @@ pub struct Server {
     addresses: Vec<SocketAddr>,
     advertised: Vec<String>,
     shutdown: watch::Sender<bool>,
-    share_members: Arc<RemoteMembers>,
+    share_group_members: Arc<RemoteMembers>,
     /// `None` after shutdown.
     threads: Option<ServerRuntime>,
-    accepting: Vec<JoinHandle<()>>,
+    accept_tasks: Vec<JoinHandle<()>>,
 }
 
 impl Server {
@@ -69,35 +69,35 @@ impl Server {
         broker.engine().check_open()?;
         let access = AccessControl::load(&config)?;
         let listeners = Listener::open_all(&config)?;
-        let (cluster_id, id) = broker.identity()?;
+        let (cluster_id, id) = broker.cluster_and_node_id()?;
         let (threads, work_queues) = (ServerRuntime::start(&config)?, WorkQueues::new(&config));
-        let share_members = RemoteMembers::new(&broker.engine().shares, &config);
+        let share_group_members = RemoteMembers::new(&broker.engine().share_groups, &config);
         let node = Arc::new(ServerContext {
             engine: Arc::clone(broker.engine()),
-            member_memory: MemberMemory::new(config.get_queued_max_request_bytes() / 2),
+            group_member_memory: MemberMemoryBudget::new(config.get_queued_max_request_bytes() / 2),
             config,
             cluster_id,
-            id,
+            node_id: id,
             access,
             work_queues,
-            share_members,
+            share_group_members,
         });
         let handle = threads.handle().clone();
         let mut server = Server {
             addresses: listeners.iter().map(Listener::local_addr).collect(),
             advertised: listeners.iter().map(Listener::advertised_addr).collect(),
             shutdown: watch::Sender::new(false),
-            share_members: Arc::clone(&node.share_members),
+            share_group_members: Arc::clone(&node.share_group_members),
             threads: Some(threads),
-            accepting: Vec::new(),
+            accept_tasks: Vec::new(),
         };
         let _in_runtime = handle.enter();
         let network = ConnectionAcceptor::new(&node, server.shutdown.subscribe());
         for listener in listeners {
-            server.accepting.push(handle.spawn(Arc::clone(&network).accept(listener)?));
+            server.accept_tasks.push(handle.spawn(Arc::clone(&network).start_listening(listener)?));
         }
-        if node.access.has_files() {
-            handle.spawn(reload(node));
+        if node.access.has_reloadable_files() {
+            handle.spawn(reload_access_files_periodically(node));
         }
         Ok(server)
     }
@@ -126,12 +126,12 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         let Some(threads) = self.threads.take() else { return };
-        self.share_members.mark_shutting_down();
+        self.share_group_members.mark_shutting_down();
         let _ = self.shutdown.send(true);
-        let accepting = std::mem::take(&mut self.accepting);
+        let accept_tasks = std::mem::take(&mut self.accept_tasks);
         threads.shut_down(async {
             let ended = async {
-                for listener in accepting {
+                for listener in accept_tasks {
                     let _ = listener.await;
                 }
             };
@@ -146,7 +146,7 @@ impl fmt::Debug for Server {
     }
 }
 
-async fn reload(node: Arc<ServerContext>) {
+async fn reload_access_files_periodically(node: Arc<ServerContext>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let cloned = Arc::clone(&node);

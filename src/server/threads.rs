@@ -32,10 +32,10 @@ impl ServerRuntime {
         self.0.handle()
     }
 
-    /// Runs `last` to completion, then shuts the runtime down.
-    pub(super) fn shut_down(self, last: impl Future<Output = ()> + Send) {
+    /// Runs `final_task` to completion, then shuts the runtime down.
+    pub(super) fn shut_down(self, final_task: impl Future<Output = ()> + Send) {
         let shut_down = || {
-            self.0.block_on(last);
+            self.0.block_on(final_task);
             self.0.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
         };
         if Handle::try_current().is_err() {
@@ -105,18 +105,18 @@ impl WorkQueues {
     }
 
     /// Runs `work`, which may borrow, on the current thread, while Tokio moves the other connections to another thread.
-    pub(super) async fn run_in_place<T>(&self, queue: WorkQueue, work: impl FnOnce() -> T) -> T {
+    pub(super) async fn run_on_current_thread<T>(&self, queue: WorkQueue, work: impl FnOnce() -> T) -> T {
         let _permit = self.0[queue as usize].acquire().await;
         tokio::task::block_in_place(work)
     }
 
     /// Awaits a future that may block when polled. Between polls it holds neither a permit nor a thread.
-    pub(super) async fn await_blocking<T>(&self, queue: WorkQueue, future: impl Future<Output = T>) -> T {
+    pub(super) async fn await_future_that_may_block<T>(&self, queue: WorkQueue, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         loop {
             if let Poll::Ready(output) =
-                self.run_in_place(queue, || future.as_mut().poll(&mut Context::from_waker(&waker))).await
+                self.run_on_current_thread(queue, || future.as_mut().poll(&mut Context::from_waker(&waker))).await
             {
                 return output;
             }

@@ -20,16 +20,16 @@ use crate::wait::{Completion, CompletionFuture, Waiter};
 /// the error is logged.
 #[derive(Debug)]
 pub struct ShareAck {
-    write: CompletionFuture<StateWrite>,
+    write: CompletionFuture<AckStateLogWrite>,
     /// Whether the application has received the result.
-    is_reported: AtomicBool,
+    is_result_returned_to_caller: AtomicBool,
 }
 
 /// The append of the acknowledgement to the state topic. It holds `Ok(None)` if there was nothing to write.
 #[derive(Debug)]
-struct StateWrite(Result<Option<PendingWrite>>);
+struct AckStateLogWrite(Result<Option<PendingWrite>>);
 
-impl Completion for StateWrite {
+impl Completion for AckStateLogWrite {
     type Output = Result<()>;
 
     fn try_get(&self) -> Option<Result<()>> {
@@ -55,7 +55,10 @@ impl Completion for StateWrite {
 
 impl ShareAck {
     pub(crate) fn new(write: Result<Option<PendingWrite>>) -> Self {
-        ShareAck { write: CompletionFuture::new(StateWrite(write)), is_reported: AtomicBool::new(false) }
+        ShareAck {
+            write: CompletionFuture::new(AckStateLogWrite(write)),
+            is_result_returned_to_caller: AtomicBool::new(false),
+        }
     }
 
     /// Blocks until the acknowledgement is durable. Threads that wait at the same time share one fsync.
@@ -66,7 +69,7 @@ impl ShareAck {
     /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if its topic was deleted.
     /// - [`Closed`](crate::ErrorKind::Closed), or a disk error.
     pub fn wait(self) -> Result<()> {
-        self.mark_reported();
+        self.mark_result_returned_to_caller();
         self.write.completion().0.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), PendingWrite::wait)
     }
 
@@ -78,20 +81,20 @@ impl ShareAck {
     ///
     /// The errors of [`wait`](ShareAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<()> {
-        let result = self.write.completion().wait_timeout(timeout).inspect(|_| self.mark_reported());
+        let result = self.write.completion().wait_timeout(timeout).inspect(|_| self.mark_result_returned_to_caller());
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the record's new state", timeout)))
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&mut self) -> Option<Result<()>> {
-        self.write.completion().try_get().inspect(|_| self.mark_reported())
+        self.write.completion().try_get().inspect(|_| self.mark_result_returned_to_caller())
     }
 
     /// Discards the result. If the acknowledgement has failed, the error is logged.
     pub fn detach(self) {}
 
-    fn mark_reported(&self) {
-        self.is_reported.store(true, Ordering::Relaxed);
+    fn mark_result_returned_to_caller(&self) {
+        self.is_result_returned_to_caller.store(true, Ordering::Relaxed);
     }
 }
 
@@ -101,7 +104,7 @@ impl Future for ShareAck {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.write).poll(context));
-        self.mark_reported();
+        self.mark_result_returned_to_caller();
         Poll::Ready(result)
     }
 }
@@ -109,7 +112,7 @@ impl Future for ShareAck {
 impl Drop for ShareAck {
     fn drop(&mut self) {
         if let Err(error) = &self.write.completion().0
-            && !self.is_reported.load(Ordering::Relaxed)
+            && !self.is_result_returned_to_caller.load(Ordering::Relaxed)
         {
             tracing::warn!("the acknowledgement of a record failed: {error}");
         }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::group::{MemberInfo, ShareGroup};
-use super::in_flight::{InFlight, Micros};
+use super::in_flight::{InFlightRecords, Micros};
 use super::partition::{DeliveryCounters, SharePartition};
 use crate::error::Result;
 use crate::group::{GroupListing, GroupState, SHARE_PROTOCOL_TYPE};
@@ -177,7 +177,7 @@ pub(super) fn describe(group: &ShareGroup, state: GroupState) -> ShareGroupDescr
         client_id: member.client_id.clone(),
         topics: member.topics.iter().map(ToString::to_string).collect(),
     };
-    let members = group.members.lock().by_number.values().map(describe_member).collect();
+    let members = group.members.lock().by_member_number.values().map(describe_member).collect();
     let mut partitions: Vec<_> = group.share_partitions().iter().map(describe_partition).collect();
     partitions.sort_by(|a, b| a.partition.cmp(&b.partition));
     ShareGroupDescription { listing, members, partitions }
@@ -193,7 +193,7 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
     let mut description = SharePartitionDescription {
         is_held_up: share.is_at_capacity(&state),
         dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
-        lost: state.lost,
+        lost: state.deleted_unfinished_count,
         acquired,
         accepted,
         released,
@@ -204,22 +204,26 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
         ..describe_state(&share.partition, &state.in_flight, now)
     };
     drop(state); // the record may have to be read from disk
-    description.oldest = oldest(&share.partition, description.start);
+    description.oldest = oldest_record_timestamp(&share.partition, description.start);
     description
 }
 
 /// Describes the state of a partition. The counters of events since the broker was opened are left at zero.
-pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: Micros) -> SharePartitionDescription {
+pub(super) fn describe_state(
+    partition: &Partition,
+    in_flight: &InFlightRecords,
+    now: Micros,
+) -> SharePartitionDescription {
     let (start, end) = (in_flight.start(), in_flight.end());
     let log_end = partition.high_watermark().ok();
-    let next_due = if in_flight.has_due_retry() { Some(0) } else { in_flight.next_retry() };
+    let next_due = if in_flight.has_due_retry() { Some(0) } else { in_flight.next_retry_time() };
     SharePartitionDescription {
         partition: partition.name().clone(),
         start,
         end,
         backlog: log_end.map(|log_end| in_flight.backlog(log_end)),
         in_hand: in_flight.acquired_count(),
-        waiting: in_flight.waiting_count(),
+        waiting: in_flight.awaiting_delivery_count(),
         is_held_up: false,
         dead_letters_under_way: in_flight.archiving_count(),
         dead_letter_error: None,
@@ -237,7 +241,7 @@ pub(super) fn describe_state(partition: &Partition, in_flight: &InFlight, now: M
 }
 
 /// Returns the timestamp of the first record at or after `start_offset`.
-pub(super) fn oldest(partition: &Partition, start_offset: Offset) -> Option<Timestamp> {
+pub(super) fn oldest_record_timestamp(partition: &Partition, start_offset: Offset) -> Option<Timestamp> {
     if partition.high_watermark().ok()? <= start_offset {
         return None;
     }
@@ -246,9 +250,9 @@ pub(super) fn oldest(partition: &Partition, start_offset: Offset) -> Option<Time
 }
 
 pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecordDescription>> {
-    let (now, state) = (share.now(), share.lock_open_state()?);
+    let (now, state) = (share.now(), share.lock_state_if_open()?);
     let reason = |offset| SharePartition::failure_reason(&state, offset);
-    let held = state.in_flight.acquired_runs().map(|(first, held)| ShareRecordDescription {
+    let held = state.in_flight.acquired_offset_runs().map(|(first, held)| ShareRecordDescription {
         first,
         last: held.last,
         state: ShareRecordState::ACQUIRED,
@@ -257,16 +261,18 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         until: Some(duration_between(held.lock_expiry, now)),
         reason: reason(first),
     });
-    let waiting = state.in_flight.waiting_runs().map(|(first, last, until, delivery_count)| ShareRecordDescription {
-        first,
-        last,
-        state: ShareRecordState::Waiting,
-        delivery_count,
-        since: None,
-        until: until.map(|until| duration_between(until, now)),
-        reason: reason(first),
+    let waiting = state.in_flight.offset_runs_awaiting_delivery().map(|(first, last, until, delivery_count)| {
+        ShareRecordDescription {
+            first,
+            last,
+            state: ShareRecordState::Waiting,
+            delivery_count,
+            since: None,
+            until: until.map(|until| duration_between(until, now)),
+            reason: reason(first),
+        }
     });
-    let dead = state.in_flight.archiving_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
+    let dead = state.in_flight.archiving_offset_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
         first,
         last,
         state: ShareRecordState::DeadLettering,

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
-use super::in_flight::{ClockReading, InFlight, Micros};
-use super::isolation::PoisonIsolation;
-use super::partition::{SharePartition, WriteRound, micros};
+use super::in_flight::{ClockReading, InFlightRecords, Micros};
+use super::isolation::PoisonRecordIsolation;
+use super::partition::{BatchedStateWrite, SharePartition, micros};
 use super::settings::rules::GroupRules;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter};
@@ -16,7 +16,7 @@ use super::state::record::StateKey;
 use crate::clock::Clock;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{GroupCoordinator, SharedTopic};
+use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::log::OffsetSpec;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Topic, Topics};
@@ -36,7 +36,7 @@ pub(super) struct ShareContext {
     pub(super) opened_at: Instant,
     pub(super) last_member_number: Mutex<u32>,
     pub(super) settings: StoredSettings,
-    pub(super) isolation: PoisonIsolation,
+    pub(super) poison_record_isolation: PoisonRecordIsolation,
 }
 
 impl ShareContext {
@@ -47,12 +47,12 @@ impl ShareContext {
         *last
     }
 
-    pub(super) fn to_micros(&self, to_instant: Instant) -> Micros {
-        micros(to_instant.saturating_duration_since(self.opened_at))
+    pub(super) fn micros_since_open(&self, instant: Instant) -> Micros {
+        micros(instant.saturating_duration_since(self.opened_at))
     }
 
     pub(super) fn read_clocks(&self) -> ClockReading {
-        ClockReading { monotonic: self.to_micros(self.clock.instant()), wall: self.clock.now() }
+        ClockReading { monotonic: self.micros_since_open(self.clock.instant()), wall: self.clock.now() }
     }
 
     pub(super) fn to_instant(&self, at: Micros) -> Instant {
@@ -66,7 +66,7 @@ pub(crate) struct ShareGroup {
     pub(super) name: Arc<str>,
     pub(super) context: Arc<ShareContext>,
     /// Hashes record keys for `share.order=key`.
-    pub(super) hasher: RandomState,
+    pub(super) record_key_hasher: RandomState,
     /// The settings that apply to all members, or `None` until the first member has joined.
     rules: ArcSwapOption<GroupRules>,
     pub(super) members: Mutex<GroupMembers>,
@@ -74,23 +74,23 @@ pub(crate) struct ShareGroup {
     rules_lock: RwLock<()>,
     /// The queue's job timeout in microseconds. Written under `members`; a stale value affects one delivery.
     job_timeout: AtomicU64,
-    /// The share-partitions by topic id and partition number. A thread that adds entries holds `add_lock`.
+    /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
-    add_lock: Mutex<()>,
+    partition_creation_lock: Mutex<()>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
     /// time.
-    has_poison_suspect: AtomicBool,
+    has_suspected_poison_record_in_flight: AtomicBool,
     /// Incremented whenever records become available. `waiters` holds the members that wait for the next increment.
-    availability_version: AtomicI64,
+    records_available_counter: AtomicI64,
     waiters: Waiters,
 }
 
 /// The current members of a group, and the settings that they joined with.
 #[derive(Debug, Default)]
 pub(super) struct GroupMembers {
-    pub(super) by_number: BTreeMap<u32, MemberInfo>,
+    pub(super) by_member_number: BTreeMap<u32, MemberInfo>,
     /// The most recent settings of the group's local members.
-    local_rules: Option<Arc<GroupRules>>,
+    in_process_member_rules: Option<Arc<GroupRules>>,
     /// The most recent settings of the queue's handles.
     queue_config: Option<ShareConsumerConfig>,
     /// Whether joins are rejected because the group is being reset or deleted.
@@ -137,10 +137,10 @@ pub(super) enum MemberKind {
 
 impl GroupMembers {
     fn has_member_of_kind(&self, kind: MemberKind) -> bool {
-        self.by_number.values().any(|member| member.kind == kind)
+        self.by_member_number.values().any(|member| member.kind == kind)
     }
 
-    fn has_local(&self) -> bool {
+    fn has_in_process_member(&self) -> bool {
         self.has_member_of_kind(MemberKind::Consumer) || self.has_member_of_kind(MemberKind::Queue)
     }
 
@@ -159,15 +159,15 @@ impl ShareGroup {
         Arc::new(ShareGroup {
             name: name.into(),
             context: Arc::clone(context),
-            hasher: RandomState::new(),
+            record_key_hasher: RandomState::new(),
             rules: ArcSwapOption::empty(),
             members: Mutex::default(),
             rules_lock: RwLock::default(),
             job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
-            add_lock: Mutex::default(),
-            has_poison_suspect: AtomicBool::new(false),
-            availability_version: AtomicI64::new(0),
+            partition_creation_lock: Mutex::default(),
+            has_suspected_poison_record_in_flight: AtomicBool::new(false),
+            records_available_counter: AtomicI64::new(0),
             waiters: Waiters::default(),
         })
     }
@@ -185,50 +185,50 @@ impl ShareGroup {
         kind: MemberKind,
         wakeups: &mut DeferredWakeups,
     ) -> Result<u32> {
-        let (number, rule_changes) = {
+        let (member_number, rule_changes) = {
             let mut members = self.members.lock();
             members.check_joinable(&self.name)?;
             let rules = GroupRules::new(config);
-            let rule_changes = match (kind, self.rules().filter(|_| members.has_local())) {
+            let rule_changes = match (kind, self.rules().filter(|_| members.has_in_process_member())) {
                 (MemberKind::UnconfiguredQueue, _) => Vec::new(),
                 #[cfg(feature = "server")]
                 (MemberKind::Remote, Some(_)) => Vec::new(),
                 (_, Some(current))
                     if kind == MemberKind::Consumer || members.has_member_of_kind(MemberKind::Consumer) =>
                 {
-                    current.check_same(&self.name, &rules).map(|()| Vec::new())?
+                    current.check_joining_member_matches(&self.name, &rules).map(|()| Vec::new())?
                 }
                 _ => self.apply_rules(&members, rules)?,
             };
             if matches!(kind, MemberKind::Consumer | MemberKind::Queue) {
-                members.local_rules = self.rules();
+                members.in_process_member_rules = self.rules();
             }
             if kind == MemberKind::Queue {
                 members.queue_config = Some(config.clone());
                 self.job_timeout.store(micros(config.get_max_poll_interval()), Ordering::Relaxed);
             }
-            let number = self.context.next_member_number();
+            let member_number = self.context.next_member_number();
             let client_id = config.get_client_id().to_owned();
-            members.by_number.insert(number, MemberInfo { client_id, topics: Vec::new(), kind });
-            (number, rule_changes)
+            members.by_member_number.insert(member_number, MemberInfo { client_id, topics: Vec::new(), kind });
+            (member_number, rule_changes)
         };
         wakeups.rule_changes.extend(rule_changes);
-        wakeups.joined.push(Arc::clone(self));
-        Ok(number)
+        wakeups.joined_groups.push(Arc::clone(self));
+        Ok(member_number)
     }
 
     /// Converts a queue handle without known settings to a regular member. The default settings apply unless a local
     /// member has set others.
-    pub(super) fn configure_queue(&self, number: u32) -> Result<()> {
+    pub(super) fn apply_default_queue_settings(&self, member_number: u32) -> Result<()> {
         let mut members = self.members.lock();
         let mut rule_changes = Vec::new();
-        if !members.has_local() {
+        if !members.has_in_process_member() {
             let config = members.queue_config.get_or_insert_with(|| ShareConsumerConfig::new().group_id(&*self.name));
             let rules = GroupRules::new(config);
             rule_changes = self.apply_rules(&members, rules)?;
-            members.local_rules = self.rules();
+            members.in_process_member_rules = self.rules();
         }
-        if let Some(member) = members.by_number.get_mut(&number) {
+        if let Some(member) = members.by_member_number.get_mut(&member_number) {
             member.kind = MemberKind::Queue;
         }
         drop(members);
@@ -255,25 +255,22 @@ impl ShareGroup {
     /// Applies new settings to the group, and returns the state changes that the caller must write. Acquisition is
     /// blocked meanwhile, because an available record may become blocked by its key or become a suspected poison
     /// record.
-    fn apply_rules(&self, members: &GroupMembers, rules: GroupRules) -> Result<Vec<RuleChanges>> {
-        if !members.by_number.is_empty() && self.rules().is_some_and(|current| current.settings == rules.settings) {
+    fn apply_rules(&self, members: &GroupMembers, rules: GroupRules) -> Result<Vec<PendingRuleChangeWrite>> {
+        if !members.by_member_number.is_empty()
+            && self.rules().is_some_and(|current| current.settings_as_key_values == rules.settings_as_key_values)
+        {
             return Ok(Vec::new());
         }
         let (_adopting, share_partitions, rules) = (self.rules_lock.write(), self.share_partitions(), Arc::new(rules));
-        share_partitions.iter().try_for_each(|ensure_share_partitions| ensure_share_partitions.load_keys(&rules))?;
+        share_partitions.iter().try_for_each(|share| share.load_keys_of_unfinished_records(&rules))?;
         self.rules.store(Some(Arc::clone(&rules)));
-        Ok(share_partitions
-            .into_iter()
-            .filter_map(|ensure_share_partitions| {
-                Some((ensure_share_partitions.apply_rules(&rules)?, ensure_share_partitions))
-            })
-            .collect())
+        Ok(share_partitions.into_iter().filter_map(|share| Some((share.apply_rules(&rules)?, share))).collect())
     }
 
     /// Blocks joins until the guard is dropped. Fails with `NonEmptyGroup` if the group has members.
     pub(super) fn block_joins(self: &Arc<Self>) -> Result<EmptyGroupGuard> {
         let mut members = self.members.lock();
-        if !members.by_number.is_empty() {
+        if !members.by_member_number.is_empty() {
             return Err(Error::new(ErrorKind::NonEmptyGroup { group: self.name.to_string() }));
         }
         members.check_joinable(&self.name)?;
@@ -281,8 +278,8 @@ impl ShareGroup {
         Ok(EmptyGroupGuard { group: Arc::clone(self), is_deleted: false })
     }
 
-    pub(super) fn leave(&self, number: u32) {
-        self.members.lock().by_number.remove(&number);
+    pub(super) fn leave(&self, member_number: u32) {
+        self.members.lock().by_member_number.remove(&member_number);
     }
 
     pub(super) fn rules(&self) -> Option<Arc<GroupRules>> {
@@ -290,7 +287,7 @@ impl ShareGroup {
     }
 
     pub(super) fn hash_key(&self, key: &[u8]) -> u64 {
-        self.hasher.hash_one(key)
+        self.record_key_hasher.hash_one(key)
     }
 
     pub(super) fn share_partitions(&self) -> Vec<Arc<SharePartition>> {
@@ -298,8 +295,8 @@ impl ShareGroup {
     }
 
     /// Returns all share-partitions, after waiting for those that another thread is adding.
-    pub(super) fn share_partitions_after_adds(&self) -> Vec<Arc<SharePartition>> {
-        let _adding = self.add_lock.lock();
+    pub(super) fn share_partitions_after_pending_creation(&self) -> Vec<Arc<SharePartition>> {
+        let _adding = self.partition_creation_lock.lock();
         self.share_partitions()
     }
 
@@ -307,19 +304,15 @@ impl ShareGroup {
         self.partitions.read().get(&(partition.topic_id(), partition.name().partition())).cloned()
     }
 
-    pub(super) fn insert(&self, ensure_share_partitions: Arc<SharePartition>) {
-        let key = (ensure_share_partitions.partition.topic_id(), ensure_share_partitions.partition.name().partition());
-        self.partitions.write().insert(key, ensure_share_partitions);
+    pub(super) fn insert(&self, share: Arc<SharePartition>) {
+        let key = (share.partition.topic_id(), share.partition.name().partition());
+        self.partitions.write().insert(key, share);
     }
 
     /// Removes and returns the share-partitions that match the predicate.
     pub(super) fn remove_matching(&self, predicate: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
         let mut partitions = self.partitions.write();
-        let matching: Vec<_> = partitions
-            .iter()
-            .filter(|(_, ensure_share_partitions)| predicate(ensure_share_partitions))
-            .map(|(key, _)| *key)
-            .collect();
+        let matching: Vec<_> = partitions.iter().filter(|(_, share)| predicate(share)).map(|(key, _)| *key).collect();
         matching.iter().filter_map(|key| partitions.remove(key)).collect()
     }
 
@@ -327,27 +320,24 @@ impl ShareGroup {
     /// on return.
     ///
     /// A new share-partition starts where `share.auto.offset.reset` says. It starts at the first record instead if the
-    /// partition was created after `since` (a version of the broker's topic list), or was added to a topic that the
+    /// partition was created after `subscribed_at_version` (a version of the broker's topic list), or was added to a topic that the
     /// group already consumes.
     pub(super) fn ensure_share_partitions(
         self: &Arc<Self>,
         topic: &Topic,
-        since: u64,
+        subscribed_at_version: u64,
     ) -> Result<Vec<Arc<SharePartition>>> {
         let partitions = topic.partitions();
         let mut share_partitions: Vec<_> = partitions.iter().filter_map(|partition| self.find(partition)).collect();
         if share_partitions.len() < partitions.len() {
-            share_partitions = self.add_share_partitions(partitions, since)?;
+            share_partitions = self.add_share_partitions(partitions, subscribed_at_version)?;
         }
-        let fresh: Vec<_> = share_partitions
-            .iter()
-            .filter(|ensure_share_partitions| !ensure_share_partitions.is_initialized())
-            .collect();
+        let fresh: Vec<_> = share_partitions.iter().filter(|share| !share.is_initialized()).collect();
         if !fresh.is_empty() {
-            fresh.iter().try_for_each(|ensure_share_partitions| ensure_share_partitions.sync_initial_state())?;
-            self.record_topics()?;
-            for ensure_share_partitions in &fresh {
-                ensure_share_partitions.mark_initialized();
+            fresh.iter().try_for_each(|share| share.sync_initial_state())?;
+            self.write_topics_with_share_state()?;
+            for share in &fresh {
+                share.mark_initialized();
             }
         }
         Ok(share_partitions)
@@ -357,35 +347,33 @@ impl ShareGroup {
     pub(super) fn add_share_partitions(
         self: &Arc<Self>,
         partitions: &[Arc<Partition>],
-        since: u64,
+        subscribed_at_version: u64,
     ) -> Result<Vec<Arc<SharePartition>>> {
-        let _adding = self.add_lock.lock();
+        let _adding = self.partition_creation_lock.lock();
         let reset_policy = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.auto_offset_reset);
         // When checking whether the group already consumes the topic, ignore share-partitions that a failed
         // subscription created.
-        let consumes_topic = partitions.iter().any(|partition| {
-            self.find(partition).is_some_and(|ensure_share_partitions| ensure_share_partitions.is_initialized())
-        });
+        let consumes_topic =
+            partitions.iter().any(|partition| self.find(partition).is_some_and(|share| share.is_initialized()));
         let mut share_partitions = Vec::new();
         for partition in partitions {
-            if let Some(ensure_share_partitions) = self.find(partition) {
-                share_partitions.push(ensure_share_partitions);
+            if let Some(share) = self.find(partition) {
+                share_partitions.push(share);
                 continue;
             }
-            let is_new = consumes_topic || since < partition.created_in_version();
+            let is_new = consumes_topic || subscribed_at_version < partition.added_in_topic_map_version();
             let reset_policy = if is_new { AutoOffsetReset::Earliest } else { reset_policy };
             let start = initial_start_offset(partition, reset_policy, self.context.clock.now())?;
             let key = self.state_key(partition);
             let (log, progress) =
-                (self.context.state_log.partition(&key)?, self.context.state_log.initial_progress(&key));
+                (self.context.state_log.partition(&key)?, self.context.state_log.initial_epochs(&key));
             let mut writer = StateWriter::new(key, log, progress);
-            writer.snapshot(SnapshotContent::starting_at(start), false, self.context.clock.now())?;
-            let ensure_share_partitions =
-                SharePartition::new(self, Arc::clone(partition), writer, InFlight::new(start));
+            writer.append_snapshot(SnapshotContent::starting_at(start), false, self.context.clock.now())?;
+            let share = SharePartition::new(self, Arc::clone(partition), writer, InFlightRecords::new(start));
             let log = partition.log()?;
-            self.insert(Arc::clone(&ensure_share_partitions));
+            self.insert(Arc::clone(&share));
             log.on_share_group_start(start); // after the insert, so that retention cannot miss this group
-            share_partitions.push(ensure_share_partitions);
+            share_partitions.push(share);
         }
         Ok(share_partitions)
     }
@@ -396,38 +384,37 @@ impl ShareGroup {
     }
 
     /// Records in `__consumer_offsets` which partitions the group has state for. Does not wait for a sync.
-    pub(super) fn record_topics(&self) -> Result<()> {
-        let mut topics: Vec<SharedTopic> = Vec::new();
-        for ensure_share_partitions in self.share_partitions() {
-            let (topic_id, name) =
-                (ensure_share_partitions.partition.topic_id(), ensure_share_partitions.partition.name());
+    pub(super) fn write_topics_with_share_state(&self) -> Result<()> {
+        let mut topics: Vec<TopicWithShareState> = Vec::new();
+        for share in self.share_partitions() {
+            let (topic_id, name) = (share.partition.topic_id(), share.partition.name());
             match topics.last_mut().filter(|last| last.topic_id == topic_id) {
                 Some(last) => last.partitions.push(name.partition()),
-                None => topics.push(SharedTopic {
+                None => topics.push(TopicWithShareState {
                     topic_id,
                     name: name.topic().to_owned(),
                     partitions: vec![name.partition()],
                 }),
             }
         }
-        self.context.state_log.add_lost_topics(&self.name, &mut topics);
-        self.context.coordinator.record_shared_topics(&self.name, topics)
+        self.context.state_log.add_topics_with_lost_state(&self.name, &mut topics);
+        self.context.coordinator.write_topics_with_share_state(&self.name, topics)
     }
 
     /// Returns whether a suspected poison record is currently acquired.
-    pub(super) fn has_poison_suspect(&self) -> bool {
-        self.has_poison_suspect.load(Ordering::Acquire)
+    pub(super) fn has_suspected_poison_record_in_flight(&self) -> bool {
+        self.has_suspected_poison_record_in_flight.load(Ordering::Acquire)
     }
 
     /// Claims the right to deliver a suspected poison record (one that may crash the process). A group delivers only
     /// one at a time, so this returns false if another holds the claim.
-    pub(super) fn try_claim_poison_slot(&self) -> bool {
-        !self.has_poison_suspect.swap(true, Ordering::AcqRel)
+    pub(super) fn try_acquire_poison_delivery_permit(&self) -> bool {
+        !self.has_suspected_poison_record_in_flight.swap(true, Ordering::AcqRel)
     }
 
-    pub(super) fn release_poison_slot(&self) {
-        self.context.isolation.leave(self);
-        self.has_poison_suspect.store(false, Ordering::Release);
+    pub(super) fn release_poison_delivery_permit(&self) {
+        self.context.poison_record_isolation.end_pause_after_delivery(self);
+        self.has_suspected_poison_record_in_flight.store(false, Ordering::Release);
     }
 
     /// Returns the waiters that are woken when records become available.
@@ -436,15 +423,15 @@ impl ShareGroup {
     }
 
     /// Returns a counter that increases whenever records become available.
-    pub(super) fn availability_version(&self) -> i64 {
-        self.availability_version.load(Ordering::Acquire)
+    pub(super) fn records_available_counter(&self) -> i64 {
+        self.records_available_counter.load(Ordering::Acquire)
     }
 
     /// Wakes the members that wait for available records. The caller must not hold a lock, because this runs wakers.
     pub(super) fn notify_available(&self) {
         self.wake_members();
-        if self.context.isolation.take_wake_request()
-            && let Some(groups) = self.context.state_log.owner()
+        if self.context.poison_record_isolation.take_wake_request()
+            && let Some(groups) = self.context.state_log.share_groups()
         {
             for group in groups.all() {
                 group.wake_members();
@@ -453,7 +440,7 @@ impl ShareGroup {
     }
 
     fn wake_members(&self) {
-        let availability_version = self.availability_version.fetch_add(1, Ordering::AcqRel) + 1;
+        let availability_version = self.records_available_counter.fetch_add(1, Ordering::AcqRel) + 1;
         self.waiters.wake(availability_version);
     }
 }
@@ -461,9 +448,13 @@ impl ShareGroup {
 #[cfg(feature = "server")]
 impl ShareGroup {
     /// Applies `rules` to the group if all of its members are remote.
-    pub(super) fn apply_remote_rules(&self, rules: GroupRules, wakeups: &mut DeferredWakeups) -> Result<()> {
+    pub(super) fn apply_rules_if_all_members_remote(
+        &self,
+        rules: GroupRules,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<()> {
         let members = self.members.lock();
-        if members.by_number.is_empty() || members.has_local() {
+        if members.by_member_number.is_empty() || members.has_in_process_member() {
             return Ok(());
         }
         wakeups.rule_changes.extend(self.apply_rules(&members, rules)?);
@@ -471,14 +462,14 @@ impl ShareGroup {
     }
 
     /// Returns the most recent settings of local members, and whether the group currently has a local member.
-    pub(super) fn local_rules(&self) -> (Option<Arc<GroupRules>>, bool) {
+    pub(super) fn in_process_member_rules(&self) -> (Option<Arc<GroupRules>>, bool) {
         let members = self.members.lock();
-        (members.local_rules.clone(), members.has_local())
+        (members.in_process_member_rules.clone(), members.has_in_process_member())
     }
 }
 
 /// The unwritten state changes that new settings have caused in a share-partition.
-type RuleChanges = (Arc<WriteRound>, Arc<SharePartition>);
+type PendingRuleChangeWrite = (Arc<BatchedStateWrite>, Arc<SharePartition>);
 
 /// The last steps of a join or a change of settings, which wake the members of a group. They run when this is dropped.
 ///
@@ -486,24 +477,24 @@ type RuleChanges = (Arc<WriteRound>, Arc<SharePartition>);
 /// before it takes the lock, so that the lock is released first.
 #[derive(Debug, Default)]
 pub(super) struct DeferredWakeups {
-    rule_changes: Vec<RuleChanges>,
+    rule_changes: Vec<PendingRuleChangeWrite>,
     /// The groups that a member has joined. Their limits may have been raised, so their other members must be woken.
-    joined: Vec<Arc<ShareGroup>>,
+    joined_groups: Vec<Arc<ShareGroup>>,
 }
 
 impl Drop for DeferredWakeups {
     fn drop(&mut self) {
         write_rule_changes(&self.rule_changes);
-        for group in &self.joined {
+        for group in &self.joined_groups {
             group.notify_available();
         }
     }
 }
 
 /// Writes the state changes that new settings have caused. The timer retries writes that fail.
-fn write_rule_changes(rule_changes: &[RuleChanges]) {
+fn write_rule_changes(rule_changes: &[PendingRuleChangeWrite]) {
     for (round, share) in rule_changes {
-        let _ = share.write(round);
+        let _ = share.write_state_changes(round);
     }
 }
 
@@ -517,8 +508,9 @@ pub(super) fn initial_start_offset(
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),
         AutoOffsetReset::Latest => partition.high_watermark(),
         AutoOffsetReset::ByDuration(age) => {
-            let since = now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));
-            let found = partition.list_offset(OffsetSpec::Timestamp(since))?;
+            let subscribed_at_version =
+                now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));
+            let found = partition.list_offset(OffsetSpec::Timestamp(subscribed_at_version))?;
             found.map_or_else(|| partition.high_watermark(), |found| Ok(found.offset))
         }
     }

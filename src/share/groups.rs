@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
 use super::group::{DeferredWakeups, EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
-use super::isolation::PoisonIsolation;
+use super::isolation::PoisonRecordIsolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
 use super::retention::ShareRetention;
@@ -32,7 +32,7 @@ impl ShareGroups {
     /// Loads the state of all groups, and returns it with the number of share-partitions whose state was truncated.
     ///
     /// After a power failure, state can refer to offsets beyond the end of its partition. Such state is truncated,
-    /// because records appended at those offsets would otherwise count as finished. `may_have_lost` identifies the
+    /// because records appended at those offsets would otherwise count as finished. `may_have_lost_records` identifies the
     /// partitions that may have lost records.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl ShareGroups {
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
-        may_have_lost: impl Fn(&TopicPartition) -> bool,
+        may_have_lost_records: impl Fn(&TopicPartition) -> bool,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = StateLog::new(topics, settings);
         let states = log.replay()?;
@@ -57,24 +57,27 @@ impl ShareGroups {
             opened_at: clock.instant(),
             last_member_number: Mutex::default(),
             settings: StoredSettings::default(),
-            isolation: PoisonIsolation::default(),
+            poison_record_isolation: PoisonRecordIsolation::default(),
         });
         let has_unreadable_topics = !topics.are_all_readable();
         let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Mutex::default() });
-        groups.context.state_log.set_owner(&groups);
+        groups.context.state_log.set_share_groups(&groups);
         let by_id: BTreeMap<_, _> = topics.all().into_iter().map(|topic| (topic.id(), topic)).collect();
         let may_exist = |topic_id: &_| has_unreadable_topics || by_id.contains_key(topic_id);
-        groups.context.state_log.find_lost(coordinator, may_exist);
+        groups.context.state_log.find_states_lost_to_corruption(coordinator, may_exist);
         let (mut clamped, mut written) = (0, Vec::new());
         for (key, stored) in states {
             let partition = by_id.get(&key.topic_id).and_then(|topic| topic.partition(key.partition).ok());
             match partition {
                 Some(partition) => {
-                    let may_have_lost = may_have_lost(partition.name());
-                    let is_clamped = groups.load(key, stored, partition, may_have_lost, &mut written)?;
+                    let may_have_lost_records = may_have_lost_records(partition.name());
+                    let is_clamped =
+                        groups.restore_share_partition(key, stored, partition, may_have_lost_records, &mut written)?;
                     clamped += usize::from(is_clamped);
                 }
-                None if has_unreadable_topics => groups.context.state_log.keep_orphan(key, stored),
+                None if has_unreadable_topics => {
+                    groups.context.state_log.preserve_state_of_unreadable_topic(key, stored)
+                }
                 None => {
                     // The topic was deleted. If the tombstone cannot be written now, the next open writes it.
                     let log = groups.context.state_log.partition(&key);
@@ -85,28 +88,28 @@ impl ShareGroups {
         }
         written.iter().try_for_each(|(log, end): &(Arc<Partition>, Offset)| log.sync_to(*end))?;
         groups.context.state_log.apply_topic_config();
-        groups.exempt_multi_group_crash();
+        groups.exempt_deliveries_after_multi_group_crash();
         Ok((groups, clamped))
     }
 
     /// Restores one share-partition. Returns whether its state was truncated, and if so adds the write to `written`.
-    fn load(
+    fn restore_share_partition(
         &self,
         key: StateKey,
         stored: StoredState,
         partition: &Arc<Partition>,
-        may_have_lost: bool,
+        may_have_lost_records: bool,
         written: &mut Vec<(Arc<Partition>, Offset)>,
     ) -> Result<bool> {
         let group = self.get_or_create(&key.group);
         let now = self.context.read_clocks();
-        let mut in_flight = stored.in_flight(partition, Offset::MAX, now);
+        let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         let log = self.context.state_log.partition(&key)?;
         let mut writer = StateWriter::new(key, log, stored.progress);
-        let lost_from = partition.log_end().ok().filter(|end| may_have_lost && *end < in_flight.end());
+        let lost_from = partition.log_end().ok().filter(|end| may_have_lost_records && *end < in_flight.end());
         if let Some(end) = lost_from {
-            in_flight = stored.in_flight(partition, end, now);
-            let end = writer.snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
+            in_flight = stored.to_in_flight_records(partition, end, now);
+            let end = writer.append_snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
             written.push((Arc::clone(&writer.log), end));
         }
         let share = SharePartition::new(&group, Arc::clone(partition), writer, in_flight);
@@ -160,14 +163,16 @@ impl ShareGroups {
 
     /// Returns `Stable` if the group has members, and `Empty` otherwise.
     pub(crate) fn state(&self, name: &str) -> GroupState {
-        let is_empty = self.find(name).is_none_or(|group| group.members.lock().by_number.is_empty());
+        let is_empty = self.find(name).is_none_or(|group| group.members.lock().by_member_number.is_empty());
         if is_empty { GroupState::Empty } else { GroupState::Stable }
     }
 
     pub(crate) fn describe(&self, name: &str) -> Result<ShareGroupDescription> {
         let group = self.existing_group(name)?;
-        for lost in self.lost_partitions(name).iter().filter_map(|lost| self.context.topics.partition(lost).ok()) {
-            self.check_state(name, &lost)?;
+        for lost in
+            self.partitions_with_lost_state(name).iter().filter_map(|lost| self.context.topics.partition(lost).ok())
+        {
+            self.check_state_not_lost(name, &lost)?;
         }
         Ok(describe(&group, self.state(name)))
     }
@@ -186,7 +191,7 @@ impl ShareGroups {
                 // The group has no state for a newly added partition yet. It will start at the first record, so all
                 // records count.
                 None => self
-                    .check_state(name, partition)
+                    .check_state_not_lost(name, partition)
                     .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),
             };
             match len {
@@ -205,7 +210,7 @@ impl ShareGroups {
     ) -> Result<Vec<ShareRecordDescription>> {
         let group = self.existing_group(name)?;
         let partition = self.context.topics.partition(partition)?;
-        self.check_state(name, &partition)?;
+        self.check_state_not_lost(name, &partition)?;
         let share = group.find(&partition);
         share.map_or(Ok(Vec::new()), |share| describe_records(&share))
     }
@@ -223,36 +228,37 @@ impl ShareGroups {
     }
 
     /// Resets the start offsets of an empty group and discards its in-flight state. The reset is durable on return.
-    pub(crate) fn reset(&self, name: &str, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
-        let lock_empty_group = self.lock_empty_group(name)?;
-        let (group, mut written) = (&lock_empty_group.group, Vec::new());
+    pub(crate) fn reset_start_offsets(&self, name: &str, offsets: &[(TopicPartition, Offset)]) -> Result<()> {
+        let guard = self.lock_empty_group(name)?;
+        let (group, mut written) = (&guard.group, Vec::new());
         for (partition, offset) in offsets {
             let partition = self.context.topics.partition(partition)?;
             if group.find(&partition).is_none() {
                 let key = group.state_key(&partition);
-                self.context.state_log.allow_overwrite(&key); // in case its state was corrupt
+                self.context.state_log.allow_overwrite_despite_corruption(&key); // in case its state was corrupt
                 group.add_share_partitions(&[Arc::clone(&partition)], 0)?;
-                self.context.state_log.clear_lost(|lost, _| *lost == key);
+                self.context.state_log.clear_lost_states(|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
                 let mut writer = share.writer.lock();
-                let end = writer.snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;
+                let end =
+                    writer.append_snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;
                 written.push((Arc::clone(&writer.log), end));
                 share.reset_to(*offset)?;
                 share.partition.log()?.on_share_group_start(*offset);
             }
         }
         written.iter().try_for_each(|(log, end)| log.sync_to(*end))?;
-        group.record_topics()
+        group.write_topics_with_share_state()
     }
 
     /// Returns the first record that a group has not finished, or `None` if it has no state for the partition.
     ///
     /// # Errors
     ///
-    /// The same as [`check_state`](ShareGroups::check_state).
+    /// The same as [`check_state_not_lost`](ShareGroups::check_state_not_lost).
     pub(crate) fn start_offset(&self, name: &str, partition: &Partition) -> Result<Option<Offset>> {
-        self.check_state(name, partition)?;
+        self.check_state_not_lost(name, partition)?;
         let share = self.find(name).and_then(|group| group.find(partition));
         Ok(share.map(|share| share.state.lock().in_flight.start()))
     }
@@ -262,28 +268,33 @@ impl ShareGroups {
     /// # Errors
     ///
     /// The corruption that has destroyed the state, until the group's offsets are reset or deleted.
-    pub(crate) fn check_state(&self, name: &str, partition: &Partition) -> Result<()> {
+    pub(crate) fn check_state_not_lost(&self, name: &str, partition: &Partition) -> Result<()> {
         let (group, topic_id) = (name.to_owned(), partition.topic_id());
-        self.context.state_log.check(&StateKey { group, topic_id, partition: partition.name().partition() })
+        self.context.state_log.check_state_not_lost(&StateKey {
+            group,
+            topic_id,
+            partition: partition.name().partition(),
+        })
     }
 
     /// Returns the group's start offset in each of its partitions, or 0 where its state is lost.
     #[cfg(feature = "kafka")]
     pub(crate) fn start_offsets(&self, name: &str) -> Vec<(TopicPartition, Offset)> {
-        let lost = self.lost_partitions(name).into_iter().map(|partition| (partition, 0));
+        let lost = self.partitions_with_lost_state(name).into_iter().map(|partition| (partition, 0));
         let shares = self.find(name).map(|group| group.share_partitions()).unwrap_or_default();
         lost.chain(shares.iter().map(|share| (share.name().clone(), share.state.lock().in_flight.start()))).collect()
     }
 
     /// Returns the partitions for which a group has lost its state.
-    fn lost_partitions(&self, name: &str) -> Vec<TopicPartition> {
-        let lost = self.context.state_log.lost().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
+    fn partitions_with_lost_state(&self, name: &str) -> Vec<TopicPartition> {
+        let lost =
+            self.context.state_log.lost_states().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
         lost.map(|(key, topic)| TopicPartition::new(topic, key.partition)).collect()
     }
 
     /// Returns the corruption that was found in the state, with the partition of the state topic that has it.
-    pub(crate) fn corruption(&self) -> Vec<(TopicPartition, Error)> {
-        self.context.state_log.corruption()
+    pub(crate) fn corrupt_state_partitions(&self) -> Vec<(TopicPartition, Error)> {
+        self.context.state_log.corrupt_state_partitions()
     }
 
     /// Returns the dead-letter topic of a group from its members' settings, or else from the stored settings.
@@ -297,21 +308,21 @@ impl ShareGroups {
     /// Deletes an empty group's state for a topic. The deletion is durable on return, except for state that was lost to
     /// corruption: after a power failure, that may be reported as lost again.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
-        let lock_empty_group = self.lock_empty_group(name)?;
-        if self.context.state_log.clear_lost(|key, lost| key.group == name && lost == topic) {
-            lock_empty_group.group.record_topics()?;
+        let guard = self.lock_empty_group(name)?;
+        if self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic) {
+            guard.group.write_topics_with_share_state()?;
         }
-        self.delete_share_partitions(&lock_empty_group.group, |share| share.partition.name().topic() == topic)
+        self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)
     }
 
     /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
-        let mut lock_empty_group = self.lock_empty_group(name)?;
-        self.delete_share_partitions(&lock_empty_group.group, |_| true)?;
+        let mut guard = self.lock_empty_group(name)?;
+        self.delete_share_partitions(&guard.group, |_| true)?;
         self.context.coordinator.delete_share_group(name)?;
-        self.context.state_log.clear_lost(|key, _| key.group == name);
+        self.context.state_log.clear_lost_states(|key, _| key.group == name);
         self.groups.lock().remove(name);
-        lock_empty_group.is_deleted = true;
+        guard.is_deleted = true;
         Ok(())
     }
 
@@ -342,7 +353,7 @@ impl ShareGroups {
             written.push((Arc::clone(&writer.log), end));
         }
         written.iter().try_for_each(|(log, end)| log.sync_to(*end))?;
-        group.record_topics()
+        group.write_topics_with_share_state()
     }
 
     /// Releases all acquired records when the broker closes. These deliveries do not count towards the delivery limit.
@@ -458,7 +469,7 @@ mod tests {
                 let job = queue.take(Duration::from_secs(10)).unwrap().unwrap();
                 job.postpone(Duration::ZERO);
             }
-            broker.engine().shares.prune();
+            broker.engine().share_groups.prune_superseded_state();
             is_finished.store(true, Ordering::Release);
         });
         assert!(state.log_start().unwrap() > 0 && state.size().unwrap() < 2 << 20, "{}", state.size().unwrap());
@@ -484,7 +495,7 @@ mod tests {
             state.append(batch.finish(Compression::None, None).unwrap(), Durability::Os, false).unwrap();
         }
         let end = state.log_end().unwrap();
-        broker.engine().shares.prune();
+        broker.engine().share_groups.prune_superseded_state();
         assert_eq!(state.log_end().unwrap(), end);
     }
 }

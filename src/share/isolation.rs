@@ -14,61 +14,64 @@ use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 
 /// A record is delivered in isolation, with all other groups paused, once this many of its deliveries were interrupted
 /// by crashes that could not be attributed to it.
-pub(super) const EXEMPTIONS_BEFORE_ISOLATION: i16 = 2;
+pub(super) const CRASHES_BEFORE_ISOLATED_DELIVERY: i16 = 2;
 
 /// The time limit when a suspected poison record is first delivered in isolation. It bounds both the wait for other
 /// groups to finish their acquired records, and how long those groups stay paused during the delivery.
-const FIRST_PAUSE: Micros = 10_000_000;
+const INITIAL_OTHER_GROUPS_PAUSE_MICROS: Micros = 10_000_000;
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
-pub(super) struct PoisonIsolation {
-    pause: Mutex<Option<IsolationPause>>,
+pub(super) struct PoisonRecordIsolation {
+    other_groups_pause: Mutex<Option<OtherGroupsPause>>,
     /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each
     /// acquisition. The pausing group sets it before it locks those states, so either it sees the acquisition or the
     /// acquirer sees the flag.
     is_active: AtomicBool,
     /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
-    needs_wake: AtomicBool,
+    must_wake_all_groups: AtomicBool,
 }
 
 #[derive(Debug)]
-struct IsolationPause {
-    owner: Arc<str>,
+struct OtherGroupsPause {
+    pausing_group: Arc<str>,
     until: Micros,
     /// False while the pausing group waits for other groups to finish their acquired records.
-    is_delivered: bool,
+    is_poison_record_delivered: bool,
 }
 
-impl PoisonIsolation {
+impl PoisonRecordIsolation {
     /// Returns whether `group` must not acquire records now.
-    pub(super) fn is_paused(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
+    pub(super) fn is_group_paused(&self, group: &ShareGroup, now: impl FnOnce() -> Micros) -> bool {
         if !self.is_active.load(Ordering::Acquire) {
             return false;
         }
-        let (pause, now) = (self.pause.lock(), now());
+        let (pause, now) = (self.other_groups_pause.lock(), now());
         let pause = pause.as_ref().filter(|pause| now < pause.until);
         self.is_active.store(pause.is_some(), Ordering::Release);
-        pause.is_some_and(|pause| pause.owner != group.name)
+        pause.is_some_and(|pause| pause.pausing_group != group.name)
     }
 
     /// Pauses all groups except `group`, so that `group` can deliver a suspected poison record in isolation.
-    /// `exemptions` is the number of crashes that did not count against the record. Returns whether the record may be
+    /// `crash_count` is the number of crashes that did not count against the record. Returns whether the record may be
     /// delivered now, and when the pause ends.
     ///
     /// The caller must not hold a state lock.
-    pub(super) fn enter(&self, group: &ShareGroup, exemptions: i16, now: Micros) -> (bool, Micros) {
-        let doublings = (exemptions - EXEMPTIONS_BEFORE_ISOLATION).clamp(0, 20);
-        let until = now.saturating_add(FIRST_PAUSE << doublings);
-        let start = |pause: &mut Option<IsolationPause>, is_delivered| {
-            *pause = Some(IsolationPause { owner: Arc::clone(&group.name), until, is_delivered });
+    pub(super) fn pause_other_groups(&self, group: &ShareGroup, crash_count: i16, now: Micros) -> (bool, Micros) {
+        let doublings = (crash_count - CRASHES_BEFORE_ISOLATED_DELIVERY).clamp(0, 20);
+        let until = now.saturating_add(INITIAL_OTHER_GROUPS_PAUSE_MICROS << doublings);
+        let start = |pause: &mut Option<OtherGroupsPause>, is_poison_record_delivered| {
+            *pause =
+                Some(OtherGroupsPause { pausing_group: Arc::clone(&group.name), until, is_poison_record_delivered });
             self.is_active.store(true, Ordering::Release);
         };
         let deadline = {
-            let mut pause = self.pause.lock();
+            let mut pause = self.other_groups_pause.lock();
             match pause.as_ref() {
-                Some(current) if now < current.until && current.owner != group.name => return (false, current.until),
-                Some(current) if !current.is_delivered => current.until,
+                Some(current) if now < current.until && current.pausing_group != group.name => {
+                    return (false, current.until);
+                }
+                Some(current) if !current.is_poison_record_delivered => current.until,
                 _ => {
                     start(&mut pause, false);
                     until
@@ -78,22 +81,27 @@ impl PoisonIsolation {
         if now < deadline && other_groups_have_acquired_records(group) {
             return (false, deadline);
         }
-        start(&mut self.pause.lock(), true);
+        start(&mut self.other_groups_pause.lock(), true);
         (true, until)
     }
 
     /// Lets the other groups resume, if `group` paused them and has delivered its suspected poison record.
-    pub(super) fn leave(&self, group: &ShareGroup) {
-        if self.pause.lock().take_if(|pause| pause.is_delivered && pause.owner == group.name).is_some() {
-            self.request_wake();
+    pub(super) fn end_pause_after_delivery(&self, group: &ShareGroup) {
+        if self
+            .other_groups_pause
+            .lock()
+            .take_if(|pause| pause.is_poison_record_delivered && pause.pausing_group == group.name)
+            .is_some()
+        {
+            self.request_wake_of_all_groups();
         }
     }
 
     /// Lets the other groups resume if `group` paused them, even if it has not delivered its suspected poison record
     /// yet.
-    pub(super) fn cancel(&self, group: &ShareGroup) {
-        self.pause.lock().take_if(|pause| pause.owner == group.name);
-        self.request_wake();
+    pub(super) fn cancel_pause(&self, group: &ShareGroup) {
+        self.other_groups_pause.lock().take_if(|pause| pause.pausing_group == group.name);
+        self.request_wake_of_all_groups();
     }
 
     /// Returns whether an isolated delivery may be in progress, in which case one group may be waiting for the other
@@ -102,17 +110,17 @@ impl PoisonIsolation {
         self.is_active.load(Ordering::Acquire)
     }
 
-    pub(super) fn request_wake(&self) {
-        self.needs_wake.store(true, Ordering::Release);
+    pub(super) fn request_wake_of_all_groups(&self) {
+        self.must_wake_all_groups.store(true, Ordering::Release);
     }
 
     pub(super) fn take_wake_request(&self) -> bool {
-        self.needs_wake.load(Ordering::Acquire) && self.needs_wake.swap(false, Ordering::AcqRel)
+        self.must_wake_all_groups.load(Ordering::Acquire) && self.must_wake_all_groups.swap(false, Ordering::AcqRel)
     }
 }
 
 fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
-    let groups = group.context.state_log.owner().map(|groups| groups.all()).unwrap_or_default();
+    let groups = group.context.state_log.share_groups().map(|groups| groups.all()).unwrap_or_default();
     let mut shares = groups.iter().filter(|other| other.name != group.name).flat_map(|other| other.share_partitions());
     shares.any(|share| 0 < share.state.lock().in_flight.acquired_count())
 }
@@ -120,16 +128,19 @@ fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
 impl ShareGroups {
     /// Exempts the deliveries that the last crash interrupted from the delivery limit, if they belong to several
     /// groups. Called once, when the broker opens.
-    pub(super) fn exempt_multi_group_crash(&self) {
+    pub(super) fn exempt_deliveries_after_multi_group_crash(&self) {
         let mut affected = self.all();
         affected.retain(|group| {
-            group.share_partitions().iter().any(|share| share.state.lock().in_flight.has_new_interruptions())
+            group
+                .share_partitions()
+                .iter()
+                .any(|share| share.state.lock().in_flight.has_unexempted_crash_interruptions())
         });
         if affected.len() < 2 {
             return;
         }
         for share in affected.iter().flat_map(|group| group.share_partitions()) {
-            if let Err(error) = share.exempt_interruptions() {
+            if let Err(error) = share.exempt_interrupted_from_delivery_limit() {
                 tracing::warn!(
                     "cannot exempt the deliveries that a crash interrupted from the delivery count limit: {error}"
                 );

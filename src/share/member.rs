@@ -14,11 +14,11 @@ use crate::wait::Waiter;
 #[derive(Debug)]
 pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
-    pub(crate) number: u32,
-    order: ShareTopicOrder,
+    pub(crate) member_number: u32,
+    topic_order: ShareTopicOrder,
     /// Whether this member belongs to a queue whose settings are not stored. The member's first acquisition applies
     /// settings and clears the flag. Reading a stale `true` only applies them again, which is harmless.
-    is_unconfigured: AtomicBool,
+    is_queue_handle_without_settings: AtomicBool,
     subscription: Mutex<Arc<ResolvedSubscription>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.
     next_partition: AtomicUsize,
@@ -28,22 +28,27 @@ pub(crate) struct ShareMember {
 #[derive(Debug, Default)]
 struct ResolvedSubscription {
     topics: Vec<Arc<str>>,
-    /// The change counter of the broker's topic list when the member subscribed. `resolved_version` is the counter when
+    /// The change counter of the broker's topic list when the member subscribed. `metadata_version_at_resolve` is the counter when
     /// the topics were last resolved to share-partitions.
-    subscribed_version: u64,
-    resolved_version: u64,
+    metadata_version_at_subscribe: u64,
+    metadata_version_at_resolve: u64,
     /// The share-partitions in tiers of decreasing priority. Partitions within a tier are served round-robin.
-    tiers: Vec<Vec<Arc<SharePartition>>>,
+    partitions_by_priority: Vec<Vec<Arc<SharePartition>>>,
 }
 
 impl ShareMember {
-    pub(super) fn new(group: Arc<ShareGroup>, number: u32, kind: MemberKind, order: ShareTopicOrder) -> Self {
-        let is_unconfigured = AtomicBool::new(kind == MemberKind::UnconfiguredQueue);
+    pub(super) fn new(
+        group: Arc<ShareGroup>,
+        member_number: u32,
+        kind: MemberKind,
+        topic_order: ShareTopicOrder,
+    ) -> Self {
+        let is_queue_handle_without_settings = AtomicBool::new(kind == MemberKind::UnconfiguredQueue);
         ShareMember {
             group,
-            number,
-            order,
-            is_unconfigured,
+            member_number,
+            topic_order,
+            is_queue_handle_without_settings,
             subscription: Mutex::default(),
             next_partition: AtomicUsize::new(0),
         }
@@ -51,7 +56,7 @@ impl ShareMember {
 
     /// Removes this member from its group.
     pub(crate) fn leave(&self) {
-        self.group.leave(self.number);
+        self.group.leave(self.member_number);
     }
 
     /// Replaces the subscription. The start offsets of partitions that are new to the group are durable on return.
@@ -70,12 +75,12 @@ impl ShareMember {
         let mut seen = BTreeSet::new();
         let topics: Vec<Arc<str>> =
             topics.iter().filter(|topic| seen.insert(**topic)).map(|topic| (*topic).into()).collect();
-        let since = self.group.context.topics.version();
-        self.group.context.topics.warn_about_missing(&topics);
-        if let Some(info) = self.group.members.lock().by_number.get_mut(&self.number) {
+        let since = self.group.context.topics.topic_map_version();
+        self.group.context.topics.warn_about_missing_topics(&topics);
+        if let Some(info) = self.group.members.lock().by_member_number.get_mut(&self.member_number) {
             info.topics.clone_from(&topics);
         }
-        let subscription = self.resolve(topics, since)?;
+        let subscription = self.resolve_subscription(topics, since)?;
         *self.subscription.lock() = Arc::new(subscription);
         self.group.notify_available(); // waiting consumers must check the new topics
         Ok(())
@@ -90,30 +95,37 @@ impl ShareMember {
         self.subscription.lock().topics.clone()
     }
 
-    fn resolve(&self, topics: Vec<Arc<str>>, since: u64) -> Result<ResolvedSubscription> {
-        let seen = self.group.context.topics.version();
+    fn resolve_subscription(&self, topics: Vec<Arc<str>>, subscribed_at_version: u64) -> Result<ResolvedSubscription> {
+        let seen = self.group.context.topics.topic_map_version();
         let mut share_partitions: Vec<Vec<_>> = Vec::new();
         for name in &topics {
             let topic = match self.group.context.topics.get(name) {
                 Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => continue, // not created yet
                 topic => topic?,
             };
-            let found = self.group.ensure_share_partitions(&topic, since)?;
-            match share_partitions.last_mut().filter(|_| self.order == ShareTopicOrder::Rotate) {
+            let found = self.group.ensure_share_partitions(&topic, subscribed_at_version)?;
+            match share_partitions.last_mut().filter(|_| self.topic_order == ShareTopicOrder::Rotate) {
                 Some(others) => others.extend(found),
                 None => share_partitions.push(found),
             }
         }
-        Ok(ResolvedSubscription { topics, subscribed_version: since, resolved_version: seen, tiers: share_partitions })
+        Ok(ResolvedSubscription {
+            topics,
+            metadata_version_at_subscribe: subscribed_at_version,
+            metadata_version_at_resolve: seen,
+            partitions_by_priority: share_partitions,
+        })
     }
 
     /// Returns the subscription, and resolves it again if the broker's topics have changed.
     fn subscription(&self) -> Result<Arc<ResolvedSubscription>> {
         let subscription = Arc::clone(&self.subscription.lock());
-        if subscription.resolved_version == self.group.context.topics.version() {
+        if subscription.metadata_version_at_resolve == self.group.context.topics.topic_map_version() {
             return Ok(subscription);
         }
-        let found = Arc::new(self.resolve(subscription.topics.clone(), subscription.subscribed_version)?);
+        let found = Arc::new(
+            self.resolve_subscription(subscription.topics.clone(), subscription.metadata_version_at_subscribe)?,
+        );
         let mut current = self.subscription.lock();
         if Arc::ptr_eq(&current, &subscription) {
             *current = Arc::clone(&found);
@@ -124,7 +136,7 @@ impl ShareMember {
     /// Returns the current share-partitions of the subscribed topics.
     #[cfg(feature = "server")]
     pub(super) fn share_partitions(&self) -> Result<Vec<Arc<SharePartition>>> {
-        Ok(self.subscription()?.tiers.concat())
+        Ok(self.subscription()?.partitions_by_priority.concat())
     }
 
     /// Acquires records from the next partition that has any available.
@@ -133,12 +145,12 @@ impl ShareMember {
     ///
     /// Returns the first partition's error, but only if no other partition has records.
     pub(crate) fn acquire(&self, request: AcquireRequest) -> Result<Option<AcquiredRecords>> {
-        if self.is_unconfigured.load(Ordering::Acquire) {
-            self.group.configure_queue(self.number)?;
-            self.is_unconfigured.store(false, Ordering::Release);
+        if self.is_queue_handle_without_settings.load(Ordering::Acquire) {
+            self.group.apply_default_queue_settings(self.member_number)?;
+            self.is_queue_handle_without_settings.store(false, Ordering::Release);
         }
         let (subscription, mut failed) = (self.subscription()?, None);
-        for share_partitions in &subscription.tiers {
+        for share_partitions in &subscription.partitions_by_priority {
             let first_index = self.next_partition.load(Ordering::Relaxed);
             for index in 0..share_partitions.len() {
                 let index = (first_index + index) % share_partitions.len();
@@ -159,21 +171,21 @@ impl ShareMember {
 
     /// Registers `waiter` to be woken when more records may be available. To avoid a lost wake-up, try to acquire once
     /// more after this call, and only then wait.
-    pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Result<AvailabilityWatch> {
+    pub(crate) fn watch_for_available_records(&self, waiter: &Arc<Waiter>) -> Result<AvailabilityWatch> {
         let (subscription, group) = (self.subscription()?, Arc::clone(&self.group));
-        group.waiters().add(group.availability_version() + 1, waiter);
-        group.context.topics.waiters().add_without_target(waiter);
-        for share in subscription.tiers.iter().flatten() {
+        group.waiters().add(group.records_available_counter() + 1, waiter);
+        group.context.topics.topic_change_waiters().add_without_target(waiter);
+        for share in subscription.partitions_by_priority.iter().flatten() {
             let end = share.state.lock().in_flight.end();
             share.partition.waiters().add(end + 1, waiter);
         }
-        if subscription.resolved_version != group.context.topics.version() {
+        if subscription.metadata_version_at_resolve != group.context.topics.topic_map_version() {
             waiter.wake();
         }
         Ok(AvailabilityWatch { group, subscription, waiter: Arc::clone(waiter) })
     }
 
-    /// Wakes the waiters that [`watch`](ShareMember::watch) has registered.
+    /// Wakes the waiters that [`watch_for_available_records`](ShareMember::watch_for_available_records) has registered.
     pub(crate) fn wake_watchers(&self) {
         self.group.notify_available();
     }
@@ -182,7 +194,7 @@ impl ShareMember {
     pub(crate) fn release_all(&self, counts_as_attempt: bool) -> Result<u64> {
         let (mut len, mut outcome) = (0, Ok(()));
         for share in self.group.share_partitions() {
-            match share.release_all(Some(self.number), counts_as_attempt) {
+            match share.release_all(Some(self.member_number), counts_as_attempt) {
                 Ok(released) => len += released,
                 Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
                 Err(error) => outcome = outcome.and(Err(error)),
@@ -209,8 +221,8 @@ pub(crate) struct AvailabilityWatch {
 impl Drop for AvailabilityWatch {
     fn drop(&mut self) {
         self.group.waiters().remove(&self.waiter);
-        self.group.context.topics.waiters().remove(&self.waiter);
-        for share in self.subscription.tiers.iter().flatten() {
+        self.group.context.topics.topic_change_waiters().remove(&self.waiter);
+        for share in self.subscription.partitions_by_priority.iter().flatten() {
             share.partition.waiters().remove(&self.waiter);
         }
     }

@@ -35,14 +35,16 @@ mod state;
 pub(crate) mod wire;
 
 pub use ack::ShareAck;
-pub(crate) use dead_letters::topic::{append_moved_record, redrive_group, upgrade_dead_letter_topics};
-pub(crate) use dead_letters::writer::{EMPTY_COPY_HEADER, PREFIX as DEAD_LETTER_PREFIX};
+pub(crate) use dead_letters::topic::{
+    append_dead_letter_or_redriven_record, redrive_tracking_group_id, upgrade_dead_letter_topics,
+};
+pub(crate) use dead_letters::writer::{EMPTY_ORIGINAL_RECORD_HEADER, HEADER_PREFIX as DEAD_LETTER_PREFIX};
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
 };
 pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::DeliveryRange;
 pub(crate) use member::ShareMember;
-pub(crate) use partition::{AckAction, AcquireRequest, AcquiredRecords, SharePartition, WriteRound};
+pub(crate) use partition::{AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, SharePartition};
 pub(crate) use read_only::{UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 pub(crate) use settings::queue::read_dead_letter_topic;

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use uuid::Uuid;
 
-use super::description::{ShareGroupDescription, SharePartitionDescription, describe_state, oldest};
-use super::in_flight::{ClockReading, InFlight};
+use super::description::{ShareGroupDescription, SharePartitionDescription, describe_state, oldest_record_timestamp};
+use super::in_flight::{ClockReading, InFlightRecords};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, SharedTopic};
+use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, Partition, SHARE_STATE_TOPIC, partition_for_group};
 use crate::types::{Offset, TopicPartition};
@@ -21,10 +21,10 @@ use crate::types::{Offset, TopicPartition};
 /// `GroupIdNotFound`, or the error that prevents reading the group's stored state.
 pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Result<ShareGroupDescription> {
     let recorded = GroupsSnapshot::read_one(layout, group)?;
-    let shared = recorded.shared_topics(group)?;
+    let shared = recorded.topics_with_share_state(group)?;
     let mut states = StoredStates::read(layout, |key| key.group == group)?;
-    states.check(group, shared)?;
-    describe(layout, group, states.take(group), &layout.names_by_id()?)
+    states.check_state_not_lost(group, shared)?;
+    describe(layout, group, states.take(group), &layout.topic_names_by_id()?)
 }
 
 /// Describes all share groups with a single pass over the stored state.
@@ -34,9 +34,9 @@ pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Re
 /// Fails if the stored state of any group cannot be read.
 pub(crate) fn describe_all_stored_groups(layout: &DirectoryLayout) -> Result<Vec<ShareGroupDescription>> {
     let recorded = GroupsSnapshot::read_all(layout)?;
-    let (mut states, names) = (StoredStates::read(layout, |_| true)?, layout.names_by_id()?);
+    let (mut states, names) = (StoredStates::read(layout, |_| true)?, layout.topic_names_by_id()?);
     let describe = |group: String| {
-        states.check(&group, recorded.shared_topics(&group)?)?;
+        states.check_state_not_lost(&group, recorded.topics_with_share_state(&group)?)?;
         describe(layout, &group, states.take(&group), &names)
     };
     recorded.share_groups().into_iter().map(describe).collect()
@@ -64,12 +64,12 @@ fn describe(
 
 /// The offsets that a share group has not finished in one partition, according to its stored state.
 #[derive(Debug)]
-pub(crate) struct UnfinishedRecords(InFlight);
+pub(crate) struct UnfinishedRecords(InFlightRecords);
 
 impl UnfinishedRecords {
     /// Treats all offsets from `start` on as unfinished, for a group that has no state for the partition.
     pub(crate) fn all_from(start: Offset) -> Self {
-        UnfinishedRecords(InFlight::new(start))
+        UnfinishedRecords(InFlightRecords::new(start))
     }
 
     /// Reads the stored state of `group` for `partition`.
@@ -80,23 +80,26 @@ impl UnfinishedRecords {
     pub(crate) fn read(layout: &DirectoryLayout, group: &str, partition: &Partition) -> Result<Self> {
         let recorded = GroupsSnapshot::read_one(layout, group)?;
         let mut states = StoredStates::read(layout, |key| key.group == group)?;
-        states.check(group, recorded.shared_topics(group)?)?;
-        let (names, name) = (layout.names_by_id()?, partition.name());
+        states.check_state_not_lost(group, recorded.topics_with_share_state(group)?)?;
+        let (names, name) = (layout.topic_names_by_id()?, partition.name());
         let is_for_partition = |key: &StateKey| {
             names.get(&key.topic_id).is_some_and(|topic| **topic == *name.topic()) && key.partition == name.partition()
         };
         let log_start = partition.log_start()?;
         let stored = states.take(group).into_iter().find(|(key, _)| is_for_partition(key));
         let Some((_, stored)) = stored else { return Ok(UnfinishedRecords::all_from(log_start)) };
-        let mut in_flight =
-            stored.in_flight(partition, Offset::MAX, ClockReading { monotonic: 0, wall: layout.clock.now() });
+        let mut in_flight = stored.to_in_flight_records(
+            partition,
+            Offset::MAX,
+            ClockReading { monotonic: 0, wall: layout.clock.now() },
+        );
         in_flight.advance_start(log_start);
         Ok(UnfinishedRecords(in_flight))
     }
 
     /// Returns the first unfinished offset at or after `from`.
-    pub(crate) fn next_from(&self, from: Offset) -> Offset {
-        self.0.unfinished_from(from).map_or(self.0.end().max(from), |(first, _)| first)
+    pub(crate) fn next_unfinished_offset(&self, from: Offset) -> Offset {
+        self.0.first_unfinished_range_from(from).map_or(self.0.end().max(from), |(first, _)| first)
     }
 }
 
@@ -105,13 +108,14 @@ struct StoredStates {
     /// The states of each group's share-partitions.
     by_group: HashMap<String, Vec<(StateKey, StoredState)>>,
     /// The corrupt partitions of the state topic, with their errors.
-    corrupt: BTreeMap<i32, Error>,
+    errors_by_corrupt_partition: BTreeMap<i32, Error>,
     partition_count: i32,
 }
 
 impl StoredStates {
     fn read(layout: &DirectoryLayout, filter: impl Fn(&StateKey) -> bool) -> Result<Self> {
-        let mut states = StoredStates { by_group: HashMap::new(), corrupt: BTreeMap::new(), partition_count: 0 };
+        let mut states =
+            StoredStates { by_group: HashMap::new(), errors_by_corrupt_partition: BTreeMap::new(), partition_count: 0 };
         states.partition_count = match layout.describe(SHARE_STATE_TOPIC) {
             Ok(topic) => topic.partitions(),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(states),
@@ -120,29 +124,32 @@ impl StoredStates {
         for number in 0..states.partition_count {
             let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number))?;
             let (found, damage) = replay(&partition)?;
-            for (key, stored) in found.into_iter().filter(|(key, stored)| filter(key) && !stored.is_unused()) {
+            for (key, stored) in
+                found.into_iter().filter(|(key, stored)| filter(key) && !stored.has_no_start_offset_or_ranges())
+            {
                 states.by_group.entry(key.group.clone()).or_default().push((key, stored));
             }
-            states.corrupt.extend(damage.map(|error| (number, error)));
+            states.errors_by_corrupt_partition.extend(damage.map(|error| (number, error)));
         }
         Ok(states)
     }
 
-    /// Fails if a share-partition listed in `shared` has no state, and its state belongs to a corrupt partition of the
+    /// Fails if a share-partition listed in `topics_with_state` has no state, and its state belongs to a corrupt partition of the
     /// state topic.
-    fn check(&self, group: &str, shared: &[SharedTopic]) -> Result<()> {
-        if self.corrupt.is_empty() {
+    fn check_state_not_lost(&self, group: &str, topics_with_state: &[TopicWithShareState]) -> Result<()> {
+        if self.errors_by_corrupt_partition.is_empty() {
             return Ok(());
         }
         let known = self.by_group.get(group).map_or(&[][..], Vec::as_slice);
-        let keys = shared.iter().flat_map(|topic| {
+        let keys = topics_with_state.iter().flat_map(|topic| {
             let key =
                 |partition: &i32| StateKey { group: group.to_owned(), topic_id: topic.topic_id, partition: *partition };
             topic.partitions.iter().map(key)
         });
         let mut lost = keys.filter(|key| !known.iter().any(|(known, _)| known == key));
-        let damage =
-            lost.find_map(|key| self.corrupt.get(&partition_for_group(&key.partitioning_key(), self.partition_count)));
+        let damage = lost.find_map(|key| {
+            self.errors_by_corrupt_partition.get(&partition_for_group(&key.partitioning_key(), self.partition_count))
+        });
         damage.map_or(Ok(()), |error| Err(error.clone()))
     }
 
@@ -157,10 +164,10 @@ fn describe_stored_partition(
     stored: &StoredState,
 ) -> Result<SharePartitionDescription> {
     let mut in_flight =
-        stored.in_flight(partition, Offset::MAX, ClockReading { monotonic: 0, wall: layout.clock.now() });
+        stored.to_in_flight_records(partition, Offset::MAX, ClockReading { monotonic: 0, wall: layout.clock.now() });
     in_flight.advance_start(partition.log_start()?);
-    let acquired = in_flight.interrupted_count();
-    let oldest = oldest(partition, in_flight.start());
-    let waiting = in_flight.waiting_count() - acquired;
+    let acquired = in_flight.crash_interrupted_count();
+    let oldest = oldest_record_timestamp(partition, in_flight.start());
+    let waiting = in_flight.awaiting_delivery_count() - acquired;
     Ok(SharePartitionDescription { in_hand: acquired, waiting, oldest, ..describe_state(partition, &in_flight, 0) })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::types::Offset;
 
 /// A value that applies to a run of consecutive offsets, and stores the run's last offset.
-pub(super) trait OffsetRun: Clone {
+pub(super) trait ConsecutiveOffsets: Clone {
     /// Returns the last offset of the run, inclusive.
     fn last(&self) -> Offset;
 
@@ -17,22 +17,22 @@ pub(super) trait OffsetRun: Clone {
 
 /// A map of non-overlapping runs, keyed by their first offsets.
 #[derive(Clone, Debug)]
-pub(super) struct RunMap<T> {
+pub(super) struct OffsetRunMap<T> {
     runs: BTreeMap<Offset, T>,
     /// The total number of offsets in all runs.
-    len: i64,
+    offset_count: i64,
 }
 
-impl<T> Default for RunMap<T> {
+impl<T> Default for OffsetRunMap<T> {
     fn default() -> Self {
-        RunMap { runs: BTreeMap::new(), len: 0 }
+        OffsetRunMap { runs: BTreeMap::new(), offset_count: 0 }
     }
 }
 
-impl<T: OffsetRun> RunMap<T> {
+impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
     /// Returns the total number of offsets in all runs.
-    pub(super) fn len(&self) -> i64 {
-        self.len
+    pub(super) fn offset_count(&self) -> i64 {
+        self.offset_count
     }
 
     pub(super) fn run_count(&self) -> usize {
@@ -58,7 +58,7 @@ impl<T: OffsetRun> RunMap<T> {
     }
 
     /// Returns the first run that ends at or after `offset`.
-    pub(super) fn next_from(&self, offset: Offset) -> Option<(Offset, T)> {
+    pub(super) fn first_run_at_or_after(&self, offset: Offset) -> Option<(Offset, T)> {
         self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.clone())))
     }
 
@@ -68,8 +68,8 @@ impl<T: OffsetRun> RunMap<T> {
     }
 
     /// Returns the runs (offset ranges) whose first offset lies between `first` and `last`, inclusive. To include
-    /// partly overlapping runs, [split](RunMap::split_at) at both ends first.
-    pub(super) fn within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
+    /// partly overlapping runs, [split](OffsetRunMap::split_at) at both ends first.
+    pub(super) fn runs_starting_within(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, T)> + '_ {
         self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
     }
 
@@ -95,19 +95,19 @@ impl<T: OffsetRun> RunMap<T> {
                 _ => joined.push((first, run)),
             }
         }
-        RunMap { runs: joined.into_iter().collect(), len }
+        OffsetRunMap { runs: joined.into_iter().collect(), offset_count: len }
     }
 
     /// Returns whether all runs end before `offset`. Most runs are inserted in order, and this check saves them a
     /// search.
-    fn all_before(&self, offset: Offset) -> bool {
+    fn all_runs_end_before(&self, offset: Offset) -> bool {
         self.runs.last_key_value().is_none_or(|(_, run)| run.last() < offset)
     }
 
     /// Inserts a run, and merges it with adjacent runs that have the same value.
     pub(super) fn insert(&mut self, mut first: Offset, mut run: T) {
-        self.len += run.last() - first + 1;
-        let is_last = self.all_before(first);
+        self.offset_count += run.last() - first + 1;
+        let is_last = self.all_runs_end_before(first);
         let before = if is_last { self.runs.last_key_value() } else { self.runs.range(..first).next_back() };
         if let Some((before, previous)) = before
             && previous.last() + 1 == first
@@ -126,19 +126,19 @@ impl<T: OffsetRun> RunMap<T> {
     /// Removes and returns the run that starts at `first`.
     pub(super) fn remove(&mut self, first: Offset) -> Option<T> {
         let run = self.runs.remove(&first)?;
-        self.len -= run.last() - first + 1;
+        self.offset_count -= run.last() - first + 1;
         Some(run)
     }
 
     fn remove_last(&mut self) -> Option<(Offset, T)> {
         let (first, run) = self.runs.pop_last()?;
-        self.len -= run.last() - first + 1;
+        self.offset_count -= run.last() - first + 1;
         Some((first, run))
     }
 
     /// Removes the offsets from `first` to `last`, inclusive, and returns the removed runs.
     pub(super) fn remove_range(&mut self, first: Offset, last: Offset) -> Vec<(Offset, T)> {
-        if self.all_before(first) {
+        if self.all_runs_end_before(first) {
             return Vec::new();
         }
         if self.runs.last_key_value().is_some_and(|(only, run)| *only == first && run.last() <= last) {
@@ -161,7 +161,7 @@ mod tests {
         kind: u64,
     }
 
-    impl OffsetRun for TestRun {
+    impl ConsecutiveOffsets for TestRun {
         fn last(&self) -> Offset {
             self.last
         }
@@ -184,7 +184,7 @@ mod tests {
             (seed >> 33) % end
         };
         for _ in 0..500 {
-            let (mut runs, mut model) = (RunMap::default(), BTreeMap::new());
+            let (mut runs, mut model) = (OffsetRunMap::default(), BTreeMap::new());
             for _ in 0..30 {
                 let (first, kind) = (below(30).cast_signed(), below(3));
                 let last = first + below(10).cast_signed();
@@ -195,10 +195,10 @@ mod tests {
                     model.extend((first..=last).map(|offset| (offset, kind)));
                 }
                 let single = model.iter().map(|(offset, kind)| (*offset, TestRun { last: *offset, kind: *kind }));
-                for runs in [&runs, &RunMap::from_sorted(single)] {
+                for runs in [&runs, &OffsetRunMap::from_sorted(single)] {
                     let found = (0..END).filter_map(|offset| Some((offset, runs.find(offset)?.1.kind)));
                     assert!(found.eq(model.iter().map(|(offset, kind)| (*offset, *kind))), "{runs:?}, {model:?}");
-                    assert_eq!(runs.len(), model.len() as i64);
+                    assert_eq!(runs.offset_count(), model.len() as i64);
                 }
             }
         }

@@ -122,8 +122,8 @@ mod tests {
             producer.send(ProducerRecord::new("t", "v").key("k").partition(number % 5)).unwrap().wait().unwrap();
         }
         broker.flush_manually();
-        assert!(broker.engine().topics.compact_next(&|_| true));
+        assert!(broker.engine().topics.compact_dirtiest_logs(&|_| true));
         assert_eq!(broker.stats().compaction.runs, 5);
-        assert!(!broker.engine().topics.compact_next(&|_| true));
+        assert!(!broker.engine().topics.compact_dirtiest_logs(&|_| true));
     }
 }

@@ -74,7 +74,7 @@ pub struct MockConsumer(Arc<MockState>);
 
 struct MockState {
     /// The configuration of the temporary member that joins the group to trigger a rebalance.
-    temporary_member_config: ConsumerConfig,
+    rebalance_trigger_consumer_config: ConsumerConfig,
     /// One task for each of the next polls, in order. None is added after the consumer is closed.
     tasks: Mutex<VecDeque<PollTask>>,
     waker: Waker,
@@ -107,20 +107,21 @@ impl MockConsumer {
         }
         if config.get_group_protocol() == GroupProtocol::Classic {
             let base_assignor = config.get_partition_assignment_strategy().iter().filter_map(assignor);
-            let strategies: Vec<_> =
-                base_assignor.map(|base_assignor| AssignmentStrategy::Custom(engine.scripted(base_assignor))).collect();
+            let strategies: Vec<_> = base_assignor
+                .map(|base_assignor| AssignmentStrategy::Custom(engine.wrap_in_scripted_assignor(base_assignor)))
+                .collect();
             member_config = member_config.partition_assignment_strategy(strategies.clone());
             config = config.partition_assignment_strategy(strategies);
         }
         let mut consumer = engine.broker.consumer(config)?;
         let mock = MockConsumer(Arc::new(MockState {
-            temporary_member_config: member_config,
+            rebalance_trigger_consumer_config: member_config,
             tasks: Mutex::default(),
             waker: consumer.waker(),
             is_closed: AtomicBool::new(false),
             engine,
         }));
-        consumer.set_script(Arc::new(PollHooks(mock.clone())));
+        consumer.set_mock_script(Arc::new(PollHooks(mock.clone())));
         Ok((consumer, mock))
     }
 
@@ -162,7 +163,7 @@ impl MockConsumer {
                 let reason = format!("cannot move the start of {name} back to {offset}: it is already at {beginning}");
                 return Err(Error::illegal_argument(reason));
             }
-            self.0.engine.extend(&partition, *offset)?;
+            self.0.engine.advance_end_offset_to(&partition, *offset)?;
             partition.delete_records(*offset).map(drop)
         })
     }
@@ -183,7 +184,7 @@ impl MockConsumer {
                     "cannot move the end of {name} back to {offset}: it is already at {end}"
                 )));
             }
-            self.0.engine.extend(&partition, *offset)
+            self.0.engine.advance_end_offset_to(&partition, *offset)
         })
     }
 
@@ -218,10 +219,10 @@ impl MockConsumer {
     pub fn rebalance(&self, partitions: &[TopicPartition]) -> Result<()> {
         self.group()?;
         partitions.iter().try_for_each(|partition| self.0.engine.partition(partition).map(drop))?;
-        *self.0.engine.requested.lock() = Some(partitions.to_vec());
+        *self.0.engine.requested_assignment.lock() = Some(partitions.to_vec());
         // Force a rebalance by letting a member join and leave. It subscribes to a nonexistent topic, so it gets no
         // partitions.
-        let mut member = self.0.engine.broker.consumer(self.0.temporary_member_config.clone())?;
+        let mut member = self.0.engine.broker.consumer(self.0.rebalance_trigger_consumer_config.clone())?;
         member.subscribe(&[Uuid::new_v4().to_string()])?;
         member.poll(Duration::ZERO)?;
         member.close()
@@ -299,7 +300,7 @@ impl MockConsumer {
     }
 
     fn group(&self) -> Result<&str> {
-        self.0.temporary_member_config.get_group_id().ok_or_else(|| Error::new(ErrorKind::InvalidGroupId))
+        self.0.rebalance_trigger_consumer_config.get_group_id().ok_or_else(|| Error::new(ErrorKind::InvalidGroupId))
     }
 }
 
@@ -310,15 +311,15 @@ impl MockScript for PollHooks {
     fn begin_poll(&self, timeout: Duration) -> Result<Duration> {
         let task = self.0.0.tasks.lock().pop_front();
         task.map_or(Ok(()), |task| task(&self.0))?;
-        self.0.0.engine.run_background();
-        Ok(timeout.min(POLL_MAX))
+        self.0.0.engine.run_background_tasks();
+        Ok(timeout.min(SIMULATED_POLL_DURATION_MAX))
     }
 
     fn advance_clock_to(&self, until: Option<Instant>) {
         let clock = &self.0.0.engine.clock;
         let left = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(clock.instant()));
         clock.advance(left);
-        self.0.0.engine.run_background();
+        self.0.0.engine.run_background_tasks();
     }
 }
 
@@ -350,7 +351,7 @@ fn assignor(strategy: &AssignmentStrategy) -> Option<Arc<dyn PartitionAssignor>>
 }
 
 /// The maximum simulated duration of a poll, so that a poll without a timeout also returns.
-const POLL_MAX: Duration = Duration::from_secs(3600);
+const SIMULATED_POLL_DURATION_MAX: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,7 @@ use crate::types::{Durability, Offset, TopicPartition};
 pub(super) struct MockEngine {
     pub(super) producer: Producer,
     /// The partitions that the consumer should be assigned.
-    pub(super) requested: RequestedAssignment,
+    pub(super) requested_assignment: RequestedAssignment,
     /// Held while topics or partitions are created.
     create_lock: Mutex<()>,
     pub(super) clock: SimulatedClock,
@@ -39,19 +39,27 @@ impl MockEngine {
         let broker = disk.open_broker(&directory.0, config)?;
         // No background thread exists to run retries.
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
-        let (requested, create_lock, clock) = (RequestedAssignment::default(), Mutex::default(), disk.clock().clone());
-        let engine = MockEngine { producer, requested, create_lock, clock, broker, _directory: directory };
-        engine.broker.engine().coordinator.replace_assignors(|base_assignor| engine.scripted(base_assignor));
+        let (requested_assignment, create_lock, clock) =
+            (RequestedAssignment::default(), Mutex::default(), disk.clock().clone());
+        let engine = MockEngine { producer, requested_assignment, create_lock, clock, broker, _directory: directory };
+        engine
+            .broker
+            .engine()
+            .coordinator
+            .replace_assignors(|base_assignor| engine.wrap_in_scripted_assignor(base_assignor));
         Ok(engine)
     }
 
     /// Wraps an assignor so that it returns the assignment that the test requested, if any.
-    pub(super) fn scripted(&self, base_assignor: Arc<dyn PartitionAssignor>) -> Arc<dyn PartitionAssignor> {
-        Arc::new(ScriptedAssignor { base_assignor, requested: Arc::clone(&self.requested) })
+    pub(super) fn wrap_in_scripted_assignor(
+        &self,
+        base_assignor: Arc<dyn PartitionAssignor>,
+    ) -> Arc<dyn PartitionAssignor> {
+        Arc::new(ScriptedAssignor { base_assignor, requested: Arc::clone(&self.requested_assignment) })
     }
 
     /// Runs the timers and the flush that background threads would run.
-    pub(super) fn run_background(&self) {
+    pub(super) fn run_background_tasks(&self) {
         let background = Background::of(&self.broker);
         background.run_timers();
         background.flush();
@@ -75,10 +83,10 @@ impl MockEngine {
     }
 
     /// Advances a partition's end offset to `to` by appending empty batches, like those that compaction leaves.
-    pub(super) fn extend(&self, partition: &Arc<Partition>, to: Offset) -> Result<()> {
+    pub(super) fn advance_end_offset_to(&self, partition: &Arc<Partition>, to: Offset) -> Result<()> {
         let mut end = partition.log_end()?;
-        if GAP_MAX < to.saturating_sub(end) {
-            let reason = format!("offset {to} is more than {GAP_MAX} beyond the end offset {end}");
+        if OFFSET_GAP_MAX < to.saturating_sub(end) {
+            let reason = format!("offset {to} is more than {OFFSET_GAP_MAX} beyond the end offset {end}");
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
         let mut builder = BatchBuilder::new();
@@ -87,7 +95,7 @@ impl MockEngine {
             builder.begin(BatchFields { last_offset_delta: Some(last_offset_delta), ..BatchFields::default() });
             let batch = builder.finish(Compression::None, None);
             let batch = batch.map_err(|malformed| Error::illegal_state(malformed.to_string()))?;
-            end = partition.append(batch, Durability::Os, false)?.end;
+            end = partition.append(batch, Durability::Os, false)?.end_offset;
         }
         partition.wake_waiters();
         Background::of(&self.broker).flush(); // a topic that the test created may expose only durable records
@@ -113,4 +121,4 @@ impl Drop for TempDirectory {
 
 /// The largest allowed offset gap. It is limited because a batch spans at most 2^31 offsets, and each such batch starts
 /// a new segment.
-const GAP_MAX: Offset = 1 << 40;
+const OFFSET_GAP_MAX: Offset = 1 << 40;

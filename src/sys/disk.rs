@@ -32,7 +32,7 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
     /// Copies of the file have a different identity, and so does the same file after a reboot or a remount. As long as
     /// the identity is unchanged and no write-back has failed, reads return everything written to the file, synced or
     /// not.
-    fn cache_identity(&self, _path: &Path) -> Option<String> {
+    fn page_cache_identity(&self, _path: &Path) -> Option<String> {
         None
     }
 
@@ -150,13 +150,13 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
 
     /// Returns whether reads of `range` are known to match the bytes on the device. This reads the range twice, through
     /// the page cache and with direct I/O, so use it only after [`drop_cache`](DiskFile::drop_cache) returned false.
-    fn matches_device(&self, _range: Range<u64>) -> bool {
+    fn page_cache_matches_disk(&self, _range: Range<u64>) -> bool {
         false
     }
 
     /// Returns whether the page cache is known to hold less than half of the file, so that reading it would evict
     /// other data.
-    fn is_cold(&self) -> bool {
+    fn is_mostly_uncached(&self) -> bool {
         false
     }
 

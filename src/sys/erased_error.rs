@@ -6,11 +6,11 @@ use std::io;
 
 /// Returns `value` as an error if it is a boxed error or an I/O error.
 ///
-/// `Any` cannot do this, because `T` need not be `'static`.
+/// `Any` cannot do this, because `BASE_TIMESTAMP` need not be `'static`.
 #[expect(unsafe_code, reason = "a downcast without a 'static bound")]
 pub(crate) fn as_error<'a, T>(value: &'a T) -> Option<&'a (dyn Error + 'a)> {
     let (id, pointer) = (typeid::of::<T>(), std::ptr::from_ref(value));
-    // SAFETY: equal ids mean that `T` is the named type, apart from the lifetime bound of its trait object. That bound outlives
+    // SAFETY: equal ids mean that `BASE_TIMESTAMP` is the named type, apart from the lifetime bound of its trait object. That bound outlives
     // `'a`, because `value` is borrowed for `'a`, and a shared reference may shorten it.
     unsafe {
         if id == TypeId::of::<Box<dyn Error>>() {

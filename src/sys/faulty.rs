@@ -17,42 +17,42 @@ pub(crate) struct FaultyDisk(Arc<Faults>);
 /// The faults to inject, and counters of operations. Each `next_*` fault fires once.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    pub(crate) next_sync: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_sync_error: Mutex<Option<io::ErrorKind>>,
     /// Fails the next write after half of its bytes were written.
-    pub(crate) next_write: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_write_error: Mutex<Option<io::ErrorKind>>,
     /// While set, every write fails with `StorageFull`.
-    pub(crate) full: AtomicBool,
-    pub(crate) next_set_len: Mutex<Option<io::ErrorKind>>,
+    pub(crate) is_disk_full: AtomicBool,
+    pub(crate) next_set_len_error: Mutex<Option<io::ErrorKind>>,
     /// Fails the next preallocation after half of the space was allocated.
-    pub(crate) next_reserve: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_preallocate_error: Mutex<Option<io::ErrorKind>>,
     /// Simulates a file system that does not support preallocation.
     pub(crate) preallocation_unsupported: AtomicBool,
-    pub(crate) next_create: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_create_error: Mutex<Option<io::ErrorKind>>,
     /// Number of files and directories that can still be created, if limited. A removal frees an inode.
     pub(crate) inodes_left: Mutex<Option<usize>>,
-    pub(crate) next_rename: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_rename_error: Mutex<Option<io::ErrorKind>>,
     /// Makes directory renames fail, as they do in a lower layer of overlayfs.
     pub(crate) dir_renames_unsupported: AtomicBool,
-    pub(crate) next_len: Mutex<Option<io::ErrorKind>>,
-    pub(crate) next_remove: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_file_len_error: Mutex<Option<io::ErrorKind>>,
+    pub(crate) next_remove_error: Mutex<Option<io::ErrorKind>>,
     /// Number of directory syncs that succeed before one fails with `EMFILE`.
-    pub(crate) dir_syncs_left: Mutex<Option<usize>>,
+    pub(crate) dir_syncs_until_failure: Mutex<Option<usize>>,
     /// Number of reads that succeed before one fails with `EIO`.
-    pub(crate) reads_left: Mutex<Option<usize>>,
+    pub(crate) reads_until_failure: Mutex<Option<usize>>,
     /// Number of modifying or syncing operations that succeed before one fails.
-    pub(crate) changes_left: Mutex<Option<usize>>,
-    /// Once `changes_left` is used up, fails all later changes too, as if the process had been killed.
+    pub(crate) mutations_until_failure: Mutex<Option<usize>>,
+    /// Once `mutations_until_failure` is used up, fails all later changes too, as if the process had been killed.
     pub(crate) keeps_failing: AtomicBool,
     /// Counts syncs without performing them, for tests that do not simulate a power loss.
     pub(crate) skips_syncs: AtomicBool,
     /// Number of file syncs started.
-    pub(crate) syncs: AtomicUsize,
+    pub(crate) sync_count: AtomicUsize,
     /// Number of writes started.
-    pub(crate) writes: AtomicUsize,
+    pub(crate) write_count: AtomicUsize,
     /// Total number of entries returned by directory listings.
-    pub(crate) listed: AtomicUsize,
+    pub(crate) listed_entry_count: AtomicUsize,
     blocked: Mutex<BlockedOperations>,
-    released: Condvar,
+    unblocked: Condvar,
 }
 
 /// The kinds of operation that currently block.
@@ -69,30 +69,30 @@ impl FaultyDisk {
 }
 
 impl Faults {
-    /// Blocks every sync until [`release`](Faults::release) is called.
-    pub(crate) fn hold_syncs(&self) {
+    /// Blocks every sync until [`unblock_all`](Faults::unblock_all) is called.
+    pub(crate) fn block_syncs(&self) {
         self.blocked.lock().syncs = true;
     }
 
-    /// Blocks every write until [`release`](Faults::release) is called.
-    pub(crate) fn hold_writes(&self) {
+    /// Blocks every write until [`unblock_all`](Faults::unblock_all) is called.
+    pub(crate) fn block_writes(&self) {
         self.blocked.lock().writes = true;
     }
 
-    fn wait_while(&self, is_held: impl Fn(&BlockedOperations) -> bool) {
+    fn wait_while(&self, is_blocked: impl Fn(&BlockedOperations) -> bool) {
         let mut blocked = self.blocked.lock();
-        while is_held(&blocked) {
-            self.released.wait(&mut blocked);
+        while is_blocked(&blocked) {
+            self.unblocked.wait(&mut blocked);
         }
     }
 
-    /// Returns whether fewer changes were made than [`changes_left`](Faults::changes_left) allowed.
-    pub(crate) fn are_changes_left(&self) -> bool {
-        self.changes_left.lock().is_some_and(|left| left > 0)
+    /// Returns whether fewer changes were made than [`mutations_until_failure`](Faults::mutations_until_failure) allowed.
+    pub(crate) fn has_mutations_left_before_failure(&self) -> bool {
+        self.mutations_until_failure.lock().is_some_and(|left| left > 0)
     }
 
     /// Uses up one inode, unless `path` already exists.
-    fn take_inode(&self, path: &Path) -> io::Result<()> {
+    fn consume_inode(&self, path: &Path) -> io::Result<()> {
         match &mut *self.inodes_left.lock() {
             Some(left) if !path.exists() => {
                 *left = left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
@@ -108,8 +108,8 @@ impl Faults {
         }
     }
 
-    fn count_change(&self) -> io::Result<()> {
-        let mut left = self.changes_left.lock();
+    fn count_mutation_or_fail(&self) -> io::Result<()> {
+        let mut left = self.mutations_until_failure.lock();
         match &mut *left {
             Some(0) => {
                 if !self.keeps_failing.load(Ordering::SeqCst) {
@@ -125,9 +125,9 @@ impl Faults {
         }
     }
 
-    pub(crate) fn release(&self) {
+    pub(crate) fn unblock_all(&self) {
         *self.blocked.lock() = BlockedOperations::default();
-        self.released.notify_all();
+        self.unblocked.notify_all();
     }
 }
 
@@ -136,8 +136,8 @@ fn fire_fault(fault: &Mutex<Option<io::ErrorKind>>) -> io::Result<()> {
 }
 
 impl Disk for FaultyDisk {
-    fn cache_identity(&self, path: &Path) -> Option<String> {
-        RealDisk::default().cache_identity(path)
+    fn page_cache_identity(&self, path: &Path) -> Option<String> {
+        RealDisk::default().page_cache_identity(path)
     }
 
     fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
@@ -145,20 +145,20 @@ impl Disk for FaultyDisk {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.count_change()?;
-        self.0.take_inode(dir)?;
+        self.0.count_mutation_or_fail()?;
+        self.0.consume_inode(dir)?;
         RealDisk::default().create_dir(dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         let entries = RealDisk::default().list(dir)?;
-        self.0.listed.fetch_add(entries.len(), Ordering::SeqCst);
+        self.0.listed_entry_count.fetch_add(entries.len(), Ordering::SeqCst);
         Ok(entries)
     }
 
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
         let names = RealDisk::default().names(dir)?;
-        self.0.listed.fetch_add(names.len(), Ordering::SeqCst);
+        self.0.listed_entry_count.fetch_add(names.len(), Ordering::SeqCst);
         Ok(names)
     }
 
@@ -168,31 +168,31 @@ impl Disk for FaultyDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::Create {
-            fire_fault(&self.0.next_create)?;
-            self.0.count_change()?;
-            self.0.take_inode(path)?;
+            fire_fault(&self.0.next_create_error)?;
+            self.0.count_mutation_or_fail()?;
+            self.0.consume_inode(path)?;
         }
         Ok(Arc::new(FaultyFile { file: RealDisk::default().open(path, mode)?, faults: Arc::clone(&self.0) }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fire_fault(&self.0.next_rename)?;
+        fire_fault(&self.0.next_rename_error)?;
         if self.0.dir_renames_unsupported.load(Ordering::SeqCst) && from.is_dir() {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
-        self.0.count_change()?;
+        self.0.count_mutation_or_fail()?;
         let replaced = usize::from(to.exists());
         RealDisk::default().rename(from, to).inspect(|()| self.0.free_inodes(replaced))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fire_fault(&self.0.next_remove)?;
-        self.0.count_change()?;
+        fire_fault(&self.0.next_remove_error)?;
+        self.0.count_mutation_or_fail()?;
         RealDisk::default().remove_file(path).inspect(|()| self.0.free_inodes(1))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        if let Err(error) = self.0.count_change() {
+        if let Err(error) = self.0.count_mutation_or_fail() {
             // Simulate a partial removal by deleting one file before failing.
             if let Some(entry) = RealDisk::default().list(dir)?.iter().find(|entry| !entry.is_dir) {
                 RealDisk::default().remove_file(&dir.join(&entry.name))?;
@@ -205,7 +205,7 @@ impl Disk for FaultyDisk {
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
         const EMFILE: i32 = 24;
-        let mut left = self.0.dir_syncs_left.lock();
+        let mut left = self.0.dir_syncs_until_failure.lock();
         match &mut *left {
             Some(0) => {
                 *left = None;
@@ -215,7 +215,7 @@ impl Disk for FaultyDisk {
             None => {}
         }
         drop(left);
-        self.0.count_change()?;
+        self.0.count_mutation_or_fail()?;
         if self.0.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { RealDisk::default().sync_dir(dir, point) }
     }
 }
@@ -228,7 +228,7 @@ struct FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn len(&self) -> io::Result<u64> {
-        fire_fault(&self.faults.next_len)?;
+        fire_fault(&self.faults.next_file_len_error)?;
         self.file.len()
     }
 
@@ -242,7 +242,7 @@ impl DiskFile for FaultyFile {
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         const EIO: i32 = 5;
-        let mut left = self.faults.reads_left.lock();
+        let mut left = self.faults.reads_until_failure.lock();
         match &mut *left {
             Some(0) => {
                 *left = None;
@@ -256,16 +256,16 @@ impl DiskFile for FaultyFile {
     }
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
-        self.faults.writes.fetch_add(1, Ordering::SeqCst);
+        self.faults.write_count.fetch_add(1, Ordering::SeqCst);
         self.faults.wait_while(|held| held.writes);
-        if self.faults.next_write.lock().is_some() {
+        if self.faults.next_write_error.lock().is_some() {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
         }
-        fire_fault(&self.faults.next_write)?;
-        if self.faults.full.load(Ordering::SeqCst) {
+        fire_fault(&self.faults.next_write_error)?;
+        if self.faults.is_disk_full.load(Ordering::SeqCst) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let Err(error) = self.faults.count_change() {
+        if let Err(error) = self.faults.count_mutation_or_fail() {
             self.file.write_at(bytes.get(..bytes.len() / 2).unwrap_or_default(), pos)?;
             return Err(error);
         }
@@ -273,16 +273,16 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
-        self.faults.syncs.fetch_add(1, Ordering::SeqCst);
+        self.faults.sync_count.fetch_add(1, Ordering::SeqCst);
         self.faults.wait_while(|held| held.syncs);
-        fire_fault(&self.faults.next_sync)?;
-        self.faults.count_change()?;
+        fire_fault(&self.faults.next_sync_error)?;
+        self.faults.count_mutation_or_fail()?;
         if self.faults.skips_syncs.load(Ordering::SeqCst) { Ok(()) } else { self.file.sync(point) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        fire_fault(&self.faults.next_set_len)?;
-        self.faults.count_change()?;
+        fire_fault(&self.faults.next_set_len_error)?;
+        self.faults.count_mutation_or_fail()?;
         self.file.set_len(len)
     }
 
@@ -290,7 +290,8 @@ impl DiskFile for FaultyFile {
         if self.faults.preallocation_unsupported.load(Ordering::SeqCst) {
             return Ok(false);
         }
-        let failed = fire_fault(&self.faults.next_reserve).and_then(|()| self.faults.count_change());
+        let failed =
+            fire_fault(&self.faults.next_preallocate_error).and_then(|()| self.faults.count_mutation_or_fail());
         if let Err(error) = failed {
             self.file.set_len(self.file.len()?.max(len / 2))?;
             return Err(error);

@@ -6,7 +6,7 @@
 //! - [`SyncPoint`] names every sync of the engine and states why it is needed.
 //! - [`OpenFiles`] limits a broker's open descriptors and maps, and `map_count` limits the maps of the whole process.
 //! - [`write_atomically`] replaces a small file so that a power loss leaves either the old or the new content.
-//! - [`Reserve`] holds back disk space and inodes for use when the disk is full.
+//! - [`DiskSpaceReserve`] holds back disk space and inodes for use when the disk is full.
 //! - `SyncMany` syncs several files concurrently.
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
 //! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
@@ -48,16 +48,17 @@ pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::replace::{
-    SEGMENT_TEMPORARY, TEMPORARY, UNVERIFIED_TEMPORARY, create_temporary, describe_damage, replace_via_temporary,
-    replace_with_copy, rewrite, write_atomically, write_copy, write_via_temporary,
+    SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, create_temporary,
+    describe_unparsable_file, replace_via_temporary, replace_with_copy, rewrite_in_place, write_atomically,
+    write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use prefetch::{prefetch, prefetch_for_write};
-pub(crate) use running_mark::{RUNNING, RunningMarker};
+pub(crate) use running_mark::{RUNNING_MARKER_FILE, RunningMarker};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
-pub(crate) use space::reserve::{Reserve, is_disk_full_error};
-pub(crate) use space::spare_files::is_reserve_file;
+pub(crate) use space::reserve::{DiskSpaceReserve, is_disk_full_error};
+pub(crate) use space::spare_files::is_disk_reserve_file;
 pub use sync::sync_many::SyncMethod;
 #[cfg(not(feature = "simulation"))]
 pub(crate) use sync::sync_point::SyncPoint;

@@ -18,7 +18,7 @@ use super::disk::{Disk, OpenMode};
 use crate::sync::{Arc, Mutex};
 
 /// Name of the file in the data directory.
-pub(crate) const RUNNING: &str = "thalweg.running";
+pub(crate) const RUNNING_MARKER_FILE: &str = "thalweg.running";
 
 /// The marker file that shows that this process has the data directory open for writing.
 #[derive(Debug, Default)]
@@ -40,10 +40,10 @@ impl RunningMarker {
     /// marker. Does nothing if the file system provides no file identity that a later open could verify.
     pub(crate) fn create(&self, disk: &Arc<dyn Disk>, dir: &Path) {
         let mut state = self.0.lock();
-        if matches!(*state, MarkerState::Removed) || disk.cache_identity(dir).is_none() {
+        if matches!(*state, MarkerState::Removed) || disk.page_cache_identity(dir).is_none() {
             return;
         }
-        let path = dir.join(RUNNING);
+        let path = dir.join(RUNNING_MARKER_FILE);
         let written = disk.open(&path, OpenMode::Create).and_then(|file| match marker_content(&**disk, &path) {
             Some(text) => file.write_at(text.as_bytes(), 0),
             None => Err(io::ErrorKind::Unsupported.into()),
@@ -69,8 +69,8 @@ impl RunningMarker {
 
     /// Deletes the marker file of the previous process. Returns whether that process's writes are still in the page
     /// cache.
-    pub(crate) fn take(disk: &dyn Disk, dir: &Path) -> bool {
-        let path = dir.join(RUNNING);
+    pub(crate) fn remove_and_check_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
+        let path = dir.join(RUNNING_MARKER_FILE);
         let mut content = [0; 1024]; // longer than any valid content
         let read = disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0));
         let found = read.ok().and_then(|read| content.get(..read)).unwrap_or_default();
@@ -81,8 +81,8 @@ impl RunningMarker {
 
 /// Returns the expected content of the marker file at `path`: the cache identities of its directory and of the file.
 fn marker_content(disk: &dyn Disk, path: &Path) -> Option<String> {
-    let dir = disk.cache_identity(path.parent()?)?;
-    Some(format!("{dir}\n{}\n", disk.cache_identity(path)?))
+    let dir = disk.page_cache_identity(path.parent()?)?;
+    Some(format!("{dir}\n{}\n", disk.page_cache_identity(path)?))
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
         let mark = RunningMarker::default();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         mark.create(&disk, dir.path());
-        if !dir.path().join(RUNNING).exists() {
+        if !dir.path().join(RUNNING_MARKER_FILE).exists() {
             println!("skipped: this file system provides no cache identity");
             return None;
         }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn take(dir: &Path) -> bool {
-        RunningMarker::take(&RealDisk::default(), dir)
+        RunningMarker::remove_and_check_page_cache_intact(&RealDisk::default(), dir)
     }
 
     #[test]
@@ -120,12 +120,12 @@ mod tests {
     fn removed_running_marker_file_is_neither_trusted_nor_recreated() {
         let Some((dir, mark)) = dir_with_marker() else { return };
         mark.remove();
-        assert!(!dir.path().join(RUNNING).exists() && !take(dir.path()));
+        assert!(!dir.path().join(RUNNING_MARKER_FILE).exists() && !take(dir.path()));
         mark.remove();
         let failed_before = RunningMarker::default();
         failed_before.remove();
         failed_before.create(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), dir.path());
-        assert!(!dir.path().join(RUNNING).exists());
+        assert!(!dir.path().join(RUNNING_MARKER_FILE).exists());
     }
 
     /// Changing a digit simulates a reboot, a remount, or a different device, inode or creation time.
@@ -133,7 +133,7 @@ mod tests {
     fn running_marker_file_with_any_changed_digit_is_not_trusted() {
         for at in 0.. {
             let Some((dir, _mark)) = dir_with_marker() else { return };
-            let path = dir.path().join(RUNNING);
+            let path = dir.path().join(RUNNING_MARKER_FILE);
             let text = fs::read_to_string(&path).unwrap();
             let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
             assert!(text.contains(boot.trim()) && text.split_whitespace().count() == 20, "{text}");
@@ -157,15 +157,15 @@ mod tests {
             let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
             fs::create_dir(&data).unwrap();
             RunningMarker::default().create(&(Arc::new(RealDisk::default()) as Arc<dyn Disk>), &data);
-            let text = fs::read(data.join(RUNNING)).unwrap();
-            let times = fs::metadata(data.join(RUNNING)).unwrap().modified().unwrap();
+            let text = fs::read(data.join(RUNNING_MARKER_FILE)).unwrap();
+            let times = fs::metadata(data.join(RUNNING_MARKER_FILE)).unwrap().modified().unwrap();
             if at_same_path {
                 fs::remove_dir_all(&data).unwrap();
             }
             let copy = if at_same_path { data } else { copy };
             fs::create_dir(&copy).unwrap();
-            fs::write(copy.join(RUNNING), text).unwrap();
-            fs::File::open(copy.join(RUNNING)).unwrap().set_modified(times).unwrap();
+            fs::write(copy.join(RUNNING_MARKER_FILE), text).unwrap();
+            fs::File::open(copy.join(RUNNING_MARKER_FILE)).unwrap().set_modified(times).unwrap();
             assert!(!take(&copy), "{at_same_path}");
         }
     }
@@ -174,7 +174,7 @@ mod tests {
     fn running_marker_file_that_cannot_be_deleted_is_not_trusted() {
         let Some((dir, _mark)) = dir_with_marker() else { return };
         let disk = super::super::FaultyDisk::default();
-        *disk.faults().next_remove.lock() = Some(io::ErrorKind::Other);
-        assert!(!RunningMarker::take(&disk, dir.path()));
+        *disk.faults().next_remove_error.lock() = Some(io::ErrorKind::Other);
+        assert!(!RunningMarker::remove_and_check_page_cache_intact(&disk, dir.path()));
     }
 }

@@ -36,57 +36,62 @@ impl Topics {
         let admin = self.lock_admin()?;
         {
             // On-demand creation does not take `admin`, so the check and the reservation must be atomic with respect to it.
-            let mut materialization = self.materialization.lock();
+            let mut materialization = self.on_demand_creation.lock();
             self.check_name_is_available(name, &admin)?;
             materialization.reserve_name(name);
         }
         let created = self.create_reserved(name, partitions, config);
-        self.materialization.lock().release_name(name);
+        self.on_demand_creation.lock().release_name(name);
         created
     }
 
     /// Creates and publishes a topic whose name the caller has reserved. The caller holds `admin`.
     fn create_reserved(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
-        let file =
-            TopicFile { state: TopicState::Creating, id: Uuid::new_v4(), partitions, materialized: None, config };
-        let leftovers = self.layout.find_creation_leftovers(name, 0..partitions, None)?;
+        let file = TopicFile {
+            state: TopicState::Creating,
+            id: Uuid::new_v4(),
+            partitions,
+            partitions_with_directory: None,
+            config,
+        };
+        let leftovers = self.layout.find_partially_created_partition_dirs(name, 0..partitions, None)?;
         let create = || {
             self.layout.write_topic_file(name, &file)?;
             self.layout.remove_dirs(&leftovers)?;
             let name: Arc<str> = name.into();
             let partitions = self.layout.create_partitions(&name, &file, 0..partitions)?;
             let topic = Topic::new(name, file.id, file.config.clone(), partitions);
-            self.layout.write_topic_file(&topic.name, &topic.file())?;
+            self.layout.write_topic_file(&topic.name, &topic.to_topic_file())?;
             Ok(Arc::new(topic))
         };
         let topic = create().inspect_err(|_: &Error| {
             let _ = self.layout.roll_back_creation(name, &file);
         })?;
-        self.publish(&topic.name, Some(&topic));
+        self.update_topic_map(&topic.name, Some(&topic));
         Ok(topic)
     }
 
     /// Runs the validation of [`create`](Topics::create) without creating the topic.
     #[cfg(feature = "server")]
-    pub(crate) fn check_creation(&self, name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
+    pub(crate) fn check_can_create(&self, name: &str, partitions: i32, config: &TopicConfig) -> Result<()> {
         validate_new_topic(name, partitions, config)?;
         self.check_name_is_available(name, &*self.lock_admin()?)
     }
 
     fn check_name_is_available(&self, name: &str, admin: &TopicAdminState) -> Result<()> {
         let topics = self.by_name.read();
-        if topics.get(name).is_some() || self.unreadable.contains_key(name) {
+        if topics.get(name).is_some() || self.unreadable_topics.contains_key(name) {
             return Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }));
         }
         if let Some(deletion) = admin.deletions.get(name) {
             let exists = || Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() });
             return Err(deletion.error.clone().unwrap_or_else(exists));
         }
-        if self.layout.portable_names {
-            let others = admin.deletions.keys().chain(self.unreadable.keys()).map(|name| &**name);
+        if self.layout.require_portable_topic_names {
+            let others = admin.deletions.keys().chain(self.unreadable_topics.keys()).map(|name| &**name);
             check_portable_name(name, topics.names().chain(others))?;
         }
-        if topics.collides(name) {
+        if topics.has_metric_name_collision(name) {
             let reason = "it collides with an existing topic whose name differs only in \".\" and \"_\"";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
@@ -98,17 +103,17 @@ impl Topics {
         config.check()?;
         config.check_codec()?;
         let admin = self.lock_admin()?;
-        let materialization = self.materialization.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
+        let materialization = self.on_demand_creation.lock(); // the topic file also lists the materialized partitions, which must not change meanwhile
         let previous = self.get(name)?;
         let topic = Arc::new(previous.with_config(Arc::new(config)));
-        self.layout.write_topic_file(name, &topic.file()).inspect_err(|_| {
+        self.layout.write_topic_file(name, &topic.to_topic_file()).inspect_err(|_| {
             // If this rollback also fails, the next open finds either the old or the new settings.
-            let _ = self.layout.write_topic_file(name, &previous.file());
+            let _ = self.layout.write_topic_file(name, &previous.to_topic_file());
         })?;
         for partition in &topic.partitions {
-            partition.alter(&topic.config);
+            partition.alter_config(&topic.config);
         }
-        self.publish(&topic.name, Some(&topic));
+        self.update_topic_map(&topic.name, Some(&topic));
         drop((materialization, admin));
         for partition in &topic.partitions {
             partition.wake_waiters();
@@ -120,58 +125,66 @@ impl Topics {
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
         let mut admin = self.lock_admin()?;
         let previous = self.get(name)?;
-        let file = previous.file();
+        let file = previous.to_topic_file();
         check_partition_count(count, file.partitions + 1)?;
         let added = file.partitions..count;
-        let leftovers = self.layout.find_creation_leftovers(name, added.clone(), Some(file.id))?;
+        let leftovers = self.layout.find_partially_created_partition_dirs(name, added.clone(), Some(file.id))?;
         let create = || {
             if !leftovers.is_empty() {
                 self.layout.write_topic_file(name, &file)?; // a failed attempt may have left a topic file that includes them
                 self.layout.remove_dirs(&leftovers)?;
             }
             let topic = previous.with_added_partitions(self.layout.create_partitions(&previous.name, &file, added)?);
-            self.layout.write_topic_file(name, &topic.file())?;
+            self.layout.write_topic_file(name, &topic.to_topic_file())?;
             Ok(Arc::new(topic))
         };
         let topic = create().inspect_err(|_: &Error| {
             if self.layout.roll_back_added_partitions(name, &file, count).is_err() {
-                admin.strays.entry(name.to_owned()).or_default().extend(file.partitions..count);
+                admin.stray_partition_dirs.entry(name.to_owned()).or_default().extend(file.partitions..count);
             }
         })?;
-        self.publish(&topic.name, Some(&topic));
+        self.update_topic_map(&topic.name, Some(&topic));
         Ok(topic)
     }
 
     /// Deletes a topic. On success, the deletion is durable and the name can be reused. If `id` is given, it must match
     /// the topic's id.
     ///
-    /// `delete_state` removes the state that other layers store for the topic. It must finish before it returns, and
+    /// `delete_topic_state` removes the state that other layers store for the topic. It must finish before it returns, and
     /// may be called repeatedly for the same topic.
     ///
     /// After an error, the topic is either unchanged, or deleted with some files or state left. In the second case, its
     /// name stays reserved until another call or the next open completes the deletion. If the topic file can be neither
     /// written nor restored, the outcome is unknown, and the topic's partitions reject appends.
-    pub(crate) fn delete(&self, name: &str, id: Option<Uuid>, delete_state: impl Fn(&str) -> Result<()>) -> Result<()> {
+    pub(crate) fn delete(
+        &self,
+        name: &str,
+        id: Option<Uuid>,
+        delete_topic_state: impl Fn(&str) -> Result<()>,
+    ) -> Result<()> {
         let mut admin = self.lock_admin()?;
         if id.is_some() && id != Some(self.get(name)?.id()) {
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }));
         }
         if admin.deletions.contains_key(name) {
-            return self.finish_deletion(&mut admin, name, &delete_state).map(drop);
+            return self.finish_deletion(&mut admin, name, &delete_topic_state).map(drop);
         }
         let topic = self.get(name)?;
-        self.check_no_foreign_logs(&topic, admin.strays.entry(name.to_owned()).or_default())?;
+        self.check_no_logs_beyond_partition_count(
+            &topic,
+            admin.stray_partition_dirs.entry(name.to_owned()).or_default(),
+        )?;
         self.mark_deleted(&topic)?;
-        self.materialization.lock().reserve_name(name);
-        self.publish(&topic.name, None);
+        self.on_demand_creation.lock().reserve_name(name);
+        self.update_topic_map(&topic.name, None);
         for partition in &topic.partitions {
             partition.delete();
         }
-        self.flusher().remove_deleted();
+        self.flusher().drop_requests_of_deleted_partitions();
         self.compaction.forget_topic(&topic.name);
-        let file = TopicFile { state: TopicState::Deleting, ..topic.file() };
+        let file = TopicFile { state: TopicState::Deleting, ..topic.to_topic_file() };
         admin.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
-        let outcome = self.finish_deletion(&mut admin, name, &delete_state);
+        let outcome = self.finish_deletion(&mut admin, name, &delete_topic_state);
         drop(admin);
         for partition in &topic.partitions {
             partition.wake_all();
@@ -181,10 +194,10 @@ impl Topics {
 
     /// Fails if logs with this topic's name exist beyond its partition count. Once the topic file is deleted, the next
     /// open would import them as a topic.
-    fn check_no_foreign_logs(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
-        let file = topic.file();
-        self.layout.find_strays(&topic.name, &file, strays)?;
-        let logs = self.layout.foreign_logs(&topic.name, &file, strays)?;
+    fn check_no_logs_beyond_partition_count(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
+        let file = topic.to_topic_file();
+        self.layout.find_stray_partition_dirs(&topic.name, &file, strays)?;
+        let logs = self.layout.logs_beyond_partition_count(&topic.name, &file, strays)?;
         if logs.is_empty() {
             return Ok(());
         }
@@ -200,7 +213,7 @@ impl Topics {
 
     /// Commits the deletion by writing the topic file with state `deleting`.
     fn mark_deleted(&self, topic: &Topic) -> Result<()> {
-        let live = topic.file();
+        let live = topic.to_topic_file();
         let deleting = TopicFile { state: TopicState::Deleting, ..live.clone() };
         self.layout.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
             if self.layout.write_topic_file(&topic.name, &live).is_err() {
@@ -224,8 +237,8 @@ impl Topics {
         delete_state: &impl Fn(&str) -> Result<()>,
     ) -> Result<Vec<String>> {
         let Some(deletion) = admin.deletions.get_mut(name) else { return Ok(Vec::new()) };
-        self.materialization.lock().reserve_name(name); // also covers a deletion that the open resumes
-        let strays = admin.strays.entry(name.to_owned()).or_default();
+        self.on_demand_creation.lock().reserve_name(name); // also covers a deletion that the open resumes
+        let strays = admin.stray_partition_dirs.entry(name.to_owned()).or_default();
         let finished = self.layout.rename_deleted_partitions(name, &deletion.file, strays).and_then(|cleared| {
             // Delete the topic's committed offsets and other state before removing the topic file. After a crash, only
             // that file shows that this state still has to be deleted.
@@ -235,9 +248,9 @@ impl Topics {
         });
         let cleared = finished.inspect_err(|error| deletion.error = Some(error.clone()))?;
         admin.deletions.remove(name);
-        self.materialization.lock().release_name(name);
+        self.on_demand_creation.lock().release_name(name);
         if strays.is_empty() {
-            admin.strays.remove(name);
+            admin.stray_partition_dirs.remove(name);
         }
         for dir in cleared.iter().filter_map(|(_, dir)| dir.as_ref()) {
             let _ = self.layout.disk.remove_dir(dir); // the next open removes any remains
@@ -246,7 +259,11 @@ impl Topics {
     }
 
     /// Completes the deletions that the previous process left unfinished, and adds the results to `report`.
-    pub(crate) fn finish_deletions(&self, delete_state: impl Fn(&str) -> Result<()>, report: &mut RecoveryReport) {
+    pub(crate) fn finish_pending_deletions(
+        &self,
+        delete_state: impl Fn(&str) -> Result<()>,
+        report: &mut RecoveryReport,
+    ) {
         let mut admin = self.admin.lock();
         let names: Vec<_> = admin.deletions.keys().cloned().collect();
         for name in names {

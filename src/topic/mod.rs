@@ -28,32 +28,33 @@ mod topic_map;
 mod topic_name;
 mod topics;
 
-pub(crate) use background::cleaner_signal::{CleanerSignal, PauseOutcome};
+pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
 pub(crate) use directory::file_names::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, LEADER_EPOCHS, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PARTITION_METADATA, PRODUCER_IDS, PRODUCER_IDS_TEMP, TEMPORARY, TOPIC_COPY, TOPIC_FILE_EXTENSION, WALL_CLOCK_FILE,
-    WALL_CLOCK_TEMP, is_meta_properties, marks_data_directory, topic_of_file,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP,
+    ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, TEMP_FILE_NAME,
+    TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory,
+    is_meta_properties, topic_name_from_file_name,
 };
-pub(crate) use directory::layout::{DirectoryLayout, is_leftover};
+pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
 pub(crate) use directory::lock::DataDirectoryLock;
 pub use directory::report::{CheckpointReport, RecoveryReport};
 pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
-pub(crate) use directory::topic_file_copy::{count_partitions, read_topic_copy};
-pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchLimits, FetchPass};
+pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};
+pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 pub use fetch::fetcher::{Fetcher, FetcherFuture};
 pub use fetch::future::FetchFuture;
 pub use fetch::options::FetchOptions;
 pub(crate) use internal::{InternalTopic, Replay, partition_for_group, replay};
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;
-pub(crate) use partition::read_marks::{ReadMark, UnreadRanges};
-pub(crate) use partition::{OpenBatches, PendingWrite};
+pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
+pub(crate) use partition::{PendingWrite, UnwrittenProducerBatches};
 pub use topic::TopicDescription;
-pub(crate) use topic::{Topic, no_partition};
+pub(crate) use topic::{Topic, unknown_partition_error};
 pub(crate) use topic_name::GROUP_CONFIGS_TOPIC;
 pub(crate) use topic_name::{
     OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,

@@ -10,27 +10,27 @@ use crate::sync::Arc;
 const SUGGESTIONS_MAX: usize = 3;
 
 /// Maximum number of missing topics that are logged per subscription.
-const MISSING_MAX: usize = 10;
+const MAX_MISSING_TOPICS_LOGGED: usize = 10;
 
 impl Topics {
     /// Logs a warning for each subscribed topic that does not exist. This is not an error, because it may be created
     /// later.
-    pub(crate) fn warn_about_missing(&self, names: &[Arc<str>]) {
+    pub(crate) fn warn_about_missing_topics(&self, names: &[Arc<str>]) {
         let is_missing = |name: &&Arc<str>| {
             self.get(name).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }))
         };
-        for name in names.iter().filter(is_missing).take(MISSING_MAX) {
+        for name in names.iter().filter(is_missing).take(MAX_MISSING_TOPICS_LOGGED) {
             tracing::warn!(
                 topic = &**name,
                 "subscribed to topic {name}, which does not exist{}",
-                self.suggest_similar(name)
+                self.suggest_similar_topic_names(name)
             );
         }
     }
 
     /// Returns a message suffix that suggests topics with names similar to `name`, or an empty string if there are
     /// none. It compares `name` with every topic.
-    pub(crate) fn suggest_similar(&self, name: &str) -> String {
+    pub(crate) fn suggest_similar_topic_names(&self, name: &str) -> String {
         let all = self.all();
         let others = all.iter().map(|topic| &**topic.name()).filter(|other| !is_internal(other));
         let mut similar: Vec<_> = others.filter_map(|other| Some((typo_distance(name, other)?, other))).collect();

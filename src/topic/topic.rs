@@ -22,7 +22,7 @@ pub(crate) struct Topic {
     pub(super) partitions: Vec<Arc<Partition>>,
     /// Whether the topic was changed or deleted since this snapshot. It is set once, after the topic map is updated. A
     /// stale `false` is equivalent to reading just before the change.
-    superseded: AtomicBool,
+    is_outdated_snapshot: AtomicBool,
 }
 
 impl Topic {
@@ -32,7 +32,7 @@ impl Topic {
         config: impl Into<Arc<TopicConfig>>,
         partitions: Vec<Arc<Partition>>,
     ) -> Self {
-        Topic { name, id, config: config.into(), partitions, superseded: AtomicBool::new(false) }
+        Topic { name, id, config: config.into(), partitions, is_outdated_snapshot: AtomicBool::new(false) }
     }
 
     /// Returns a new snapshot of this topic with different settings.
@@ -47,14 +47,14 @@ impl Topic {
     }
 
     /// Returns the topic file that describes this topic.
-    pub(super) fn file(&self) -> TopicFile {
-        let materialized = self.partitions.iter().filter(|partition| partition.is_materialized());
-        let all_materialized = self.partitions.iter().all(|partition| partition.is_materialized());
+    pub(super) fn to_topic_file(&self) -> TopicFile {
+        let materialized = self.partitions.iter().filter(|partition| partition.has_directory());
+        let all_materialized = self.partitions.iter().all(|partition| partition.has_directory());
         TopicFile {
             state: TopicState::Live,
             id: self.id,
             partitions: self.partition_count(),
-            materialized: if all_materialized {
+            partitions_with_directory: if all_materialized {
                 None
             } else {
                 Some(materialized.map(|partition| partition.name().partition()).collect())
@@ -64,13 +64,13 @@ impl Topic {
     }
 
     /// Marks this snapshot as outdated, after the topic map has replaced or removed it.
-    pub(super) fn supersede(&self) {
-        self.superseded.store(true, Ordering::Release);
+    pub(super) fn mark_snapshot_outdated(&self) {
+        self.is_outdated_snapshot.store(true, Ordering::Release);
     }
 
     /// Returns whether the topic has been neither changed nor deleted since this snapshot.
-    pub(crate) fn is_current(&self) -> bool {
-        !self.superseded.load(Ordering::Acquire)
+    pub(crate) fn is_current_snapshot(&self) -> bool {
+        !self.is_outdated_snapshot.load(Ordering::Acquire)
     }
 
     /// Returns whether the topic was deleted.
@@ -103,7 +103,7 @@ impl Topic {
     /// Returns the partition with this number, or `UnknownTopicOrPartition`.
     pub(crate) fn partition(&self, number: i32) -> Result<&Arc<Partition>> {
         let found = usize::try_from(number).ok().and_then(|number| self.partitions.get(number));
-        found.ok_or_else(|| no_partition(&self.name, number, self.partition_count()))
+        found.ok_or_else(|| unknown_partition_error(&self.name, number, self.partition_count()))
     }
 
     /// Returns the public description of the topic.
@@ -119,7 +119,7 @@ impl Topic {
 
 /// Returns the error for a partition `number` that is out of range in a topic with `count` partitions.
 #[cold]
-pub(crate) fn no_partition(topic: &str, number: i32, count: i32) -> Error {
+pub(crate) fn unknown_partition_error(topic: &str, number: i32, count: i32) -> Error {
     let kind = ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: Some(number) };
     Error::new(kind).caused_by(PartitionCountHint(count))
 }

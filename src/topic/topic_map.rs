@@ -15,7 +15,7 @@ pub(super) struct TopicMap {
     /// The topic name for each topic id.
     by_id: HashMap<Uuid, Arc<str>>,
     /// The number of topics with each normalized metric name, for names that contain `.` or `_`.
-    metric_name_counts: HashMap<String, usize>,
+    topic_counts_by_metric_name: HashMap<String, usize>,
 }
 
 impl TopicMap {
@@ -40,8 +40,8 @@ impl TopicMap {
     /// has checked that no topic is named exactly `name`.
     ///
     /// The rule is that of Kafka's `Topic.hasCollision`.
-    pub(super) fn collides(&self, name: &str) -> bool {
-        metric_name(name).is_some_and(|name| self.metric_name_counts.contains_key(&name))
+    pub(super) fn has_metric_name_collision(&self, name: &str) -> bool {
+        metric_name(name).is_some_and(|name| self.topic_counts_by_metric_name.contains_key(&name))
     }
 
     /// Inserts or replaces a topic, and returns the previous topic with its name.
@@ -52,7 +52,7 @@ impl TopicMap {
         if previous.is_none()
             && let Some(name) = metric_name(&name)
         {
-            *self.metric_name_counts.entry(name).or_default() += 1;
+            *self.topic_counts_by_metric_name.entry(name).or_default() += 1;
         }
         previous
     }
@@ -62,11 +62,11 @@ impl TopicMap {
         let previous = self.topics.remove(name)?;
         self.by_id.remove(&previous.id());
         if let Some(name) = metric_name(name)
-            && let Some(count) = self.metric_name_counts.get_mut(&name)
+            && let Some(count) = self.topic_counts_by_metric_name.get_mut(&name)
         {
             *count -= 1; // cannot underflow, because `insert` counted it
             if *count == 0 {
-                self.metric_name_counts.remove(&name);
+                self.topic_counts_by_metric_name.remove(&name);
             }
         }
         Some(previous)
@@ -90,11 +90,16 @@ mod tests {
         for name in ["a.b", "a-b", "ab", "a.b"] {
             map.insert(topic(name));
         }
-        assert!(map.collides("a_b") && !map.collides("a-b.") && !map.collides("a") && !map.collides("b_a"));
+        assert!(
+            map.has_metric_name_collision("a_b")
+                && !map.has_metric_name_collision("a-b.")
+                && !map.has_metric_name_collision("a")
+                && !map.has_metric_name_collision("b_a")
+        );
         map.insert(topic("a_b")); // an imported directory can contain colliding names
         map.remove("a.b").unwrap();
-        assert!(map.collides("a.b") && map.get("a.b").is_none() && map.get("a_b").is_some());
+        assert!(map.has_metric_name_collision("a.b") && map.get("a.b").is_none() && map.get("a_b").is_some());
         map.remove("a_b").unwrap();
-        assert!(!map.collides("a.b") && map.remove("a_b").is_none());
+        assert!(!map.has_metric_name_collision("a.b") && map.remove("a_b").is_none());
     }
 }

@@ -42,11 +42,11 @@ pub(crate) fn is_internal(topic: &str) -> bool {
 /// Returns whether the topic stores broker state instead of application records. Such a topic may use the space that is
 /// reserved for a full disk.
 pub(crate) fn stores_broker_state(topic: &str) -> bool {
-    is_compacted(topic) || topic == SHARE_STATE_TOPIC
+    is_compacted_internal_topic(topic) || topic == SHARE_STATE_TOPIC
 }
 
 /// Returns whether this is an internal topic that only needs the latest record of each key.
-fn is_compacted(topic: &str) -> bool {
+fn is_compacted_internal_topic(topic: &str) -> bool {
     [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC].contains(&topic)
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn is_kafka_internal_topic(name: &str) -> bool {
 /// Returns the settings for a topic that was imported or has lost its topic file. Retention is unlimited until the user
 /// changes it.
 pub(crate) fn imported_topic_config(topic: &str) -> TopicConfig {
-    let policy = if is_compacted(topic) { CleanupPolicy::Compact } else { CleanupPolicy::Delete };
+    let policy = if is_compacted_internal_topic(topic) { CleanupPolicy::Compact } else { CleanupPolicy::Delete };
     TopicConfig::new().cleanup_policy(policy).retention(None)
 }
 
@@ -116,21 +116,21 @@ pub(super) fn deleted_dir_name(partition: &TopicPartition, unique: Uuid) -> Stri
 
 /// Returns whether this is the name of a deleted partition's directory, from thalweg or Kafka.
 pub(super) fn is_deleted_dir(name: &str) -> bool {
-    has_unique_suffix(name, "-delete")
+    is_partition_dir_with_uuid_and_suffix(name, "-delete")
 }
 
 /// Returns the topic name, which may be truncated, and the partition number in the name of a deleted partition's directory.
-pub(super) fn deleted_partition(name: &str) -> Option<(&str, i32)> {
+pub(super) fn parse_deleted_partition_dir(name: &str) -> Option<(&str, i32)> {
     parse_partition_dir(name.rsplit_once('.').filter(|_| is_deleted_dir(name))?.0)
 }
 
 /// Returns whether this is the name of one of Kafka's `-future` or `-stray` directories, which thalweg ignores.
 pub(super) fn is_kafka_future_or_stray_dir(name: &str) -> bool {
-    has_unique_suffix(name, "-future") || has_unique_suffix(name, "-stray")
+    is_partition_dir_with_uuid_and_suffix(name, "-future") || is_partition_dir_with_uuid_and_suffix(name, "-stray")
 }
 
 /// Returns whether `name` has the form `<topic>-<partition>.<32 hex><suffix>`.
-fn has_unique_suffix(name: &str, suffix: &str) -> bool {
+fn is_partition_dir_with_uuid_and_suffix(name: &str, suffix: &str) -> bool {
     name.strip_suffix(suffix).and_then(|name| name.rsplit_once('.')).is_some_and(|(partition, unique)| {
         let is_unique = unique.len() == 32 && unique.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_unique && parse_partition_dir(partition).is_some()

@@ -32,17 +32,17 @@ pub(crate) struct Topics {
     pub(super) by_name: RwLock<TopicMap>,
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
     /// reused.
-    pub(super) unreadable: HashMap<String, Error>,
+    pub(super) unreadable_topics: HashMap<String, Error>,
     /// Held while a topic is created, altered or deleted, and during a backup. On-demand creation does not take it.
     pub(super) admin: Mutex<TopicAdminState>,
     /// Held while a topic or a partition is created on demand, and while a topic is altered. It is separate from
     /// `admin`, which can be held for a long time. If both are needed, `admin` is locked first.
-    pub(super) materialization: Mutex<MaterializationState>,
+    pub(super) on_demand_creation: Mutex<OnDemandCreationState>,
     /// A counter of changes to the set of topics (`by_name`), incremented after each change. Reading a stale value is
     /// equivalent to reading just before the change.
-    version: AtomicU64,
+    topic_map_version: AtomicU64,
     /// Waiters for the next change of the topic map.
-    waiters: Waiters,
+    topic_change_waiters: Waiters,
 }
 
 /// The state that topic creation, alteration and deletion share.
@@ -54,19 +54,19 @@ pub(super) struct TopicAdminState {
     pub(super) deletions: HashMap<String, PendingDeletion>,
     /// For each topic name, the numbers of directories that may exist but are not its partitions. They were found at
     /// open or left by a failed rollback. They are tracked here so that topic changes need not list the data directory.
-    pub(super) strays: HashMap<String, BTreeSet<i32>>,
+    pub(super) stray_partition_dirs: HashMap<String, BTreeSet<i32>>,
 }
 
 /// The state of on-demand partition creation.
 #[derive(Debug, Default)]
-pub(super) struct MaterializationState {
+pub(super) struct OnDemandCreationState {
     /// Set at shutdown, after which no more partition directories can be created on demand.
     closed: bool,
     /// The topics that are being created explicitly, or whose deletion has not finished. Their files belong to that operation.
     reserved_names: HashSet<String>,
 }
 
-impl MaterializationState {
+impl OnDemandCreationState {
     pub(super) fn reserve_name(&mut self, name: &str) {
         self.reserved_names.insert(name.to_owned());
     }
@@ -101,13 +101,13 @@ impl Topics {
     /// returned when it is accessed. `previous_exit` is how the last process ended.
     ///
     /// Topics with an interrupted deletion are not visible, but their names stay reserved until
-    /// [`finish_deletions`](Topics::finish_deletions).
+    /// [`finish_pending_deletions`](Topics::finish_pending_deletions).
     pub(crate) fn open(
         layout: DirectoryLayout,
         compaction: CompactionManager,
         previous_exit: LastShutdown,
     ) -> Result<(Self, RecoveryReport)> {
-        let TopicLoader { topics, unreadable, deletions, strays, mut report, .. } =
+        let TopicLoader { topics, unreadable: unreadable_topics, deletions, strays, mut report, .. } =
             TopicLoader::run(&layout, previous_exit)?;
         let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
         // The clock file is not always synced, so corruption is only worth reporting after a clean shutdown.
@@ -117,13 +117,13 @@ impl Topics {
             layout,
             compaction,
             by_name: RwLock::new(topics),
-            unreadable,
-            admin: Mutex::new(TopicAdminState { closed: false, deletions, strays }),
-            materialization: Mutex::default(),
-            version: AtomicU64::new(0),
-            waiters: Waiters::default(),
+            unreadable_topics,
+            admin: Mutex::new(TopicAdminState { closed: false, deletions, stray_partition_dirs: strays }),
+            on_demand_creation: Mutex::default(),
+            topic_map_version: AtomicU64::new(0),
+            topic_change_waiters: Waiters::default(),
         };
-        topics.expiry_time(); // passes it to the logs before anything can expire
+        topics.current_time_for_retention(); // passes it to the logs before anything can expire
         Ok((topics, report))
     }
 
@@ -132,7 +132,7 @@ impl Topics {
         if let Some(topic) = self.by_name.read().get(name) {
             return Ok(Arc::clone(topic));
         }
-        Err(self.unreadable.get(name).cloned().unwrap_or_else(|| {
+        Err(self.unreadable_topics.get(name).cloned().unwrap_or_else(|| {
             Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None })
         }))
     }
@@ -152,7 +152,7 @@ impl Topics {
     /// Returns whether all topic files could be read. If not, a topic that is missing from the registry may still
     /// exist.
     pub(crate) fn are_all_readable(&self) -> bool {
-        self.unreadable.is_empty()
+        self.unreadable_topics.is_empty()
     }
 
     /// Returns the partition with this topic name and number.
@@ -168,40 +168,40 @@ impl Topics {
     }
 
     /// Returns a counter that increases whenever a topic is created, altered or deleted.
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
+    pub(crate) fn topic_map_version(&self) -> u64 {
+        self.topic_map_version.load(Ordering::Acquire)
     }
 
-    /// Returns the waiters for [`version`](Topics::version) to increase. Every change wakes all of them, regardless of
+    /// Returns the waiters for [`topic_map_version`](Topics::topic_map_version) to increase. Every change wakes all of them, regardless of
     /// their targets.
-    pub(crate) fn waiters(&self) -> &Waiters {
-        &self.waiters
+    pub(crate) fn topic_change_waiters(&self) -> &Waiters {
+        &self.topic_change_waiters
     }
 
     /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments the version
-    /// and wakes the waiters. Callers hold `admin` or `materialization`, so the wakers run under that lock.
-    pub(super) fn publish(&self, name: &str, topic: Option<&Arc<Topic>>) {
+    /// and wakes the waiters. Callers hold `admin` or `on_demand_creation`, so the wakers run under that lock.
+    pub(super) fn update_topic_map(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),
             None => self.by_name.write().remove(name),
         };
         if let Some(previous) = previous {
-            previous.supersede();
+            previous.mark_snapshot_outdated();
         }
-        let version = self.version.fetch_add(1, Ordering::AcqRel) + 1;
+        let version = self.topic_map_version.fetch_add(1, Ordering::AcqRel) + 1;
         if let Some(topic) = topic {
             for partition in &topic.partitions {
-                partition.mark_published(version);
+                partition.mark_added_to_topic_map(version);
             }
         }
-        self.waiters.wake_all();
+        self.topic_change_waiters.wake_all();
     }
 
     /// Applies the retention settings to all partitions, and continues after a failure. Returns the total removed and
     /// the first error.
     pub(crate) fn enforce_retention(&self) -> (RetentionStats, Result<()>) {
         let (mut removed, mut outcome) = (RetentionStats::default(), Ok(()));
-        self.expiry_time(); // passes the current expiry time to the logs
+        self.current_time_for_retention(); // passes the current expiry time to the logs
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             match self.catch_partition_panic(partition, || partition.enforce_retention(true)) {
                 Ok(some) => {
@@ -219,33 +219,33 @@ impl Topics {
 
     /// Checks for a jump of the wall clock, and returns the time that retention and expiry must use as "now", which
     /// excludes recent forward jumps. Also passes that time to the logs.
-    pub(crate) fn expiry_time(&self) -> Timestamp {
+    pub(crate) fn current_time_for_retention(&self) -> Timestamp {
         let expiry_time = self.clock_jump_detector.check(&*self.layout.clock).expiry_time;
-        self.layout.usage.set_expiry_time(expiry_time);
+        self.layout.usage.set_retention_clock_limit(expiry_time);
         expiry_time
     }
 
     /// Returns the wall time of a recent clock jump that restarts the retention of committed offsets, if there was one.
     pub(crate) fn clock_jumped_at(&self) -> Option<Timestamp> {
         let state = self.clock_jump_detector.check(&*self.layout.clock);
-        self.layout.usage.set_expiry_time(state.expiry_time);
+        self.layout.usage.set_retention_clock_limit(state.expiry_time);
         state.offset_retention_restart
     }
 
     /// Returns the number of consumer positions that were reset because they were past the log end.
-    pub(crate) fn positions_above_end(&self) -> u64 {
-        self.layout.fetch_limits.positions_above_end.load(Ordering::Relaxed)
+    pub(crate) fn resets_past_log_end_count(&self) -> u64 {
+        self.layout.fetch_limits.resets_past_log_end_count.load(Ordering::Relaxed)
     }
 
     /// Returns the service that wakes waiters at their deadlines, or `None` if there is no timer thread.
-    pub(crate) fn deadlines(&self) -> Option<&Arc<Deadlines>> {
-        self.layout.fetch_limits.deadlines.as_ref()
+    pub(crate) fn async_wait_deadlines(&self) -> Option<&Arc<Deadlines>> {
+        self.layout.fetch_limits.async_wait_deadlines.as_ref()
     }
 
     /// Removes the marker file `thalweg.running` and prevents any further file from being opened, because the data
     /// directory is about to be unlocked.
     pub(crate) fn close_files(&self) {
-        self.layout.open_files.running.remove();
+        self.layout.open_files.running_marker.remove();
         self.layout.open_files.close();
     }
 
@@ -267,12 +267,12 @@ impl Topics {
     /// Returns whether fetches can be expected to borrow from memory maps. Otherwise they may copy, which takes memory
     /// and can block.
     #[cfg(feature = "server")]
-    pub(crate) fn reads_from_maps(&self) -> bool {
-        self.layout.open_files.reads_from_maps()
+    pub(crate) fn fetches_use_mmap(&self) -> bool {
+        self.layout.open_files.reads_use_mmap()
     }
 
     /// Returns the number of files that are currently open for writing.
-    pub(crate) fn open_handles(&self) -> usize {
+    pub(crate) fn open_file_count(&self) -> usize {
         self.layout.open_files.handles.len()
     }
 
@@ -283,26 +283,26 @@ impl Topics {
 
     /// Runs the periodic maintenance of every partition. Failures are retried by the next call.
     pub(crate) fn run_maintenance(&self) {
-        let _ = self.layout.reserve.reacquire(); // refill the reserve, in case disk space has been freed
+        let _ = self.layout.disk_space_reserve.reacquire(); // refill the reserve, in case disk space has been freed
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             let _ = self.catch_partition_panic(partition, || partition.run_maintenance());
         }
     }
 
     /// Returns the partitions with data that a killed process wrote and that may not have reached the device.
-    pub(crate) fn partitions_with_unverified_tail(&self) -> Vec<Arc<Partition>> {
+    pub(crate) fn partitions_unsynced_after_process_kill(&self) -> Vec<Arc<Partition>> {
         let has_unverified_tail = |partition: &&Arc<Partition>| partition.log().is_ok_and(Log::has_unverified_tail);
         self.all().iter().flat_map(|topic| &topic.partitions).filter(has_unverified_tail).cloned().collect()
     }
 
     /// Syncs the data that a killed process left unsynced in `partition`.
-    pub(crate) fn sync_unverified_tail(&self, partition: &Arc<Partition>) {
-        let _ = self.catch_partition_panic(partition, || partition.sync_unverified_tail()); // the partition's users get any error
+    pub(crate) fn sync_data_left_by_killed_process(&self, partition: &Arc<Partition>) {
+        let _ = self.catch_partition_panic(partition, || partition.sync_data_left_by_killed_process()); // the partition's users get any error
     }
 
     /// Removes from every partition the idempotent producers that have been idle for at least `idle_max`.
     pub(crate) fn expire_producers(&self, idle_max: Duration) {
-        let expiry_time = self.expiry_time();
+        let expiry_time = self.current_time_for_retention();
         for partition in self.all().iter().flat_map(|topic| &topic.partitions) {
             let _ = self.catch_partition_panic(partition, || partition.expire_producers(expiry_time, idle_max));
         }
@@ -312,13 +312,13 @@ impl Topics {
     /// error.
     pub(crate) fn close(&self) -> Result<()> {
         self.admin.lock().closed = true;
-        self.materialization.lock().closed = true;
+        self.on_demand_creation.lock().closed = true;
         let topics = self.all();
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));
         self.flusher().sync_thread.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
         let outcome = partitions.map(|partition| partition.close()).fold(Ok(()), Result::and);
-        self.waiters.wake_all();
+        self.topic_change_waiters.wake_all();
         outcome
     }
 

@@ -21,10 +21,10 @@ use crate::topic::Topics;
 use crate::types::{Offset, TopicPartition};
 
 /// The name of the record header that holds the acknowledged ranges.
-pub(super) const ACKNOWLEDGED: &str = "thalweg.acknowledged";
+pub(super) const ACKNOWLEDGED_RANGES_HEADER: &str = "thalweg.acknowledged";
 
 /// The encoded size of one partition's entry in the header, in bytes.
-const ENTRY_LEN: usize = 36;
+const ENCODED_PARTITION_ENTRY_BYTES: usize = 36;
 
 /// For each partition, its topic's id and the offsets from the transaction's first record to its last acknowledged one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +46,11 @@ impl AcknowledgedRanges {
     /// # Errors
     ///
     /// A read error that may not recur, such as a lack of file handles.
-    pub(super) fn find_loss(&self, topics: &Topics, producer_id: i64) -> Result<Option<&TopicPartition>> {
+    pub(super) fn find_partition_with_lost_records(
+        &self,
+        topics: &Topics,
+        producer_id: i64,
+    ) -> Result<Option<&TopicPartition>> {
         for (name, (topic_id, offsets)) in &self.0 {
             let Some(partition) = topics.partition(name).ok().filter(|found| found.topic_id() == *topic_id) else {
                 continue;
@@ -54,7 +58,7 @@ impl AcknowledgedRanges {
             // Skip an offline partition. The transaction cannot commit while it is offline, and the broker start that
             // brings it back online checks it for lost records.
             let Ok(log) = partition.log() else { continue };
-            match log.has_transaction_records(producer_id, offsets.clone()) {
+            match log.is_open_transaction_intact(producer_id, offsets.clone()) {
                 Ok(true) => {}
                 Err(error) if error.is_retriable() && matches!(error.kind(), ErrorKind::Io { .. }) => {
                     return Err(error);
@@ -70,7 +74,7 @@ impl AcknowledgedRanges {
         let mut header = Vec::new();
         let mut writer = Writer::new(&mut header, Encoding::Classic);
         let listed = (0..).zip(partitions).filter_map(|(index, name)| Some((index, self.0.get(name)?)));
-        for (index, (topic_id, offsets)) in listed.take(len_max / ENTRY_LEN) {
+        for (index, (topic_id, offsets)) in listed.take(len_max / ENCODED_PARTITION_ENTRY_BYTES) {
             writer.i32(index);
             writer.uuid(*topic_id);
             writer.i64(offsets.start);
@@ -82,7 +86,7 @@ impl AcknowledgedRanges {
     /// Returns `None` if the header is malformed.
     pub(super) fn decode(header: &[u8], partitions: &BTreeSet<TopicPartition>) -> Option<Self> {
         let names: Vec<_> = partitions.iter().collect();
-        let entries = header.chunks(ENTRY_LEN).map(|entry| {
+        let entries = header.chunks(ENCODED_PARTITION_ENTRY_BYTES).map(|entry| {
             let mut reader = Reader::new(entry);
             let name = *names.get(usize::try_from(reader.i32().ok()?).ok()?)?;
             Some((name.clone(), (reader.uuid().ok()?, reader.i64().ok()?..reader.i64().ok()?)))

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::coordinator::{EXPIRY_INTERVAL, TransactionCoordinator};
+use super::coordinator::{ID_EXPIRY_CHECK_INTERVAL, TransactionCoordinator};
 use super::entry::{ExclusiveOperation, TransactionEntry, TransactionEntryState};
 use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoing, PrepareAbort, PrepareCommit};
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerEpoch};
+use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch};
 use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition};
 use crate::types::{Durability, Offset, TopicPartition};
 use crate::wait::TimerTask;
 
 /// The delay before the coordinator retries ending a transaction.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+const END_TRANSACTION_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl TransactionCoordinator {
     /// Commits or aborts the producer's transaction. On success the outcome is durable and visible to readers. After an
@@ -23,7 +23,7 @@ impl TransactionCoordinator {
     pub(crate) fn end(
         &self,
         id: &str,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         is_commit: bool,
         deadline: Option<Instant>,
     ) -> Result<()> {
@@ -50,19 +50,19 @@ impl TransactionCoordinator {
     }
 
     /// Ends the transaction, if any, without a request from its producer. A prepared transaction is completed as
-    /// decided. An ongoing one is aborted, and the producer epoch is bumped. `former` is then the only older producer
+    /// decided. An ongoing one is aborted, and the producer epoch is bumped. `previous_producer` is then the only older producer
     /// epoch that is still allowed to call `InitProducerId`.
     pub(super) fn force_end(
         &self,
         operation: &ExclusiveOperation<'_>,
-        former: Option<ProducerEpoch>,
+        previous_producer: Option<ProducerIdAndEpoch>,
         deadline: Option<Instant>,
     ) -> Result<()> {
         let mut guard = operation.lock();
         let state = guard.metadata.state;
         if state == Ongoing {
             operation.update(&mut guard, |metadata| {
-                (metadata.state, metadata.previous_producer) = (PrepareAbort, former);
+                (metadata.state, metadata.previous_producer) = (PrepareAbort, previous_producer);
                 metadata.producer.epoch = metadata.producer.epoch.saturating_add(1);
             })?;
         }
@@ -73,10 +73,10 @@ impl TransactionCoordinator {
     }
 
     /// Ends the transaction if its deadline has passed.
-    pub(super) fn end_if_due(&self, entry: &TransactionEntry, now: Instant) -> Result<()> {
+    pub(super) fn end_if_deadline_passed(&self, entry: &TransactionEntry, now: Instant) -> Result<()> {
         let due = || {
             Some(entry.lock())
-                .filter(|guard| guard.due.is_some_and(|due| due <= now))
+                .filter(|guard| guard.forced_end_deadline.is_some_and(|due| due <= now))
                 .map(|guard| guard.metadata.producer)
         };
         let Some(operation) = due().and_then(|_| entry.begin_operation(Some(now)).ok()) else { return Ok(()) };
@@ -90,15 +90,18 @@ impl TransactionCoordinator {
 
     /// Schedules a background retry for a transaction that could not be ended.
     pub(super) fn schedule_retry(&self, operation: &ExclusiveOperation<'_>) {
-        let due = self.clock.instant() + RETRY_AFTER;
-        operation.lock().due = Some(due);
+        let due = self.clock.instant() + END_TRANSACTION_RETRY_DELAY;
+        operation.lock().forced_end_deadline = Some(due);
         self.timer.wake_at(self, due);
     }
 
     fn acquire_commit_lock(&self, entry: &TransactionEntry, deadline: Option<Instant>) -> Result<impl Sized + use<'_>> {
         match deadline {
-            Some(deadline) => self.commit_lock.try_read_until(deadline).ok_or_else(|| entry.concurrent_error()),
-            None => Ok(self.commit_lock.read()),
+            Some(deadline) => self
+                .commit_backup_exclusion_lock
+                .try_read_until(deadline)
+                .ok_or_else(|| entry.concurrent_transactions_error()),
+            None => Ok(self.commit_backup_exclusion_lock.read()),
         }
     }
 
@@ -121,11 +124,11 @@ impl TransactionCoordinator {
         operation.lock().metadata.partitions = unmarked;
         marked?;
         let state = if is_commit { CompleteCommit } else { CompleteAbort };
-        let complete = operation.append(&mut operation.lock(), |metadata| metadata.state = state)?;
+        let completed = operation.append(&mut operation.lock(), |metadata| metadata.state = state)?;
         operation.sync()?;
         let mut guard = operation.lock();
-        (guard.metadata, guard.due) = (complete, None);
-        guard.metadata.acknowledged = None;
+        (guard.metadata, guard.forced_end_deadline) = (completed, None);
+        guard.metadata.acknowledged_ranges = None;
         Ok(())
     }
 
@@ -148,9 +151,10 @@ impl TransactionCoordinator {
                 Err(error) => failed.push((name, error)),
             }
         }
-        let synced = self.topics.flusher().sync_thread.sync_to_then(&targets, Partition::after_sync_under_lock);
+        let synced =
+            self.topics.flusher().sync_thread.sync_to_with_callback(&targets, Partition::handle_sync_result_under_lock);
         for ((partition, _), synced) in targets.iter().zip(synced) {
-            operation.defer_wake(partition);
+            operation.wake_partition_waiters_on_drop(partition);
             failed.extend(synced.err().map(|error| (partition.name().clone(), error)));
         }
         failed.retain(|(_, error)| !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
@@ -161,10 +165,12 @@ impl TransactionCoordinator {
     /// Removes a transactional id that has been idle for longer than its expiration time, not counting a recent jump of
     /// the wall clock.
     fn expire_if_idle(&self, entry: &TransactionEntry, now: Instant) -> Result<()> {
-        let expiry_time = self.topics.expiry_time();
+        let expiry_time = self.topics.current_time_for_retention();
         let is_idle = |guard: &TransactionEntryState| {
             let idle = u64::try_from(expiry_time.saturating_sub(guard.metadata.update_time)).unwrap_or(0);
-            guard.due.is_none() && guard.metadata.state != Dead && self.id_expiration <= Duration::from_millis(idle)
+            guard.forced_end_deadline.is_none()
+                && guard.metadata.state != Dead
+                && self.id_expiration <= Duration::from_millis(idle)
         };
         if !is_idle(&entry.lock()) {
             return Ok(());
@@ -182,15 +188,15 @@ impl TransactionCoordinator {
 impl TimerTask for TransactionCoordinator {
     fn run(&self, now: Instant) -> Option<Instant> {
         let check_entry = |entry: &Arc<TransactionEntry>| {
-            if let Err(error) = self.end_if_due(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
+            if let Err(error) = self.end_if_deadline_passed(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
                 tracing::warn!(
                     "cannot end the transaction of transactional.id {} or expire the id, will retry: {error}",
                     entry.id()
                 );
             }
-            match entry.lock().due {
-                Some(due) if due <= now => now + RETRY_AFTER, // another thread is ending the transaction
-                due => due.unwrap_or(now + EXPIRY_INTERVAL),
+            match entry.lock().forced_end_deadline {
+                Some(due) if due <= now => now + END_TRANSACTION_RETRY_DELAY, // another thread is ending the transaction
+                due => due.unwrap_or(now + ID_EXPIRY_CHECK_INTERVAL),
             }
         };
         self.all_entries().iter().map(check_entry).min()
@@ -199,7 +205,11 @@ impl TimerTask for TransactionCoordinator {
 
 /// Appends the commit or abort marker of the producer's transaction to a partition, and returns the offset after it.
 /// The caller must sync.
-pub(super) fn append_marker(partition: &Arc<Partition>, producer: ProducerEpoch, is_commit: bool) -> Result<Offset> {
+pub(super) fn append_marker(
+    partition: &Arc<Partition>,
+    producer: ProducerIdAndEpoch,
+    is_commit: bool,
+) -> Result<Offset> {
     let key = if is_commit { ControlType::Commit } else { ControlType::Abort }.to_key();
     let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
     let mut batch = BatchBuilder::new();
@@ -209,5 +219,5 @@ pub(super) fn append_marker(partition: &Arc<Partition>, producer: ProducerEpoch,
     batch.push(partition.clock().now(), Some(&key), Some(&value), std::iter::empty());
     let batch = batch.finish(Compression::None, None);
     let batch = batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))?;
-    Ok(partition.append(batch, Durability::Fsync, true)?.end)
+    Ok(partition.append(batch, Durability::Fsync, true)?.end_offset)
 }

@@ -11,14 +11,14 @@ use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
 use crate::topic::Topics;
 use crate::types::TopicPartition;
 use crate::wait::{Timer, TimerTask};
 
 /// The interval between checks for expired transactional ids, as in Kafka.
-pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+pub(super) const ID_EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The coordinator of all transactions in a data directory.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct TransactionCoordinator {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) timer: Arc<Timer>,
     /// The value of `transaction.max.timeout.ms`.
-    pub(super) timeout_max: Duration,
+    pub(super) max_transaction_timeout: Duration,
     /// The value of `transactional.id.expiration.ms`.
     pub(super) id_expiration: Duration,
     pub(super) entries: Mutex<HashMap<String, Arc<TransactionEntry>>>,
@@ -37,7 +37,7 @@ pub(crate) struct TransactionCoordinator {
     /// error.
     pub(super) failed_partitions: HashMap<i32, Error>,
     /// A commit holds this lock for reading and a backup holds it for writing, so the two never overlap.
-    pub(super) commit_lock: RwLock<()>,
+    pub(super) commit_backup_exclusion_lock: RwLock<()>,
 }
 
 impl TransactionCoordinator {
@@ -46,15 +46,16 @@ impl TransactionCoordinator {
     ///
     /// `current_producer` is the current id and epoch of a producer that only wants to bump its epoch. Waits until `deadline`
     /// for other operations on the same transactional id.
-    pub(crate) fn init(
+    pub(crate) fn init_producer_id(
         &self,
         id: &str,
         timeout: Duration,
-        current_producer: Option<ProducerEpoch>,
+        current_producer: Option<ProducerIdAndEpoch>,
         new_producer_id: impl Fn() -> Result<i64>,
         deadline: Option<Instant>,
-    ) -> Result<ProducerEpoch> {
-        let timeout_ms = i32::try_from(timeout.as_millis()).ok().filter(|ms| 0 < *ms && timeout <= self.timeout_max);
+    ) -> Result<ProducerIdAndEpoch> {
+        let timeout_ms =
+            i32::try_from(timeout.as_millis()).ok().filter(|ms| 0 < *ms && timeout <= self.max_transaction_timeout);
         let timeout_ms = timeout_ms.ok_or_else(|| Error::new(ErrorKind::InvalidTransactionTimeout))?;
         let entry = self.entry(id).or_else(|_| self.create_entry(id, &new_producer_id))?;
         let operation = entry.begin_operation(deadline)?;
@@ -62,7 +63,7 @@ impl TransactionCoordinator {
             let guard = operation.lock();
             let current = guard.metadata.producer;
             if guard.metadata.state == TransactionState::Dead {
-                return Err(operation.concurrent_error()); // the id has just expired; a retry recreates it
+                return Err(operation.concurrent_transactions_error()); // the id has just expired; a retry recreates it
             }
             if 0 <= current.epoch
                 && ![None, Some(current), guard.metadata.previous_producer].contains(&current_producer)
@@ -73,8 +74,8 @@ impl TransactionCoordinator {
         self.force_end(&operation, current_producer, deadline).inspect_err(|_| self.schedule_retry(&operation))?;
         let current = operation.lock().metadata.producer;
         let producer = match current.epoch.saturating_add(1) {
-            i16::MAX => ProducerEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is reserved for fencing
-            epoch => ProducerEpoch { epoch, ..current },
+            i16::MAX => ProducerIdAndEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is reserved for fencing
+            epoch => ProducerIdAndEpoch { epoch, ..current },
         };
         let empty = TransactionMetadata::empty(producer, timeout_ms, self.clock.now());
         // Remember the old epoch: if the response is lost, the producer retries with it.
@@ -86,28 +87,33 @@ impl TransactionCoordinator {
 
     /// Adds partitions to the producer's transaction. The first partition starts the transaction. Does not wait for a
     /// sync: if a crash loses the state record, recovery finds the transaction in the partitions' logs.
-    pub(crate) fn add(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
+    pub(crate) fn add_partitions_to_transaction(
+        &self,
+        id: &str,
+        producer: ProducerIdAndEpoch,
+        partitions: &[TopicPartition],
+    ) -> Result<()> {
         self.add_partitions(id, producer, partitions, false)
     }
 
-    /// Implements [`add`](Self::add). If this call starts the transaction, `is_resumable` decides whether the
+    /// Implements [`add_partitions_to_transaction`](Self::add_partitions_to_transaction). If this call starts the transaction, `survives_restart` decides whether the
     /// transaction continues after a restart.
     pub(super) fn add_partitions(
         &self,
         id: &str,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partitions: &[TopicPartition],
-        is_resumable: bool,
+        survives_restart: bool,
     ) -> Result<()> {
         let entry = self.entry(id)?;
-        let mut guard = entry.lock_for(producer)?;
+        let mut guard = entry.lock_for_producer(producer)?;
         if partitions.iter().all(|partition| guard.metadata.partitions.contains(partition)) {
             return Ok(());
         }
         // Reject a partition whose log has failed, because no transaction marker can be appended to it. The transaction
         // could then never end, and its transactional id could never start another one.
         for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
-            partition.log()?.check_failure()?;
+            partition.log()?.check_not_failed()?;
         }
         let is_first = guard.metadata.state != TransactionState::Ongoing;
         let mut grown = TransactionMetadata { state: TransactionState::Ongoing, ..guard.metadata.clone() };
@@ -118,12 +124,12 @@ impl TransactionCoordinator {
             if is_first {
                 (metadata.state, metadata.start_time) = (TransactionState::Ongoing, metadata.update_time);
                 metadata.previous_producer = None;
-                metadata.acknowledged = is_resumable.then(AcknowledgedRanges::default);
+                metadata.acknowledged_ranges = survives_restart.then(AcknowledgedRanges::default);
             }
         })?;
         if is_first {
             let due = self.clock.instant() + Duration::from_millis(guard.metadata.timeout_ms.unsigned_abs().into());
-            guard.due = Some(due);
+            guard.forced_end_deadline = Some(due);
             self.timer.wake_at(self, due);
         }
         Ok(())
@@ -134,12 +140,12 @@ impl TransactionCoordinator {
     pub(crate) fn append_in_transaction<T>(
         &self,
         id: &str,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partition: &TopicPartition,
         append: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
         let entry = self.entry(id)?;
-        let guard = entry.lock_for(producer)?;
+        let guard = entry.lock_for_producer(producer)?;
         if !guard.metadata.partitions.contains(partition) {
             return Err(Error::new(ErrorKind::InvalidTxnState { producer_id: producer.id }).in_partition(partition));
         }
@@ -147,10 +153,10 @@ impl TransactionCoordinator {
     }
 
     /// Schedules a background abort of the open transaction, if any, of a producer that was dropped or closed.
-    pub(crate) fn abandon(&self, id: &str, producer: ProducerEpoch) {
+    pub(crate) fn schedule_abort_for_dropped_producer(&self, id: &str, producer: ProducerIdAndEpoch) {
         let Ok(entry) = self.entry(id) else { return };
-        if let Ok(mut guard) = entry.lock_for(producer)
-            && let Some(due) = &mut guard.due
+        if let Ok(mut guard) = entry.lock_for_producer(producer)
+            && let Some(due) = &mut guard.forced_end_deadline
         {
             *due = self.clock.instant();
             self.timer.wake_at(self, *due);
@@ -163,8 +169,8 @@ impl TransactionCoordinator {
         self.run(self.clock.instant());
         for entry in self.all_entries() {
             let producer = entry.lock().metadata.producer;
-            if let Ok(mut guard) = entry.lock_for(producer)
-                && 0 < guard.unrecorded_acks
+            if let Ok(mut guard) = entry.lock_for_producer(producer)
+                && 0 < guard.acks_since_last_state_record
             {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
@@ -174,7 +180,7 @@ impl TransactionCoordinator {
     /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
     /// partitions.
     pub(crate) fn block_commits(&self) -> impl Sized + '_ {
-        self.commit_lock.write()
+        self.commit_backup_exclusion_lock.write()
     }
 
     pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {
@@ -196,10 +202,10 @@ impl TransactionCoordinator {
         if let Some(error) = self.failed_partitions.get(&log.name().partition()) {
             return Err(error.clone());
         }
-        let uninitialized = ProducerEpoch { id: new_producer_id()?, epoch: -1 };
+        let uninitialized = ProducerIdAndEpoch { id: new_producer_id()?, epoch: -1 };
         let entry =
             TransactionEntry::new(id.to_owned(), log, TransactionMetadata::empty(uninitialized, 0, self.clock.now()));
-        self.timer.wake_at(self, self.clock.instant() + EXPIRY_INTERVAL);
+        self.timer.wake_at(self, self.clock.instant() + ID_EXPIRY_CHECK_INTERVAL);
         Ok(Arc::clone(self.entries.lock().entry(id.to_owned()).or_insert(entry)))
     }
 }
@@ -214,14 +220,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;
-        let init = |current_producer| coordinator.init("id", Duration::from_secs(60), current_producer, || Ok(1), None);
+        let init = |current_producer| {
+            coordinator.init_producer_id("id", Duration::from_secs(60), current_producer, || Ok(1), None)
+        };
         let producer = init(None).unwrap();
         let long: Vec<_> = (0..4000).map(|number| TopicPartition::new(format!("{number:0249}"), 0)).collect();
-        coordinator.add("id", producer, &long).unwrap();
+        coordinator.add_partitions_to_transaction("id", producer, &long).unwrap();
         let mut next = 0;
         for count in (0..12).rev().map(|power| 1 << power) {
             let more: Vec<_> = (next..next + count).map(|number| TopicPartition::new("t", number)).collect();
-            next += if coordinator.add("id", producer, &more).is_ok() { count } else { 0 };
+            next += if coordinator.add_partitions_to_transaction("id", producer, &more).is_ok() { count } else { 0 };
         }
         assert!((1..4095).contains(&next), "the transaction must be within one partition of the size limit");
         init(Some(producer)).unwrap();

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crate::topic::Partition;
 use crate::types::Offset;
@@ -16,7 +16,7 @@ use crate::types::Offset;
 pub(super) struct TransactionEntry {
     id: String,
     /// The partition of `__transaction_state` that stores the id's records.
-    log: Arc<Partition>,
+    state_log_partition: Arc<Partition>,
     state: Mutex<TransactionEntryState>,
     operation_ended: Condvar,
 }
@@ -26,13 +26,13 @@ pub(super) struct TransactionEntry {
 pub(super) struct TransactionEntryState {
     pub(super) metadata: TransactionMetadata,
     /// The deadline at which the coordinator ends the transaction itself. `None` if no transaction is open.
-    pub(super) due: Option<Instant>,
+    pub(super) forced_end_deadline: Option<Instant>,
     /// The number of produce acknowledgements that `metadata` reflects but that have not been written to
     /// `__transaction_state` yet.
-    pub(super) unrecorded_acks: usize,
+    pub(super) acks_since_last_state_record: usize,
     /// The offset after the id's latest state record.
-    last_record_end: Offset,
-    in_operation: bool,
+    last_state_record_end_offset: Offset,
+    is_exclusive_operation_running: bool,
 }
 
 /// A guard for an exclusive operation on a transactional id that spans several syncs. It does not hold the id's lock.
@@ -40,20 +40,20 @@ pub(super) struct TransactionEntryState {
 pub(super) struct ExclusiveOperation<'a> {
     entry: &'a TransactionEntry,
     /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.
-    synced: RefCell<Vec<Arc<Partition>>>,
+    partitions_to_wake: RefCell<Vec<Arc<Partition>>>,
 }
 
 impl TransactionEntry {
-    pub(super) fn new(id: String, log: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
-        let last_record_end = log.log_end().unwrap_or(0);
+    pub(super) fn new(id: String, state_log_partition: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
+        let last_state_record_end_offset = state_log_partition.log_end().unwrap_or(0);
         let state = Mutex::new(TransactionEntryState {
             metadata,
-            due: None,
-            unrecorded_acks: 0,
-            last_record_end,
-            in_operation: false,
+            forced_end_deadline: None,
+            acks_since_last_state_record: 0,
+            last_state_record_end_offset,
+            is_exclusive_operation_running: false,
         });
-        Arc::new(TransactionEntry { id, log, state, operation_ended: Condvar::new() })
+        Arc::new(TransactionEntry { id, state_log_partition, state, operation_ended: Condvar::new() })
     }
 
     pub(super) fn id(&self) -> &str {
@@ -66,14 +66,21 @@ impl TransactionEntry {
 
     /// Locks the id so that `producer` can add to its transaction. Fails if the producer is fenced, or if an exclusive
     /// operation or a prepared commit or abort is in progress.
-    pub(super) fn lock_for(&self, producer: ProducerEpoch) -> Result<MutexGuard<'_, TransactionEntryState>> {
+    pub(super) fn lock_for_producer(
+        &self,
+        producer: ProducerIdAndEpoch,
+    ) -> Result<MutexGuard<'_, TransactionEntryState>> {
         let state = self.lock();
         self.check_producer(&state, producer)?;
-        if state.in_operation || state.metadata.state.is_prepared() { Err(self.concurrent_error()) } else { Ok(state) }
+        if state.is_exclusive_operation_running || state.metadata.state.is_prepared() {
+            Err(self.concurrent_transactions_error())
+        } else {
+            Ok(state)
+        }
     }
 
     /// Fails unless `producer` is the current producer id and epoch of this transactional id.
-    pub(super) fn check_producer(&self, state: &TransactionEntryState, producer: ProducerEpoch) -> Result<()> {
+    pub(super) fn check_producer(&self, state: &TransactionEntryState, producer: ProducerIdAndEpoch) -> Result<()> {
         let current = state.metadata.producer;
         let kind = if state.metadata.previous_producer == Some(producer) {
             let reason = "the transaction was open for longer than transaction.timeout.ms, or its records may not have \
@@ -93,22 +100,22 @@ impl TransactionEntry {
     /// `None`.
     pub(super) fn begin_operation(&self, deadline: Option<Instant>) -> Result<ExclusiveOperation<'_>> {
         let mut state = self.lock();
-        while state.in_operation {
+        while state.is_exclusive_operation_running {
             match deadline {
                 None => self.operation_ended.wait(&mut state),
                 Some(deadline) if self.operation_ended.wait_until(&mut state, deadline).timed_out() => {
-                    return Err(self.concurrent_error());
+                    return Err(self.concurrent_transactions_error());
                 }
                 Some(_) => {}
             }
         }
-        state.in_operation = true;
-        Ok(ExclusiveOperation { entry: self, synced: RefCell::default() })
+        state.is_exclusive_operation_running = true;
+        Ok(ExclusiveOperation { entry: self, partitions_to_wake: RefCell::default() })
     }
 
     /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
     pub(super) fn check_record_size(&self, metadata: &TransactionMetadata) -> Result<()> {
-        state_log::check_record_size(&self.log, &self.id, metadata)
+        state_log::check_record_size(&self.state_log_partition, &self.id, metadata)
     }
 
     /// Applies `change` to the metadata: appends the state record first, and then updates memory.
@@ -128,21 +135,23 @@ impl TransactionEntry {
         state: &mut TransactionEntryState,
         change: impl FnOnce(&mut TransactionMetadata),
     ) -> Result<TransactionMetadata> {
-        let mut changed = TransactionMetadata { update_time: self.log.clock().now(), ..state.metadata.clone() };
+        let mut changed =
+            TransactionMetadata { update_time: self.state_log_partition.clock().now(), ..state.metadata.clone() };
         change(&mut changed);
         let value = (changed.state != TransactionState::Dead).then_some(&changed);
-        state.last_record_end = state_log::append(&self.log, &self.id, value)?;
-        state.unrecorded_acks = 0;
+        state.last_state_record_end_offset = state_log::append(&self.state_log_partition, &self.id, value)?;
+        state.acks_since_last_state_record = 0;
         Ok(changed)
     }
 
     /// Syncs the id's state records. The caller must not hold a lock.
     pub(super) fn sync(&self) -> Result<()> {
-        let last_record_end = self.lock().last_record_end;
-        self.log.sync_to_then(last_record_end, Partition::after_sync_under_lock)
+        let last_state_record_end_offset = self.lock().last_state_record_end_offset;
+        self.state_log_partition
+            .sync_to_with_callback(last_state_record_end_offset, Partition::handle_sync_result_under_lock)
     }
 
-    pub(super) fn concurrent_error(&self) -> Error {
+    pub(super) fn concurrent_transactions_error(&self) -> Error {
         Error::new(ErrorKind::ConcurrentTransactions { transactional_id: self.id.clone() })
     }
 }
@@ -150,8 +159,8 @@ impl TransactionEntry {
 impl ExclusiveOperation<'_> {
     /// Defers waking the waiters of `partition` until the guard is dropped. Their callbacks may start a backup, which
     /// waits for commits.
-    pub(super) fn defer_wake(&self, partition: &Arc<Partition>) {
-        self.synced.borrow_mut().push(Arc::clone(partition));
+    pub(super) fn wake_partition_waiters_on_drop(&self, partition: &Arc<Partition>) {
+        self.partitions_to_wake.borrow_mut().push(Arc::clone(partition));
     }
 }
 
@@ -165,8 +174,8 @@ impl std::ops::Deref for ExclusiveOperation<'_> {
 
 impl Drop for ExclusiveOperation<'_> {
     fn drop(&mut self) {
-        self.lock().in_operation = false;
+        self.lock().is_exclusive_operation_running = false;
         self.operation_ended.notify_all();
-        self.synced.get_mut().iter().for_each(|partition| partition.wake_waiters());
+        self.partitions_to_wake.get_mut().iter().for_each(|partition| partition.wake_waiters());
     }
 }

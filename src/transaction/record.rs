@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use super::acknowledged::AcknowledgedRanges;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::types::{Timestamp, TopicPartition};
 
 /// The state of a transaction, with Kafka's names and numeric codes.
@@ -49,13 +49,13 @@ impl TransactionState {
 /// The persistent state of a `transactional.id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransactionMetadata {
-    pub(crate) producer: ProducerEpoch,
+    pub(crate) producer: ProducerIdAndEpoch,
     /// The previous id and epoch of a producer whose epoch was bumped without another producer taking over. That
     /// producer may still reinitialize. Kafka's value has no field for this, so it is stored in a record header.
-    pub(super) previous_producer: Option<ProducerEpoch>,
+    pub(super) previous_producer: Option<ProducerIdAndEpoch>,
     /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Stored in a record
     /// header.
-    pub(super) acknowledged: Option<AcknowledgedRanges>,
+    pub(super) acknowledged_ranges: Option<AcknowledgedRanges>,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
     /// The partitions that need a marker.
@@ -67,12 +67,12 @@ pub(crate) struct TransactionMetadata {
 
 impl TransactionMetadata {
     /// Creates the metadata of a producer that has not started a transaction.
-    pub(super) fn empty(producer: ProducerEpoch, timeout_ms: i32, update_time: Timestamp) -> Self {
+    pub(super) fn empty(producer: ProducerIdAndEpoch, timeout_ms: i32, update_time: Timestamp) -> Self {
         let (state, partitions) = (TransactionState::Empty, BTreeSet::new());
         TransactionMetadata {
             producer,
             previous_producer: None,
-            acknowledged: None,
+            acknowledged_ranges: None,
             timeout_ms,
             state,
             partitions,
@@ -123,7 +123,7 @@ impl TransactionMetadata {
             1 => reader.set_encoding(Encoding::Flexible),
             _ => return Ok(None),
         }
-        let producer = ProducerEpoch { id: reader.i64()?, epoch: reader.i16()? };
+        let producer = ProducerIdAndEpoch { id: reader.i64()?, epoch: reader.i16()? };
         let (timeout_ms, code) = (reader.i32()?, reader.i8()?);
         let mut partitions = BTreeSet::new();
         for _ in 0..reader.nullable_array_count()?.unwrap_or(0) {
@@ -138,7 +138,7 @@ impl TransactionMetadata {
         Ok(state.map(|state| TransactionMetadata {
             producer,
             previous_producer: None,
-            acknowledged: None,
+            acknowledged_ranges: None,
             timeout_ms,
             state,
             partitions,
@@ -152,13 +152,13 @@ impl TransactionMetadata {
 /// ignores headers in this topic.
 pub(super) const PREVIOUS_PRODUCER_HEADER: &str = "thalweg.former";
 
-pub(super) fn encode_previous_producer(former: ProducerEpoch) -> Vec<u8> {
-    [&former.id.to_be_bytes()[..], &former.epoch.to_be_bytes()].concat()
+pub(super) fn encode_previous_producer(previous: ProducerIdAndEpoch) -> Vec<u8> {
+    [&previous.id.to_be_bytes()[..], &previous.epoch.to_be_bytes()].concat()
 }
 
-pub(super) fn decode_previous_producer(header: &[u8]) -> Option<ProducerEpoch> {
+pub(super) fn decode_previous_producer(header: &[u8]) -> Option<ProducerIdAndEpoch> {
     let mut reader = Reader::new(header);
-    Some(ProducerEpoch { id: reader.i64().ok()?, epoch: reader.i16().ok()? })
+    Some(ProducerIdAndEpoch { id: reader.i64().ok()?, epoch: reader.i16().ok()? })
 }
 
 pub(super) fn encode_key(id: &str) -> Result<Vec<u8>, TooLong> {

@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Topics};
 use crate::wait::Timer;
@@ -50,11 +50,11 @@ impl TransactionCoordinator {
             groups: OnceLock::new(),
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
-            timeout_max: settings.get_transaction_max_timeout(),
+            max_transaction_timeout: settings.get_transaction_max_timeout(),
             id_expiration: settings.get_transactional_id_expiration(),
             entries: Mutex::default(),
             failed_partitions: HashMap::new(),
-            commit_lock: RwLock::default(),
+            commit_backup_exclusion_lock: RwLock::default(),
         };
         match topics.get(TRANSACTION_STATE_TOPIC) {
             Ok(topic) => {
@@ -79,16 +79,16 @@ impl TransactionCoordinator {
     }
 
     /// Returns the ids of the producers whose transactions are open and can still be committed.
-    pub(crate) fn resumed_producers(&self) -> HashSet<i64> {
-        self.open_producers(true).collect()
+    pub(crate) fn producer_ids_with_resumed_transaction(&self) -> HashSet<i64> {
+        self.producer_ids_with_open_transaction(true).collect()
     }
 
     /// Returns whether a transaction must be aborted but that decision could not be recorded.
-    pub(crate) fn has_unrecorded_abort(&self) -> bool {
-        self.open_producers(false).next().is_some()
+    pub(crate) fn has_abort_missing_from_state_log(&self) -> bool {
+        self.producer_ids_with_open_transaction(false).next().is_some()
     }
 
-    fn open_producers(&self, can_commit: bool) -> impl Iterator<Item = i64> {
+    fn producer_ids_with_open_transaction(&self, can_commit: bool) -> impl Iterator<Item = i64> {
         self.all_entries().into_iter().filter_map(move |entry| {
             let guard = entry.lock();
             let is_open = guard.metadata.state == TransactionState::Ongoing;
@@ -116,46 +116,46 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Ends or resumes every transaction. `is_state_complete` means that all of `__transaction_state` was replayed, so
+    /// Ends or resumes every transaction. `is_state_log_fully_replayed` means that all of `__transaction_state` was replayed, so
     /// an open transaction without a transactional id cannot have been prepared and is safe to abort.
-    fn recover(&self, is_state_complete: bool, is_backup: bool) -> Result<()> {
+    fn recover(&self, is_state_log_fully_replayed: bool, is_backup: bool) -> Result<()> {
         let (entries, now) = (self.all_entries(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
         for topic in self.topics.all() {
-            topic
-                .partitions()
-                .iter()
-                .try_for_each(|partition| recover_open_transactions(partition, &by_producer, is_state_complete))?;
+            topic.partitions().iter().try_for_each(|partition| {
+                recover_open_transactions(partition, &by_producer, is_state_log_fully_replayed)
+            })?;
         }
         for entry in &entries {
             let mut guard = entry.lock();
             if guard.metadata.state == TransactionState::Ongoing {
-                let time_left = if is_backup { None } else { self.time_left(entry.id(), &guard.metadata)? };
+                let time_left =
+                    if is_backup { None } else { self.remaining_transaction_timeout(entry.id(), &guard.metadata)? };
                 if time_left.is_none() {
                     // This makes the producer's commit fail even if the abort cannot be recorded yet.
                     guard.metadata.previous_producer = Some(guard.metadata.producer);
                 }
-                guard.due = Some(now + time_left.unwrap_or_default());
+                guard.forced_end_deadline = Some(now + time_left.unwrap_or_default());
             } else if guard.metadata.state.is_prepared() {
-                guard.due = Some(now);
+                guard.forced_end_deadline = Some(now);
             }
             drop(guard);
-            self.end_if_due(entry, now).unwrap_or_else(|error| log_recovery_failure(&error));
+            self.end_if_deadline_passed(entry, now).unwrap_or_else(|error| log_recovery_failure(&error));
         }
         Ok(())
     }
 
     /// Returns for how long an open transaction may continue, or `None` if it must be aborted.
-    fn time_left(&self, id: &str, open: &TransactionMetadata) -> Result<Option<Duration>> {
-        let Some(acknowledged) = &open.acknowledged else { return Ok(None) };
-        if let Some(partition) = acknowledged.find_loss(&self.topics, open.producer.id)? {
+    fn remaining_transaction_timeout(&self, id: &str, metadata: &TransactionMetadata) -> Result<Option<Duration>> {
+        let Some(acknowledged) = &metadata.acknowledged_ranges else { return Ok(None) };
+        if let Some(partition) = acknowledged.find_partition_with_lost_records(&self.topics, metadata.producer.id)? {
             tracing::error!(
                 "aborting the open transaction of transactional.id {id}: {partition} has lost acknowledged records"
             );
             return Ok(None);
         }
-        let age_ms = self.clock.now().saturating_sub(open.start_time).max(0); // the wall clock may have been set back
-        let left_ms = i64::from(open.timeout_ms).saturating_sub(age_ms);
+        let age_ms = self.clock.now().saturating_sub(metadata.start_time).max(0); // the wall clock may have been set back
+        let left_ms = i64::from(metadata.timeout_ms).saturating_sub(age_ms);
         Ok((0 < left_ms).then(|| Duration::from_millis(left_ms.unsigned_abs())))
     }
 }
@@ -164,23 +164,25 @@ impl TransactionCoordinator {
 ///
 /// A transaction is aborted here instead in two cases: if its transactional id has prepared a commit that does not
 /// include this partition, or if it belongs to no transactional id and `__transaction_state` was replayed completely
-/// (`is_state_complete`).
+/// (`is_state_log_fully_replayed`).
 fn recover_open_transactions(
     partition: &Arc<Partition>,
     by_producer: &HashMap<i64, &TransactionEntry>,
-    is_state_complete: bool,
+    is_state_log_fully_replayed: bool,
 ) -> Result<()> {
     let Ok(log) = partition.log() else { return Ok(()) }; // the partition is offline, so it has no readers or writers
     let producers = match log.producers(partition.clock().now()) {
         Err(error) if !error.is_retriable() => {
-            log_recovery_failure(&log.fail(error)); // else a later commit marker would also commit the undetected records
+            log_recovery_failure(&log.mark_failed(error)); // else a later commit marker would also commit the undetected records
             return Ok(());
         }
         producers => producers?,
     };
     for (id, state) in producers {
         let entry = by_producer.get(&id);
-        let Some(first) = state.transaction_start.filter(|first| entry.is_some() || log.is_local_transaction(*first))
+        let Some(first) = state
+            .open_transaction_first_offset
+            .filter(|first| entry.is_some() || log.is_transaction_not_imported(*first))
         else {
             continue;
         };
@@ -188,7 +190,7 @@ fn recover_open_transactions(
         if let Some(entry) = entry {
             let metadata = &mut entry.lock().metadata;
             if state.epoch != metadata.producer.epoch || !metadata.partitions.contains(partition.name()) {
-                metadata.acknowledged = None; // the state does not describe this transaction
+                metadata.acknowledged_ranges = None; // the state does not describe this transaction
             }
             if !metadata.state.is_prepared() {
                 metadata.state = TransactionState::Ongoing;
@@ -201,8 +203,8 @@ fn recover_open_transactions(
                 continue;
             }
         }
-        if is_state_complete || entry.is_some() {
-            let marked = append_marker(partition, ProducerEpoch { id, epoch: state.epoch }, false);
+        if is_state_log_fully_replayed || entry.is_some() {
+            let marked = append_marker(partition, ProducerIdAndEpoch { id, epoch: state.epoch }, false);
             marked.and_then(|end| partition.sync_to(end)).unwrap_or_else(|error| log_recovery_failure(&error));
         }
     }

@@ -8,7 +8,7 @@ use crate::broker::Broker;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::error::{ErrorKind, Result};
 use crate::group::TransactionalCommit;
-use crate::record::{BatchBuilder, Compression, ProducerEpoch};
+use crate::record::{BatchBuilder, Compression, ProducerIdAndEpoch};
 use crate::search_size::search_size;
 use crate::simulation::{Background, Cut, SimulatedDisk, Survival};
 use crate::types::{Durability, Offset, TopicPartition};
@@ -25,39 +25,40 @@ fn partition_zero(topic: &str) -> TopicPartition {
 }
 
 /// Creates the topics `t` and `input`, and begins a transaction.
-fn begin(broker: &Broker, durability: Durability) -> ProducerEpoch {
+fn begin(broker: &Broker, durability: Durability) -> ProducerIdAndEpoch {
     for topic in ["t", "input"] {
         broker.create_topic(topic, 1, TopicConfig::new().durability(durability)).unwrap();
     }
     let (transactions, groups) = (&broker.engine().transactions, &broker.engine().coordinator);
-    let producer = transactions.init("id", TIMEOUT, None, || Ok(1), None).unwrap();
+    let producer = transactions.init_producer_id("id", TIMEOUT, None, || Ok(1), None).unwrap();
     let offsets = groups.offsets_partition("g").unwrap().name().clone();
-    transactions.add_durably("id", producer, &[partition_zero("t"), offsets]).unwrap();
+    transactions.add_partitions_durably("id", producer, &[partition_zero("t"), offsets]).unwrap();
     producer
 }
 
-fn produce(broker: &Broker, producer: ProducerEpoch, sequence: i32) {
+fn produce(broker: &Broker, producer: ProducerIdAndEpoch, sequence: i32) {
     let (transactions, partition) = (&broker.engine().transactions, broker.partition(&partition_zero("t")).unwrap());
     let mut batch = BatchBuilder::new();
     batch.set_producer(producer.id, producer.epoch, sequence);
     batch.set_transactional(true);
     batch.push(0, None, Some(format!("record {sequence}").as_bytes()), std::iter::empty());
     let append = || partition.append(batch.finish(Compression::None, None).unwrap(), Durability::Fsync, true);
-    let end = transactions.append_in_transaction("id", producer, partition.name(), append).unwrap().end;
+    let end = transactions.append_in_transaction("id", producer, partition.name(), append).unwrap().end_offset;
     partition.sync_to(end).unwrap();
-    transactions.acknowledge("id", producer, &partition, end);
+    transactions.record_acknowledged_offsets("id", producer, &partition, end);
 }
 
-fn send_offset(broker: &Broker, producer: ProducerEpoch, offset: Offset) {
+fn send_offset(broker: &Broker, producer: ProducerIdAndEpoch, offset: Offset) {
     let (groups, offsets) = (&broker.engine().coordinator, [(partition_zero("input"), offset.into())]);
     let partition = groups.offsets_partition("g").unwrap();
-    let commit = TransactionalCommit { group: "g", member: None, allows_missing_member: true, offsets: &offsets };
+    let commit =
+        TransactionalCommit { group: "g", member: None, allows_commit_without_member_id: true, offsets: &offsets };
     let end = groups.commit_in_transaction(producer, &partition, &commit).unwrap().unwrap();
     partition.sync_to(end).unwrap();
-    broker.engine().transactions.acknowledge("id", producer, &partition, end);
+    broker.engine().transactions.record_acknowledged_offsets("id", producer, &partition, end);
 }
 
-fn commit(broker: &Broker, producer: ProducerEpoch) -> Result<()> {
+fn commit(broker: &Broker, producer: ProducerIdAndEpoch) -> Result<()> {
     broker.engine().transactions.end("id", producer, true, None)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::acknowledged::{ACKNOWLEDGED, AcknowledgedRanges};
+use super::acknowledged::{ACKNOWLEDGED_RANGES_HEADER, AcknowledgedRanges};
 use super::record::{
     PREVIOUS_PRODUCER_HEADER, TransactionMetadata, TransactionState, decode_key, decode_previous_producer, encode_key,
     encode_previous_producer,
@@ -15,19 +15,20 @@ use crate::topic::{self, InternalTopic, Partition, Replay, TRANSACTION_STATE_TOP
 use crate::types::{Durability, Offset};
 
 /// The partition count of the topic, as in Kafka. Each partition is created when it is first needed.
-const PARTITIONS: i32 = 50;
+const STATE_TOPIC_PARTITION_COUNT: i32 = 50;
 
 /// The segment size of `__transaction_state`. It is the smallest allowed size, because the active segment is never
 /// compacted and is read in full at every broker start.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// An upper bound on the bytes of a batch besides the id and the value, including the header that an abort can add.
-const OVERHEAD_MAX: usize = 256;
+const MAX_BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// Returns the partition that stores the records of `id`, creating it if necessary. The caller must not hold a lock.
 pub(super) fn partition_of(topics: &Arc<Topics>, id: &str) -> Result<Arc<Partition>> {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(SEGMENT_BYTES);
-    InternalTopic::on_demand(topics, TRANSACTION_STATE_TOPIC, PARTITIONS, config).partition_for(id)
+    InternalTopic::with_on_demand_partitions(topics, TRANSACTION_STATE_TOPIC, STATE_TOPIC_PARTITION_COUNT, config)
+        .partition_for(id)
 }
 
 /// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. Does
@@ -39,23 +40,23 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
     let former = metadata.and_then(|metadata| metadata.previous_producer).map(encode_previous_producer);
-    let header_capacity =
-        batch_len_max(partition)?.saturating_sub(OVERHEAD_MAX + id.len() + value.as_ref().map_or(0, Vec::len));
+    let header_capacity = max_batch_bytes(partition)?
+        .saturating_sub(MAX_BATCH_OVERHEAD_BYTES + id.len() + value.as_ref().map_or(0, Vec::len));
     let open = metadata.filter(|metadata| metadata.state == TransactionState::Ongoing);
     let acknowledged =
-        open.and_then(|open| Some(open.acknowledged.as_ref()?.encode(&open.partitions, header_capacity)));
-    let headers = [(PREVIOUS_PRODUCER_HEADER, former), (ACKNOWLEDGED, acknowledged)];
+        open.and_then(|open| Some(open.acknowledged_ranges.as_ref()?.encode(&open.partitions, header_capacity)));
+    let headers = [(PREVIOUS_PRODUCER_HEADER, former), (ACKNOWLEDGED_RANGES_HEADER, acknowledged)];
     let headers: Vec<_> = headers.iter().filter_map(|(name, value)| Some((*name, Some(value.as_deref()?)))).collect();
     let mut batch = BatchBuilder::new();
     batch.push(partition.clock().now(), Some(&key), value.as_deref(), headers.iter().copied());
     let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
-    Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end)
+    Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end_offset)
 }
 
 /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
 pub(super) fn check_record_size(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
-    let limit = batch_len_max(partition)?;
-    if metadata.encode().is_ok_and(|value| OVERHEAD_MAX + id.len() + value.len() <= limit) {
+    let limit = max_batch_bytes(partition)?;
+    if metadata.encode().is_ok_and(|value| MAX_BATCH_OVERHEAD_BYTES + id.len() + value.len() <= limit) {
         return Ok(());
     }
     let reason = format!(
@@ -65,7 +66,7 @@ pub(super) fn check_record_size(partition: &Partition, id: &str, metadata: &Tran
     Err(Error::illegal_argument(reason))
 }
 
-fn batch_len_max(partition: &Partition) -> Result<usize> {
+fn max_batch_bytes(partition: &Partition) -> Result<usize> {
     let config = partition.log()?.config();
     Ok(config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX)))
 }
@@ -74,7 +75,7 @@ fn batch_len_max(partition: &Partition) -> Result<usize> {
 pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, TransactionMetadata>> {
     let mut transactions = ReplayedTransactions(HashMap::new());
     topic::replay(partition, &mut 0, &mut transactions)?;
-    partition.log()?.check_failure()?;
+    partition.log()?.check_not_failed()?;
     Ok(transactions.0)
 }
 
@@ -96,9 +97,12 @@ impl Replay for ReplayedTransactions {
         )?;
         let header = |name| record.headers().get(name)?.value();
         let former = header(PREVIOUS_PRODUCER_HEADER).and_then(decode_previous_producer);
-        let acknowledged =
-            header(ACKNOWLEDGED).and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
-        self.0.insert(id.to_owned(), TransactionMetadata { previous_producer: former, acknowledged, ..metadata });
+        let acknowledged = header(ACKNOWLEDGED_RANGES_HEADER)
+            .and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
+        self.0.insert(
+            id.to_owned(),
+            TransactionMetadata { previous_producer: former, acknowledged_ranges: acknowledged, ..metadata },
+        );
         Ok(())
     }
 }

@@ -4,20 +4,25 @@ use super::coordinator::TransactionCoordinator;
 use super::entry::TransactionEntry;
 use super::record::TransactionMetadata;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
 /// Limits how often produce acknowledgements are written to the state log. Each state record lists all partitions of
 /// its transaction. With up to this many partitions, a record is written for every acknowledgement. With more, records
 /// are written proportionally less often, which bounds the bytes written per acknowledgement.
-const PARTITIONS_PER_ACK: usize = 32;
+const MAX_PARTITIONS_FOR_STATE_WRITE_ON_EVERY_ACK: usize = 32;
 
 impl TransactionCoordinator {
     /// Like [`add`](Self::add), but durable on return, and a transaction that this call starts is resumed after a
     /// restart. A remote producer outlives a power loss of the broker. If its transaction left no trace, its commit
     /// would be mistaken for a retry of the previous one.
-    pub(crate) fn add_durably(&self, id: &str, producer: ProducerEpoch, partitions: &[TopicPartition]) -> Result<()> {
+    pub(crate) fn add_partitions_durably(
+        &self,
+        id: &str,
+        producer: ProducerIdAndEpoch,
+        partitions: &[TopicPartition],
+    ) -> Result<()> {
         // Kafka's clients retry a storage error forever and would never abort, so report an abortable error.
         self.add_partitions(id, producer, partitions, true).map_err(|error| {
             match error.is_storage() && !error.is_retriable() {
@@ -32,15 +37,23 @@ impl TransactionCoordinator {
     }
 
     /// Records that the producer's records below `end` are about to be acknowledged. They must be durable.
-    pub(crate) fn acknowledge(&self, id: &str, producer: ProducerEpoch, partition: &Partition, end: Offset) {
+    pub(crate) fn record_acknowledged_offsets(
+        &self,
+        id: &str,
+        producer: ProducerIdAndEpoch,
+        partition: &Partition,
+        end: Offset,
+    ) {
         let (Ok(entry), Ok(log)) = (self.entry(id), partition.log()) else { return };
-        let Ok(mut guard) = entry.lock_for(producer) else { return }; // the transaction is ending
+        let Ok(mut guard) = entry.lock_for_producer(producer) else { return }; // the transaction is ending
         // A delayed retry of a batch can belong to an earlier transaction. Ignore it in that case.
-        let Some(start) = log.transaction_start(producer.id).filter(|start| *start < end) else { return };
-        let Some(acknowledged) = &mut guard.metadata.acknowledged else { return };
+        let Some(start) = log.open_transaction_first_offset(producer.id).filter(|start| *start < end) else { return };
+        let Some(acknowledged) = &mut guard.metadata.acknowledged_ranges else { return };
         if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {
-            guard.unrecorded_acks += 1;
-            if guard.metadata.partitions.len() <= PARTITIONS_PER_ACK * guard.unrecorded_acks {
+            guard.acks_since_last_state_record += 1;
+            if guard.metadata.partitions.len()
+                <= MAX_PARTITIONS_FOR_STATE_WRITE_ON_EVERY_ACK * guard.acks_since_last_state_record
+            {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the records are still durable, and the acknowledged ranges may lag
             }
         }

@@ -8,7 +8,7 @@ use crate::sync::Arc;
 /// stored.
 ///
 /// This is a trait because the stored type depends on the deserializer. A zero-copy deserializer stores nothing.
-pub(super) trait DeserializedColumn<T: ?Sized>: Send + Sync {
+pub(super) trait DeserializedKeysOrValues<T: ?Sized>: Send + Sync {
     /// Deserializes `bytes` and appends the result.
     fn push(&mut self, topic: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<(), DeserializerError>;
 
@@ -21,24 +21,24 @@ pub(super) trait DeserializedColumn<T: ?Sized>: Send + Sync {
     fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> Option<&'a T>;
 
     /// Moves all elements into a new column, and leaves this one empty.
-    fn take(&mut self) -> Box<dyn DeserializedColumn<T>>;
+    fn take(&mut self) -> Box<dyn DeserializedKeysOrValues<T>>;
 }
 
 /// Creates an empty column for `deserializer`.
-pub(super) fn new_column<T, D>(deserializer: D) -> Box<dyn DeserializedColumn<T>>
+pub(super) fn new_deserialized_vec<T, D>(deserializer: D) -> Box<dyn DeserializedKeysOrValues<T>>
 where
     T: ?Sized + 'static,
     D: Deserializer<T> + 'static,
 {
-    Box::new(VecColumn { deserializer: Arc::new(deserializer), kept: Vec::new() })
+    Box::new(DeserializedVec { deserializer: Arc::new(deserializer), kept: Vec::new() })
 }
 
-struct VecColumn<T: ?Sized, D: Deserializer<T>> {
+struct DeserializedVec<T: ?Sized, D: Deserializer<T>> {
     deserializer: Arc<D>,
     kept: Vec<D::Kept>,
 }
 
-impl<T, D> DeserializedColumn<T> for VecColumn<T, D>
+impl<T, D> DeserializedKeysOrValues<T> for DeserializedVec<T, D>
 where
     T: ?Sized + 'static,
     D: Deserializer<T> + 'static,
@@ -60,7 +60,7 @@ where
         self.kept.get(index).map(|kept| D::lend(kept, bytes))
     }
 
-    fn take(&mut self) -> Box<dyn DeserializedColumn<T>> {
-        Box::new(VecColumn { deserializer: Arc::clone(&self.deserializer), kept: std::mem::take(&mut self.kept) })
+    fn take(&mut self) -> Box<dyn DeserializedKeysOrValues<T>> {
+        Box::new(DeserializedVec { deserializer: Arc::clone(&self.deserializer), kept: std::mem::take(&mut self.kept) })
     }
 }

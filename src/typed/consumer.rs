@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::column::{DeserializedColumn, new_column};
+use super::column::{DeserializedKeysOrValues, new_deserialized_vec};
 use super::consumer_records::ConsumerRecords;
 use crate::consumer::{Consumer as RawConsumer, ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::error::{Error, ErrorKind, Result};
@@ -29,8 +29,8 @@ use crate::types::RecordPart;
 pub struct Consumer<K: ?Sized, V: ?Sized> {
     raw: RawConsumer,
     /// The deserialized keys of the current poll. Empty between polls.
-    keys: Box<dyn DeserializedColumn<K>>,
-    values: Box<dyn DeserializedColumn<V>>,
+    keys: Box<dyn DeserializedKeysOrValues<K>>,
+    values: Box<dyn DeserializedKeysOrValues<V>>,
 }
 
 impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
@@ -43,7 +43,7 @@ impl<K: ?Sized + 'static, V: ?Sized + 'static> Consumer<K, V> {
         let schemas = consumer.schemas();
         key.use_schemas(RecordPart::Key, &schemas);
         value.use_schemas(RecordPart::Value, &schemas);
-        Consumer { raw: consumer, keys: new_column(key), values: new_column(value) }
+        Consumer { raw: consumer, keys: new_deserialized_vec(key), values: new_deserialized_vec(value) }
     }
 }
 
@@ -78,7 +78,7 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
 
     fn deserialize_poll(&mut self, mut raw: RawRecords) -> Result<ConsumerRecords<K, V>> {
         let (mut starts, mut first_error) = (Vec::new(), None);
-        raw.truncate_each(|records| {
+        raw.truncate_each_partition(|records| {
             let start = (self.keys.len(), self.values.len());
             let (count, error) = self.deserialize_partition(records);
             starts.extend((0 < count).then_some(start));

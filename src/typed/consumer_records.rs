@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use super::column::DeserializedColumn;
+use super::column::DeserializedKeysOrValues;
 use crate::consumer::{ConsumerRecord as RawRecord, ConsumerRecords as RawRecords};
 use crate::types::TopicPartition;
 
@@ -12,19 +12,19 @@ use crate::types::TopicPartition;
 pub struct ConsumerRecords<K: ?Sized, V: ?Sized> {
     raw: RawRecords,
     /// For each partition, the indexes of its first key and first value in `keys` and `values`.
-    starts: Vec<(usize, usize)>,
-    keys: Box<dyn DeserializedColumn<K>>,
-    values: Box<dyn DeserializedColumn<V>>,
+    first_key_and_value_indexes: Vec<(usize, usize)>,
+    keys: Box<dyn DeserializedKeysOrValues<K>>,
+    values: Box<dyn DeserializedKeysOrValues<V>>,
 }
 
 impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
     pub(super) fn new(
         raw: RawRecords,
         starts: Vec<(usize, usize)>,
-        keys: Box<dyn DeserializedColumn<K>>,
-        values: Box<dyn DeserializedColumn<V>>,
+        keys: Box<dyn DeserializedKeysOrValues<K>>,
+        values: Box<dyn DeserializedKeysOrValues<V>>,
     ) -> Self {
-        ConsumerRecords { raw, starts, keys, values }
+        ConsumerRecords { raw, first_key_and_value_indexes: starts, keys, values }
     }
 
     /// Returns the number of records.
@@ -41,7 +41,7 @@ impl<K: ?Sized, V: ?Sized> ConsumerRecords<K, V> {
     pub fn partitions(
         &self,
     ) -> impl Iterator<Item = (&TopicPartition, impl Iterator<Item = ConsumerRecord<'_, K, V>>)> {
-        self.raw.partitions().zip(&self.starts).map(move |((partition, records), start)| {
+        self.raw.partitions().zip(&self.first_key_and_value_indexes).map(move |((partition, records), start)| {
             let indexed = records.iter().scan(*start, move |(key, value), record| {
                 let record = ConsumerRecord {
                     raw: RawRecord::new(partition, record),

@@ -33,7 +33,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         key: impl Serializer<K> + 'static,
         value: impl Serializer<V> + 'static,
     ) -> Self {
-        let (producer, outcome) = Producer::prepare(producer.into(), Box::new(key), Box::new(value));
+        let (producer, outcome) = Producer::new_with_schema_store(producer.into(), Box::new(key), Box::new(value));
         if let Err(error) = outcome {
             tracing::error!("created a typed producer whose sends will all fail: {error}");
         }
@@ -51,13 +51,13 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         key: impl Serializer<K> + 'static,
         value: impl Serializer<V> + 'static,
     ) -> Result<Self> {
-        let (producer, outcome) = Producer::prepare(producer.into(), Box::new(key), Box::new(value));
+        let (producer, outcome) = Producer::new_with_schema_store(producer.into(), Box::new(key), Box::new(value));
         outcome.map(|()| producer)
     }
 
     /// Creates the producer, and passes the broker's schema store to both serializers. Returns the producer, together
     /// with the first error that a serializer reported.
-    fn prepare(
+    fn new_with_schema_store(
         raw: Arc<RawProducer>,
         mut key: Box<dyn Serializer<K>>,
         mut value: Box<dyn Serializer<V>>,
@@ -175,7 +175,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     ) -> Result<R> {
         // The buffer is taken out of the thread-local while in use, because a serializer may itself send a record.
         let mut scratch = SCRATCH.take();
-        let outcome = self.write(&record, &mut scratch).and_then(|non_null| {
+        let outcome = self.serialize_into_scratch(&record, &mut scratch).and_then(|non_null| {
             let mut headers = record.headers;
             headers.extend(scratch.headers.iter());
             send(ProducerRecord {
@@ -192,23 +192,27 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
         outcome
     }
 
-    fn write(&self, record: &Record<'_, K, V>, scratch: &mut ScratchBuffers) -> Result<NonNullParts> {
+    fn serialize_into_scratch(
+        &self,
+        record: &Record<'_, K, V>,
+        scratch: &mut ScratchBuffers,
+    ) -> Result<KeyValuePresence> {
         let ScratchBuffers { key, value, headers } = scratch;
-        Ok(NonNullParts {
-            key: write_part("key", &*self.key, record.topic, headers, record.key, key)?,
-            value: write_part("value", &*self.value, record.topic, headers, record.value, value)?,
+        Ok(KeyValuePresence {
+            key: serialize_key_or_value("key", &*self.key, record.topic, headers, record.key, key)?,
+            value: serialize_key_or_value("value", &*self.value, record.topic, headers, record.value, value)?,
         })
     }
 }
 
 /// Whether a record's key and value are non-null.
-struct NonNullParts {
+struct KeyValuePresence {
     key: bool,
     value: bool,
 }
 
 /// Serializes a key or a value into `out`. Returns false if it is null.
-fn write_part<T: ?Sized>(
+fn serialize_key_or_value<T: ?Sized>(
     origin: &'static str,
     serializer: &dyn Serializer<T>,
     topic: &str,
@@ -242,7 +246,7 @@ thread_local! {
 }
 
 /// The largest buffer capacity that a thread keeps for its next record. It matches the default maximum record size.
-const SCRATCH_MAX: usize = 1 << 20;
+const SCRATCH_CAPACITY_BYTES_MAX: usize = 1 << 20;
 
 impl ScratchBuffers {
     /// Clears the buffers and stores them for the thread's next record, unless they are too large.
@@ -250,7 +254,7 @@ impl ScratchBuffers {
         self.key.clear();
         self.value.clear();
         self.headers.clear();
-        if self.key.capacity() + self.value.capacity() + self.headers.capacity() <= SCRATCH_MAX {
+        if self.key.capacity() + self.value.capacity() + self.headers.capacity() <= SCRATCH_CAPACITY_BYTES_MAX {
             SCRATCH.set(self);
         }
     }
@@ -280,7 +284,7 @@ mod tests {
         assert_eq!(capacity(), 5000);
         let scratch = SCRATCH.take();
         assert!(scratch.value.is_empty());
-        filled(SCRATCH_MAX + 1).recycle();
+        filled(SCRATCH_CAPACITY_BYTES_MAX + 1).recycle();
         assert_eq!(capacity(), 0, "an oversized buffer is dropped");
     }
 

@@ -16,23 +16,23 @@ pub(crate) struct Deadlines {
 
 #[derive(Debug)]
 struct DeadlinesState {
-    queue: DueQueue<Weak<DeadlineTicket>>,
+    queue: DueQueue<Weak<DeadlineRegistration>>,
     /// The queue length at which cancelled deadlines, whose tickets were dropped, are removed from the queue.
-    prune_at: usize,
+    prune_at_len: usize,
 }
 
 /// A registered deadline. Dropping it cancels the wake-up, and the waiter can register another deadline.
 #[derive(Debug)]
-pub(crate) struct DeadlineTicket(Arc<Waiter>);
+pub(crate) struct DeadlineRegistration(Arc<Waiter>);
 
 /// The smallest queue length at which cancelled deadlines are removed from the queue.
-const PRUNE_MIN: usize = 64;
+const PRUNE_THRESHOLD_MIN: usize = 64;
 
 impl Deadlines {
     pub(crate) fn new(timer: &Arc<Timer>) -> Arc<Self> {
         let deadlines = Arc::new(Deadlines {
             timer: Arc::clone(timer),
-            state: Mutex::new(DeadlinesState { queue: DueQueue::default(), prune_at: PRUNE_MIN }),
+            state: Mutex::new(DeadlinesState { queue: DueQueue::default(), prune_at_len: PRUNE_THRESHOLD_MIN }),
         });
         let weak: Weak<Deadlines> = Arc::downgrade(&deadlines);
         timer.add(weak);
@@ -41,12 +41,12 @@ impl Deadlines {
 
     /// Wakes `waiter` at `at`, unless the returned ticket is dropped first.
     #[must_use = "dropping the ticket cancels the deadline"]
-    pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<DeadlineTicket> {
-        let ticket = Arc::new(DeadlineTicket(Arc::clone(waiter)));
+    pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<DeadlineRegistration> {
+        let ticket = Arc::new(DeadlineRegistration(Arc::clone(waiter)));
         let mut state = self.state.lock();
-        if state.queue.len() >= state.prune_at {
+        if state.queue.len() >= state.prune_at_len {
             state.queue.retain(|ticket| ticket.strong_count() > 0);
-            state.prune_at = PRUNE_MIN.max(2 * state.queue.len());
+            state.prune_at_len = PRUNE_THRESHOLD_MIN.max(2 * state.queue.len());
         }
         let is_next = state.queue.add(at, Arc::downgrade(&ticket));
         drop(state);
@@ -61,7 +61,7 @@ impl TimerTask for Deadlines {
     fn run(&self, now: Instant) -> Option<Instant> {
         loop {
             let mut state = self.state.lock();
-            let Some(ticket) = state.queue.take(now) else { return state.queue.next() };
+            let Some(ticket) = state.queue.pop_if_due(now) else { return state.queue.next_due_time() };
             drop(state);
             if let Some(ticket) = ticket.upgrade() {
                 ticket.0.wake_catching_panic();

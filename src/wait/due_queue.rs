@@ -21,19 +21,19 @@ struct DueEntry<T> {
 impl<T> DueQueue<T> {
     /// Adds an item that is due at `at`. Returns whether it is now the earliest one.
     pub(crate) fn add(&mut self, at: Instant, item: T) -> bool {
-        let is_next = self.next().is_none_or(|next| at < next);
+        let is_next = self.next_due_time().is_none_or(|next| at < next);
         self.0.push(Reverse(DueEntry { at, item }));
         is_next
     }
 
     /// Returns the due time of the earliest item.
-    pub(crate) fn next(&self) -> Option<Instant> {
+    pub(crate) fn next_due_time(&self) -> Option<Instant> {
         self.0.peek().map(|Reverse(next)| next.at)
     }
 
     /// Removes and returns the earliest item if it is due at `now`.
-    pub(crate) fn take(&mut self, now: Instant) -> Option<T> {
-        self.next().filter(|next| *next <= now)?;
+    pub(crate) fn pop_if_due(&mut self, now: Instant) -> Option<T> {
+        self.next_due_time().filter(|next| *next <= now)?;
         self.0.pop().map(|Reverse(due)| due.item)
     }
 

@@ -20,7 +20,7 @@ mod waiters_tests;
 mod waker;
 
 pub(crate) use completion::{Completion, CompletionFuture};
-pub(crate) use deadlines::{DeadlineTicket, Deadlines};
+pub(crate) use deadlines::{DeadlineRegistration, Deadlines};
 pub(crate) use due_queue::DueQueue;
 #[cfg(feature = "kafka")]
 pub(crate) use oneshot::OneShot;

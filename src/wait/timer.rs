@@ -27,7 +27,7 @@ struct TimerState {
     /// The scheduled tasks, earliest first. Each task has at most one entry.
     schedule_order: BTreeSet<(Instant, TaskId)>,
     /// The number of registered tasks at which the entries of dropped tasks are removed.
-    prune_at: usize,
+    prune_at_task_count: usize,
     has_thread: bool,
     stopped: bool,
 }
@@ -42,19 +42,19 @@ struct TimerEntry {
 type TaskId = usize;
 
 /// The smallest number of registered tasks at which the entries of dropped tasks are removed.
-const PRUNE_MIN: usize = 64;
+const PRUNE_THRESHOLD_MIN: usize = 64;
 
 /// The delay before a task that panicked runs again. Such a task has not returned its next due time.
 const RETRY_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for Timer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Timer").field("next", &self.state.lock().next()).finish_non_exhaustive()
+        f.debug_struct("Timer").field("next", &self.state.lock().next_due_time()).finish_non_exhaustive()
     }
 }
 
 impl TimerState {
-    fn next(&self) -> Option<Instant> {
+    fn next_due_time(&self) -> Option<Instant> {
         self.schedule_order.first().map(|(at, _)| *at)
     }
 
@@ -67,7 +67,7 @@ impl TimerState {
         if let Some(later) = entry.due.replace(at) {
             self.schedule_order.remove(&(later, id));
         }
-        let is_next = self.next().is_none_or(|next| at < next);
+        let is_next = self.next_due_time().is_none_or(|next| at < next);
         self.schedule_order.insert((at, id));
         is_next
     }
@@ -85,7 +85,7 @@ impl TimerState {
         due
     }
 
-    fn prune(&mut self) {
+    fn prune_dropped_tasks(&mut self) {
         let TimerState { tasks, schedule_order, .. } = self;
         tasks.retain(|id, entry| {
             let is_alive = entry.task.strong_count() > 0;
@@ -94,7 +94,7 @@ impl TimerState {
             }
             is_alive
         });
-        self.prune_at = PRUNE_MIN.max(2 * self.tasks.len());
+        self.prune_at_task_count = PRUNE_THRESHOLD_MIN.max(2 * self.tasks.len());
     }
 }
 
@@ -102,8 +102,8 @@ impl Timer {
     /// Registers a task without scheduling it; see [`wake_at`](Timer::wake_at). A dropped task is pruned later.
     pub(crate) fn add(&self, task: Weak<dyn TimerTask>) {
         let mut state = self.state.lock();
-        if state.prune_at <= state.tasks.len() {
-            state.prune();
+        if state.prune_at_task_count <= state.tasks.len() {
+            state.prune_dropped_tasks();
         }
         state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, due: None });
     }
@@ -118,7 +118,7 @@ impl Timer {
     }
 
     /// Records that a dedicated thread will call [`run`](Timer::run).
-    pub(crate) fn start(&self) {
+    pub(crate) fn mark_thread_started(&self) {
         self.state.lock().has_thread = true;
     }
 
@@ -129,7 +129,7 @@ impl Timer {
 
     /// Runs every task now, on the calling thread. The schedule is unchanged: the due times that the tasks return are
     /// ignored.
-    pub(crate) fn run_now(&self, clock: &dyn Clock) {
+    pub(crate) fn run_all_tasks_now(&self, clock: &dyn Clock) {
         let tasks: Vec<_> = self.state.lock().tasks.values().map(|entry| Weak::clone(&entry.task)).collect();
         let now = clock.instant();
         for task in tasks.iter().filter_map(Weak::upgrade) {
@@ -141,7 +141,7 @@ impl Timer {
     pub(crate) fn run(&self, clock: &dyn Clock) {
         let mut state = self.state.lock();
         while !state.stopped {
-            match state.next() {
+            match state.next_due_time() {
                 None => self.changed.wait(&mut state),
                 Some(next) if clock.instant() < next => {
                     self.changed.wait_until(&mut state, next);
@@ -216,8 +216,8 @@ mod tests {
         timer.run_due(&clock);
         timer.run_due(&clock);
         assert_eq!(runs(), [0, 1, 0]);
-        assert_eq!(timer.state.lock().next(), Some(now + Duration::from_secs(3600)));
-        timer.run_now(&clock);
+        assert_eq!(timer.state.lock().next_due_time(), Some(now + Duration::from_secs(3600)));
+        timer.run_all_tasks_now(&clock);
         assert_eq!(runs(), [1, 2, 1]);
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct Waiter {
     woken: Condvar,
     /// How much further the counters that this waiter waits on must advance in total before it is woken.
     /// [`Waiters::wake`] decrements it.
-    remaining: AtomicI64,
+    remaining_progress: AtomicI64,
     /// The number of list entries that refer to this waiter. The waiting thread increments it, and it is decremented
     /// under a list's lock. A stale value is too large, which only costs a scan of the list.
     registrations: AtomicUsize,
@@ -41,7 +41,7 @@ impl Default for Waiter {
         Waiter {
             state: Mutex::new(WaiterState::default()),
             woken: Condvar::new(),
-            remaining: AtomicI64::new(0),
+            remaining_progress: AtomicI64::new(0),
             registrations: AtomicUsize::new(0),
         }
     }
@@ -50,13 +50,13 @@ impl Default for Waiter {
 impl Waiter {
     /// Ends the current wait, or the next one if the waiter is not waiting.
     pub(crate) fn wake(&self) {
-        self.wake_with(|_| {});
+        self.update_state_and_wake(|_| {});
     }
 
     /// Wakes the waiter and sets the flag that [`take_interruption`](Waiter::take_interruption) returns. The waiting
     /// call must then return, even if its condition is not met.
     pub(crate) fn interrupt(&self) {
-        self.wake_with(|state| state.interrupted = true);
+        self.update_state_and_wake(|state| state.interrupted = true);
     }
 
     /// Wakes the waiter and catches a panic of its waker, so that the caller can still wake other waiters.
@@ -64,7 +64,7 @@ impl Waiter {
         let _ = catch_unwind(AssertUnwindSafe(|| self.wake()));
     }
 
-    fn wake_with(&self, change: impl FnOnce(&mut WaiterState)) {
+    fn update_state_and_wake(&self, change: impl FnOnce(&mut WaiterState)) {
         let waker = {
             let mut state = self.state.lock();
             state.woken = true;
@@ -127,14 +127,14 @@ impl Waiter {
         drop(waker); // Application code, so it runs without the lock.
     }
 
-    /// Sets the total progress to wait for across several lists; see [`Waiters::add_cumulative`].
-    pub(crate) fn expect_progress(&self, count: i64) {
-        self.remaining.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
+    /// Sets the total progress to wait for across several lists; see [`Waiters::add_with_cross_list_progress`].
+    pub(crate) fn set_progress_needed_to_wake(&self, count: i64) {
+        self.remaining_progress.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
     }
 
     /// Subtracts `count` from the progress that is still needed. Returns `true` for the one call that exhausts it.
     fn record_progress(&self, count: i64) -> bool {
-        let remaining = self.remaining.fetch_sub(count, Ordering::AcqRel);
+        let remaining = self.remaining_progress.fetch_sub(count, Ordering::AcqRel);
         0 < remaining && remaining <= count
     }
 }
@@ -144,7 +144,7 @@ impl Waiter {
 pub(crate) struct Waiters {
     /// The smallest target in `list`, so that `wake` needs no lock if no target was reached. Written under the lock of
     /// `list`.
-    nearest: AtomicI64,
+    lowest_target: AtomicI64,
     /// Sorted by descending target, so that a wake-up pops from the end and never visits waiters with later targets.
     list: Mutex<Vec<WaiterEntry>>,
 }
@@ -153,39 +153,47 @@ pub(crate) struct Waiters {
 #[derive(Debug)]
 struct WaiterEntry {
     /// The counter value that triggers this entry.
-    target: i64,
+    wake_at_value: i64,
     /// If set, reaching the target only adds to the waiter's total progress over several counters. Otherwise it wakes
     /// the waiter directly.
-    is_cumulative: bool,
+    counts_progress_across_lists: bool,
     waiter: Arc<Waiter>,
 }
 
 /// The value of the smallest target while no waiter is registered.
-const NO_TARGET: i64 = i64::MAX;
+const EMPTY_LIST_TARGET: i64 = i64::MAX;
 
-/// The target of a waiter that only `wake_all` wakes. It differs from [`NO_TARGET`] so that the list [is not
-/// idle](Waiters::are_idle).
-const UNREACHABLE_TARGET: i64 = NO_TARGET - 1;
+/// The target of a waiter that only `wake_all` wakes. It differs from [`EMPTY_LIST_TARGET`] so that the list [is not
+/// idle](Waiters::are_both_empty).
+const UNREACHABLE_TARGET: i64 = EMPTY_LIST_TARGET - 1;
 
 impl Default for Waiters {
     fn default() -> Self {
-        Waiters { nearest: AtomicI64::new(NO_TARGET), list: Mutex::new(Vec::new()) }
+        Waiters { lowest_target: AtomicI64::new(EMPTY_LIST_TARGET), list: Mutex::new(Vec::new()) }
     }
 }
 
 impl Waiters {
     /// Registers `waiter` to be woken when the counter reaches `target`. The caller must check again before it waits.
     pub(crate) fn add(&self, target: i64, waiter: &Arc<Waiter>) {
-        self.push(WaiterEntry { target, is_cumulative: false, waiter: Arc::clone(waiter) });
+        self.push(WaiterEntry {
+            wake_at_value: target,
+            counts_progress_across_lists: false,
+            waiter: Arc::clone(waiter),
+        });
     }
 
-    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::expect_progress). The
+    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::set_progress_needed_to_wake). The
     /// waiter is woken when the progress of all its lists reaches that total.
     ///
     /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current counter value.
     /// Otherwise progress from before the registration would not be counted.
-    pub(crate) fn add_cumulative(&self, from: i64, waiter: &Arc<Waiter>) {
-        self.push(WaiterEntry { target: from.saturating_add(1), is_cumulative: true, waiter: Arc::clone(waiter) });
+    pub(crate) fn add_with_cross_list_progress(&self, from: i64, waiter: &Arc<Waiter>) {
+        self.push(WaiterEntry {
+            wake_at_value: from.saturating_add(1),
+            counts_progress_across_lists: true,
+            waiter: Arc::clone(waiter),
+        });
     }
 
     /// Registers `waiter` to be woken only by [`wake_all`](Waiters::wake_all).
@@ -193,12 +201,12 @@ impl Waiters {
         self.add(UNREACHABLE_TARGET, waiter);
     }
 
-    fn push(&self, mut waiting: WaiterEntry) {
-        waiting.target = waiting.target.min(UNREACHABLE_TARGET);
+    fn push(&self, mut entry: WaiterEntry) {
+        entry.wake_at_value = entry.wake_at_value.min(UNREACHABLE_TARGET);
         let mut list = self.list.lock();
-        waiting.waiter.registrations.fetch_add(1, Ordering::Relaxed);
-        insert(&mut list, waiting);
-        self.update_nearest(&list);
+        entry.waiter.registrations.fetch_add(1, Ordering::Relaxed);
+        insert_sorted(&mut list, entry);
+        self.update_lowest_target(&list);
         drop(list);
         fence(Ordering::SeqCst);
     }
@@ -213,7 +221,7 @@ impl Waiters {
         list.retain(|waiting| !Arc::ptr_eq(&waiting.waiter, waiter));
         if list.len() < before {
             waiter.registrations.fetch_sub(before - list.len(), Ordering::Relaxed);
-            self.update_nearest(&list);
+            self.update_lowest_target(&list);
         }
     }
 
@@ -221,7 +229,7 @@ impl Waiters {
     #[inline]
     pub(crate) fn wake(&self, reached: i64) {
         fence(Ordering::SeqCst);
-        if self.nearest.load(Ordering::Relaxed) <= reached {
+        if self.lowest_target.load(Ordering::Relaxed) <= reached {
             self.wake_reached(reached);
         }
     }
@@ -229,9 +237,9 @@ impl Waiters {
     /// Returns whether both lists are empty. Like [`wake`](Waiters::wake), it must be called after advancing the
     /// counters.
     #[inline]
-    pub(crate) fn are_idle(lists: [&Waiters; 2]) -> bool {
+    pub(crate) fn are_both_empty(lists: [&Waiters; 2]) -> bool {
         fence(Ordering::SeqCst);
-        lists.iter().all(|list| list.nearest.load(Ordering::Relaxed) == NO_TARGET)
+        lists.iter().all(|list| list.lowest_target.load(Ordering::Relaxed) == EMPTY_LIST_TARGET)
     }
 
     /// Wakes all waiters regardless of their targets, for example after a failure or a shutdown.
@@ -240,7 +248,7 @@ impl Waiters {
         let all = {
             let mut list = self.list.lock();
             let all = std::mem::take(&mut *list);
-            self.update_nearest(&list);
+            self.update_lowest_target(&list);
             all.into_iter().map(WaiterEntry::into_waiter).collect()
         };
         wake_each(all);
@@ -251,24 +259,25 @@ impl Waiters {
         let mut woken = Vec::new();
         {
             let mut list = self.list.lock();
-            let mut parts = Vec::new();
-            while let Some(mut waiting) = list.pop_if(|waiting| waiting.target <= reached) {
-                let progress = reached - (waiting.target - 1);
-                if waiting.is_cumulative && !waiting.waiter.record_progress(progress) {
-                    waiting.target = reached.saturating_add(1);
-                    parts.push(waiting);
+            let mut still_waiting = Vec::new();
+            while let Some(mut waiting) = list.pop_if(|waiting| waiting.wake_at_value <= reached) {
+                let progress = reached - (waiting.wake_at_value - 1);
+                if waiting.counts_progress_across_lists && !waiting.waiter.record_progress(progress) {
+                    waiting.wake_at_value = reached.saturating_add(1);
+                    still_waiting.push(waiting);
                 } else {
                     woken.push(waiting.into_waiter());
                 }
             }
-            parts.into_iter().for_each(|part| insert(&mut list, part));
-            self.update_nearest(&list);
+            still_waiting.into_iter().for_each(|part| insert_sorted(&mut list, part));
+            self.update_lowest_target(&list);
         }
         wake_each(woken);
     }
 
-    fn update_nearest(&self, list: &[WaiterEntry]) {
-        self.nearest.store(list.last().map_or(NO_TARGET, |waiting| waiting.target), Ordering::Relaxed);
+    fn update_lowest_target(&self, list: &[WaiterEntry]) {
+        self.lowest_target
+            .store(list.last().map_or(EMPTY_LIST_TARGET, |waiting| waiting.wake_at_value), Ordering::Relaxed);
     }
 
     /// Locks the list, so that a test can block other threads.
@@ -279,10 +288,11 @@ impl Waiters {
 
     /// Returns whether the list is sorted and `nearest` matches it.
     #[cfg(test)]
-    pub(crate) fn is_in_order(&self) -> bool {
+    pub(crate) fn is_sorted_and_consistent(&self) -> bool {
         let list = self.list.lock();
-        let nearest = list.iter().map(|waiting| waiting.target).min().unwrap_or(NO_TARGET);
-        list.is_sorted_by(|far, near| near.target <= far.target) && self.nearest.load(Ordering::Relaxed) == nearest
+        let nearest = list.iter().map(|waiting| waiting.wake_at_value).min().unwrap_or(EMPTY_LIST_TARGET);
+        list.is_sorted_by(|far, near| near.wake_at_value <= far.wake_at_value)
+            && self.lowest_target.load(Ordering::Relaxed) == nearest
     }
 
     /// Returns the number of registrations in the list.
@@ -301,9 +311,9 @@ impl WaiterEntry {
 }
 
 /// Inserts an entry in sorted order. Entries with the same target are woken in the order of their registration.
-fn insert(list: &mut Vec<WaiterEntry>, waiting: WaiterEntry) {
-    let at = list.partition_point(|other| waiting.target < other.target);
-    list.insert(at, waiting);
+fn insert_sorted(list: &mut Vec<WaiterEntry>, entry: WaiterEntry) {
+    let at = list.partition_point(|other| entry.wake_at_value < other.wake_at_value);
+    list.insert(at, entry);
 }
 
 fn wake_each(woken: Vec<Arc<Waiter>>) {

@@ -19,7 +19,7 @@ fn only_waiters_whose_target_is_reached_are_woken() {
     assert!(!is_woken(&far));
     waiters.wake_all();
     assert!(is_woken(&far));
-    assert!(Waiters::are_idle([&waiters; 2]));
+    assert!(Waiters::are_both_empty([&waiters; 2]));
 }
 
 #[test]
@@ -37,9 +37,9 @@ fn removed_waiter_is_not_woken() {
 fn waiter_is_woken_once_when_combined_progress_of_two_counters_reaches_its_total() {
     let (a, b) = (Waiters::default(), Waiters::default());
     let waiter = Arc::new(Waiter::default());
-    waiter.expect_progress(100);
-    a.add_cumulative(1000, &waiter);
-    b.add_cumulative(50, &waiter);
+    waiter.set_progress_needed_to_wake(100);
+    a.add_with_cross_list_progress(1000, &waiter);
+    b.add_with_cross_list_progress(50, &waiter);
     a.wake(1000); // no progress
     b.wake(40); // The reader's position is beyond the visible end.
     a.wake(1060);
@@ -60,7 +60,7 @@ fn waiter_without_target_is_woken_only_by_wake_all() {
     waiters.add_without_target(&waiter);
     waiters.wake(i64::MAX - 2);
     assert!(
-        !is_woken(&waiter) && !Waiters::are_idle([&waiters; 2]),
+        !is_woken(&waiter) && !Waiters::are_both_empty([&waiters; 2]),
         "the list must not be idle, because its waiter must be notified of a failure"
     );
     waiters.wake_all();
@@ -140,17 +140,17 @@ fn waiter_list_stays_sorted_by_target_across_additions_and_removals() {
     let cumulative = Arc::new(Waiter::default());
     for (target, waiter) in &added {
         waiters.add(*target, waiter);
-        waiters.add_cumulative(*target, &cumulative);
+        waiters.add_with_cross_list_progress(*target, &cumulative);
     }
-    cumulative.expect_progress(i64::MAX);
+    cumulative.set_progress_needed_to_wake(i64::MAX);
     for reached in 0..100 {
         added.iter().filter(|(target, _)| *target == reached + 3).for_each(|(_, waiter)| waiters.remove(waiter));
         waiters.wake(reached);
-        assert!(waiters.is_in_order());
+        assert!(waiters.is_sorted_and_consistent());
     }
     let (woken, removed): (Vec<_>, Vec<_>) = added.iter().partition(|(target, _)| *target < 3);
     assert!(woken.iter().all(|(_, waiter)| is_woken(waiter)));
     assert!(removed.iter().all(|(_, waiter)| !is_woken(waiter)));
     waiters.remove(&cumulative);
-    assert!(waiters.count() == 0 && Waiters::are_idle([&waiters; 2]));
+    assert!(waiters.count() == 0 && Waiters::are_both_empty([&waiters; 2]));
 }

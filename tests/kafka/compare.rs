@@ -81,15 +81,15 @@ pub(crate) fn read_partition(
 ) -> Result<Vec<Row>, Error> {
     let name = partition.name();
     let options = FetchOptions::new().isolation_level(level).max_bytes(max_bytes);
-    let mut read = Vec::new();
+    let mut rows_read = Vec::new();
     while offset < partition.high_watermark()? {
         let records = partition.fetch(offset, &options)?.decode(true)?;
         assert_eq!(records.iter().count(), records.len());
         assert!(offset < records.next_offset(), "{name} at {offset}");
-        read.extend(records.iter().map(|record| (record.offset(), row_of(name, record))));
+        rows_read.extend(records.iter().map(|record| (record.offset(), row_of(name, record))));
         offset = records.next_offset();
     }
-    Ok(read)
+    Ok(rows_read)
 }
 
 /// Compares every partition in the listings in `dir`. Returns the number of records compared.

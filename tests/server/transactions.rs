@@ -135,7 +135,7 @@ fn transactional_records_and_offsets_stay_unstable_until_end_txn_in_every_api_ve
         assert_eq!(writer.send(version.into()), Code::None, "a duplicate batch should be accepted");
         assert_eq!(stable_offsets(&mut wire).0, 2 * i64::from(version));
         assert_eq!(
-            [true, false].map(|stable_offsets| committed(&mut wire, stable_offsets)),
+            [true, false].map(|require_stable| committed(&mut wire, require_stable)),
             [(Code::UnstableOffsetCommit, -1), (Code::None, offset)]
         );
         assert_eq!(

@@ -22,7 +22,7 @@ const RECORD_BYTES: usize = 1 << 10;
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Duration of each measurement of individually synced writes.
-const DURABLE_RUN_TIME: Duration = Duration::from_secs(2);
+const SYNCED_WRITES_BENCH_DURATION: Duration = Duration::from_secs(2);
 
 /// Benchmark a disk with 1 KiB records, and compare the result with a plain file
 #[derive(Args, Debug)]
@@ -31,16 +31,16 @@ pub(crate) struct Bench {
     #[arg(value_name = "DIRECTORY")]
     place: Option<PathBuf>,
     /// The amount of data to write and read
-    #[arg(long, value_parser = units::bytes, default_value = "512MiB")]
+    #[arg(long, value_parser = units::parse_byte_size, default_value = "512MiB")]
     size: u64,
 }
 
 /// One row of the benchmark's result.
 struct Measurement {
-    what: &'static str,
+    workload_name: &'static str,
     unit: &'static str,
-    thalweg: f64,
-    plain: f64,
+    thalweg_rate: f64,
+    plain_file_rate: f64,
 }
 
 impl Bench {
@@ -51,11 +51,15 @@ impl Bench {
         let dir = tempfile::Builder::new().prefix("thalweg-bench-").tempdir_in(directory).map_err(to_failure)?;
         let stop = StopSignal::on_signals()?;
         let count = (self.size / RECORD_BYTES as u64).max(1);
-        let measured = [append(dir.path(), count, &stop)?, read(dir.path(), &stop)?, durable(dir.path(), &stop)?];
+        let measured = [
+            measure_append_throughput(dir.path(), count, &stop)?,
+            measure_read_throughput(dir.path(), &stop)?,
+            measure_synced_write_rate(dir.path(), &stop)?,
+        ];
         dir.close()?;
         let mut out = io::stdout().lock();
         let mut table = Table::new(&["", "THALWEG", "PLAIN FILE", "OF IT"]);
-        for Measurement { what, unit, thalweg, plain } in measured {
+        for Measurement { workload_name: what, unit, thalweg_rate: thalweg, plain_file_rate: plain } in measured {
             if common.json {
                 writeln!(out, "{}", json!({"what": what, "unit": unit, "thalweg": thalweg, "plain_file": plain}))?;
             }
@@ -63,7 +67,7 @@ impl Bench {
                 "GB/s" => format!("{number:.2} {unit}"),
                 _ => format!("{number:.0} {unit}"),
             });
-            table.row([what.to_owned(), ours, plain_text, format!("{:.0} %", thalweg / plain * 100.0)]);
+            table.add_row([what.to_owned(), ours, plain_text, format!("{:.0} %", thalweg / plain * 100.0)]);
         }
         if !common.json {
             table.print(&mut out)?;
@@ -80,7 +84,7 @@ fn gigabytes_per_second(bytes: u64, started: Instant) -> f64 {
     bytes as f64 / started.elapsed().as_secs_f64() / 1e9
 }
 
-fn append(dir: &Path, count: u64, stop: &StopSignal) -> Result<Measurement> {
+fn measure_append_throughput(dir: &Path, count: u64, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     broker.create_topic("bench", 1, TopicConfig::new().durability(Durability::Os))?;
     let producer = broker.producer(ProducerConfig::new())?;
@@ -106,10 +110,10 @@ fn append(dir: &Path, count: u64, stop: &StopSignal) -> Result<Measurement> {
     }
     let plain = gigabytes_per_second(count * RECORD_BYTES as u64, started);
     file.sync_all()?; // so that write-back does not disturb later measurements
-    Ok(Measurement { what: "append, not synced", unit: "GB/s", thalweg, plain })
+    Ok(Measurement { workload_name: "append, not synced", unit: "GB/s", thalweg_rate: thalweg, plain_file_rate: plain })
 }
 
-fn read(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
+fn measure_read_throughput(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     let mut consumer = broker.consumer(ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest))?;
     consumer.assign(&[TopicPartition::new("bench", 0)])?;
@@ -129,16 +133,21 @@ fn read(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
     let (mut file, mut chunk) = (File::open(dir.join("plain"))?, vec![0; CHUNK_BYTES]);
     let (mut bytes, started) = (0, Instant::now());
     loop {
-        let read = file.read(&mut chunk)?;
-        if read == 0 {
+        let bytes_read = file.read(&mut chunk)?;
+        if bytes_read == 0 {
             break;
         }
-        bytes += read as u64;
+        bytes += bytes_read as u64;
     }
-    Ok(Measurement { what: "read from the cache", unit: "GB/s", thalweg, plain: gigabytes_per_second(bytes, started) })
+    Ok(Measurement {
+        workload_name: "read from the cache",
+        unit: "GB/s",
+        thalweg_rate: thalweg,
+        plain_file_rate: gigabytes_per_second(bytes, started),
+    })
 }
 
-fn durable(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
+fn measure_synced_write_rate(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
     let broker = Broker::open(dir.join("data"))?;
     broker.create_topic("durable", 1, TopicConfig::new())?;
     let producer = broker.producer(ProducerConfig::new())?;
@@ -156,16 +165,21 @@ fn durable(dir: &Path, stop: &StopSignal) -> Result<Measurement> {
         file.write_all(&value)?;
         Ok(file.sync_data()?)
     })?;
-    Ok(Measurement { what: "durable, one by one", unit: "a second", thalweg, plain })
+    Ok(Measurement {
+        workload_name: "durable, one by one",
+        unit: "a second",
+        thalweg_rate: thalweg,
+        plain_file_rate: plain,
+    })
 }
 
-/// Calls `once` repeatedly and returns the number of calls per second.
-fn calls_per_second(stop: &StopSignal, mut once: impl FnMut() -> Result<()>) -> Result<f64> {
-    once()?; // warm up: the first call creates files
+/// Calls `operation` repeatedly and returns the number of calls per second.
+fn calls_per_second(stop: &StopSignal, mut operation: impl FnMut() -> Result<()>) -> Result<f64> {
+    operation()?; // warm up: the first call creates files
     let (mut count, started) = (0_u32, Instant::now());
-    while started.elapsed() < DURABLE_RUN_TIME {
+    while started.elapsed() < SYNCED_WRITES_BENCH_DURATION {
         check_not_interrupted(stop)?;
-        once()?;
+        operation()?;
         count += 1;
     }
     Ok(f64::from(count) / started.elapsed().as_secs_f64())

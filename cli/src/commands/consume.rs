@@ -18,7 +18,7 @@ use crate::stop::StopSignal;
 use crate::units;
 
 /// How long `--follow` sleeps when no partition has new records.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(50);
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum bytes per fetch.
 const MAX_FETCH_BYTES: usize = 8 << 20;
@@ -111,7 +111,7 @@ impl StartPosition {
         }
     }
 
-    fn offset(self, partition: &Partition) -> Result<Offset> {
+    fn resolve_offset(self, partition: &Partition) -> Result<Offset> {
         let (start, end) = (partition.log_start()?, partition.high_watermark()?);
         Ok(match self {
             StartPosition::Beginning => start,
@@ -128,37 +128,39 @@ impl StartPosition {
 /// Prints and counts the records that match the filters.
 struct RecordPrinter<'a> {
     format: RecordFormat,
-    key: Option<&'a [u8]>,
-    grep: Option<&'a [u8]>,
-    only_counts: bool,
-    remaining: u64,
+    key_filter: Option<&'a [u8]>,
+    grep_pattern: Option<&'a [u8]>,
+    count_only: bool,
+    remaining_records: u64,
     count: u64,
     out: BufWriter<io::StdoutLock<'static>>,
 }
 
 impl RecordPrinter<'_> {
     /// Prints and counts the record if it matches. Returns `false` once the record limit is reached.
-    fn process(&mut self, partition: &TopicPartition, record: &Record<'_>) -> io::Result<bool> {
-        if self.remaining == 0 {
+    fn print_if_matching(&mut self, partition: &TopicPartition, record: &Record<'_>) -> io::Result<bool> {
+        if self.remaining_records == 0 {
             return Ok(false);
         }
         let has = |part: &[u8]| {
             let value = record.value().unwrap_or_default();
             part.is_empty() || value.windows(part.len()).any(|found| found == part)
         };
-        if self.key.is_some_and(|key| record.key() != Some(key)) || self.grep.is_some_and(|part| !has(part)) {
+        if self.key_filter.is_some_and(|key| record.key() != Some(key))
+            || self.grep_pattern.is_some_and(|part| !has(part))
+        {
             return Ok(true);
         }
         self.count += 1;
-        self.remaining -= 1;
-        if !self.only_counts {
+        self.remaining_records -= 1;
+        if !self.count_only {
             self.format.print(&mut self.out, partition, record)?;
         }
-        Ok(self.remaining != 0)
+        Ok(self.remaining_records != 0)
     }
 }
 
-fn unknown_property(property: &str) -> CommandError {
+fn unknown_property_error(property: &str) -> CommandError {
     let known = "print.key, print.timestamp, print.offset, print.partition, print.headers and key.separator";
     CommandError::Usage(format!("unknown --property {property}: the supported properties are {known}"))
 }
@@ -176,10 +178,10 @@ impl Consume {
                     let column = column.or((name == "print.timestamp").then_some(Column::Time));
                     columns.extend(column.filter(|column| !columns.contains(column)));
                     if column.is_none() && name != "print.value" {
-                        return Err(unknown_property(property));
+                        return Err(unknown_property_error(property));
                     }
                 }
-                _ => return Err(unknown_property(property)),
+                _ => return Err(unknown_property_error(property)),
             }
         }
         let format = if common.json { Format::Json } else { self.format };
@@ -188,12 +190,12 @@ impl Consume {
                 format,
                 columns,
                 separator: separator.to_owned(),
-                escape: io::stdout().is_terminal(),
+                escape_control_chars: io::stdout().is_terminal(),
             },
-            key: self.key.as_deref().map(str::as_bytes),
-            grep: self.grep.as_deref().map(str::as_bytes),
-            only_counts: self.count,
-            remaining: self.count_max.unwrap_or(u64::MAX),
+            key_filter: self.key.as_deref().map(str::as_bytes),
+            grep_pattern: self.grep.as_deref().map(str::as_bytes),
+            count_only: self.count,
+            remaining_records: self.count_max.unwrap_or(u64::MAX),
             count: 0,
             out: BufWriter::with_capacity(1 << 20, io::stdout().lock()),
         };
@@ -202,7 +204,7 @@ impl Consume {
         }
         match &self.group {
             Some(group) => self.read_as_group_member(common, group, &mut printer, &stop)?,
-            None => self.read(&common.open_read_only()?, &mut printer, &stop)?,
+            None => self.read_without_group(&common.open_read_only()?, &mut printer, &stop)?,
         }
         if self.count {
             writeln!(printer.out, "{}", printer.count)?;
@@ -211,24 +213,29 @@ impl Consume {
         Ok(())
     }
 
-    fn names(&self) -> impl Iterator<Item = &String> {
+    fn topic_names(&self) -> impl Iterator<Item = &String> {
         self.topics.iter().chain(&self.topic_flag)
     }
 
-    fn start(&self) -> StartPosition {
+    fn start_position(&self) -> StartPosition {
         let default = if self.follow && !self.from_beginning { StartPosition::End } else { StartPosition::Beginning };
         self.from.unwrap_or(default)
     }
 
     /// Reads each partition to its end in turn. With `--follow`, it then keeps polling for new records.
-    fn read(&self, broker: &ReadOnlyBroker, printer: &mut RecordPrinter<'_>, stop: &StopSignal) -> Result<()> {
+    fn read_without_group(
+        &self,
+        broker: &ReadOnlyBroker,
+        printer: &mut RecordPrinter<'_>,
+        stop: &StopSignal,
+    ) -> Result<()> {
         let mut positions: Vec<(Arc<Partition>, Offset)> = Vec::new();
-        for name in self.names() {
+        for name in self.topic_names() {
             let count = broker.topic(name)?.partitions();
             for number in 0..count {
                 if self.partition.is_none_or(|selected| selected == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
-                    let offset = self.start().offset(&partition)?;
+                    let offset = self.start_position().resolve_offset(&partition)?;
                     // Fail if corruption hides the true end of the log, because the start offset could then be wrong or
                     // never reached.
                     if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
@@ -263,7 +270,7 @@ impl Consume {
                     let mut batches = fetched.batches(true);
                     while let Some(records) = batches.next_batch()? {
                         for record in records {
-                            if !printer.process(fetched.partition(), &record)? {
+                            if !printer.print_if_matching(fetched.partition(), &record)? {
                                 return Ok(());
                             }
                         }
@@ -283,7 +290,7 @@ impl Consume {
             }
             if !found_some {
                 printer.out.flush()?;
-                std::thread::sleep(FOLLOW_INTERVAL);
+                std::thread::sleep(FOLLOW_POLL_INTERVAL);
             }
         }
     }
@@ -306,12 +313,12 @@ impl Consume {
         }
         let broker = common.open_existing()?;
         let mut consumer = broker.consumer(config)?;
-        let names: Vec<_> = self.names().map(String::as_str).collect();
+        let names: Vec<_> = self.topic_names().map(String::as_str).collect();
         for name in &names {
             broker.topic(name)?;
         }
         consumer.subscribe(&names)?;
-        let mut wants_more = 0 < printer.remaining;
+        let mut wants_more = 0 < printer.remaining_records;
         while wants_more && !stop.is_requested() {
             let records = consumer.poll(END_OF_LOG_TIMEOUT)?;
             if records.is_empty() && !self.follow {
@@ -325,7 +332,7 @@ impl Consume {
                         break;
                     }
                     end = Some(record.offset() + 1);
-                    wants_more = printer.process(partition, &record)?;
+                    wants_more = printer.print_if_matching(partition, &record)?;
                 }
                 ends.extend(end.map(|end| (partition.clone(), OffsetAndMetadata::from(end))));
             }

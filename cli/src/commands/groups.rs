@@ -101,28 +101,28 @@ impl Groups {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = io::stdout().lock();
         match self.command.as_ref().unwrap_or(&GroupsCommand::List) {
-            GroupsCommand::List => list(common, &mut out),
-            GroupsCommand::Describe(name) => describe(common, name.get(), &mut out),
+            GroupsCommand::List => list_groups(common, &mut out),
+            GroupsCommand::Describe(name) => describe_group(common, name.get(), &mut out),
             GroupsCommand::ResetOffsets { name, topic, to, execute } => {
-                let reset = if *execute {
+                let new_offsets = if *execute {
                     let broker = common.open_existing()?;
-                    let reset = reset(&broker, name.get(), topic.as_deref(), *to);
+                    let new_offsets = reset_offsets(&broker, name.get(), topic.as_deref(), *to);
                     broker.close()?;
-                    reset
+                    new_offsets
                 } else {
                     preview_reset(&common.open_read_only()?, name.get(), topic.as_deref(), *to)
                 };
                 if common.json {
-                    for (partition, offset) in reset? {
+                    for (partition, offset) in new_offsets? {
                         let (topic, number) = (partition.topic(), partition.partition());
                         writeln!(out, "{}", json!({"topic": topic, "partition": number, "new_offset": offset}))?;
                     }
                     return Ok(());
                 }
                 let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET"]);
-                for (partition, offset) in reset? {
+                for (partition, offset) in new_offsets? {
                     let (topic, number) = (partition.topic().to_owned(), partition.partition().to_string());
-                    table.row([topic, number, offset.to_string()]);
+                    table.add_row([topic, number, offset.to_string()]);
                 }
                 table.print(&mut out)?;
                 if !execute {
@@ -153,12 +153,17 @@ impl Groups {
     }
 }
 
-fn reset(broker: &Broker, group: &str, topic: Option<&str>, to: OffsetReset) -> Result<Vec<(TopicPartition, Offset)>> {
+fn reset_offsets(
+    broker: &Broker,
+    group: &str,
+    topic: Option<&str>,
+    to: OffsetReset,
+) -> Result<Vec<(TopicPartition, Offset)>> {
     let partitions = match topic {
-        Some(topic) => partitions(topic, broker.topic(topic)?.partitions()),
+        Some(topic) => topic_partitions(topic, broker.topic(topic)?.partitions()),
         None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
     };
-    check_not_empty(group, &partitions)?;
+    check_has_partitions(group, &partitions)?;
     Ok(broker.reset_group_offsets(group, &partitions, to)?)
 }
 
@@ -169,35 +174,35 @@ fn preview_reset(
     to: OffsetReset,
 ) -> Result<Vec<(TopicPartition, Offset)>> {
     let partitions = match topic {
-        Some(topic) => partitions(topic, broker.topic(topic)?.partitions()),
+        Some(topic) => topic_partitions(topic, broker.topic(topic)?.partitions()),
         None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
     };
-    check_not_empty(group, &partitions)?;
+    check_has_partitions(group, &partitions)?;
     for partition in &partitions {
         broker.partition(partition)?.check_end()?;
     }
     Ok(broker.plan_group_offsets(group, &partitions, to)?)
 }
 
-fn partitions(topic: &str, count: i32) -> Vec<TopicPartition> {
+fn topic_partitions(topic: &str, count: i32) -> Vec<TopicPartition> {
     (0..count).map(|number| TopicPartition::new(topic, number)).collect()
 }
 
-fn check_not_empty(group: &str, partitions: &[TopicPartition]) -> Result<()> {
+fn check_has_partitions(group: &str, partitions: &[TopicPartition]) -> Result<()> {
     if partitions.is_empty() {
         return failed(format!("group {group} has no committed offsets: name a topic with --topic"));
     }
     Ok(())
 }
 
-fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+fn list_groups(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     let mut table = Table::new(&["GROUP", "KIND", "STATE"]);
     for group in common.open_read_only()?.groups()? {
         let (kind, state) = (group.protocol_type, group.state.to_string());
         if common.json {
             writeln!(out, "{}", json!({"group": group.group, "kind": kind, "state": state}))?;
         }
-        table.row([group.group, kind, state]);
+        table.add_row([group.group, kind, state]);
     }
     if !common.json {
         table.print(out)?;
@@ -205,7 +210,7 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
+fn describe_group(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
     let broker = common.open_read_only()?;
     let group: GroupDescription = broker.group(name)?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]);
@@ -218,7 +223,7 @@ fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<(
             writeln!(out, "{line}")?;
         }
         let shown = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
-        table.row([topic.to_owned(), number.to_string(), shown(committed), shown(offset.end), shown(offset.lag())]);
+        table.add_row([topic.to_owned(), number.to_string(), shown(committed), shown(offset.end), shown(offset.lag())]);
     }
     if !common.json {
         table.print(out)?;

@@ -67,7 +67,7 @@ enum LogCommand {
 
 /// Returns whether the directory could not be locked, because an application has it open or because this user cannot
 /// write to it.
-fn is_in_use(error: &thalweg::Error) -> bool {
+fn is_directory_in_use_error(error: &thalweg::Error) -> bool {
     let system = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
         || system.is_some_and(|error| {
@@ -82,7 +82,7 @@ impl Log {
             LogCommand::Dump { file, records } => dump(file, &DumpOptions::new().records(*records), &mut out)?,
             LogCommand::Verify => {
                 let found = match verify(&common.dir) {
-                    Err(error) if is_in_use(&error) => verify_live(&common.dir)?,
+                    Err(error) if is_directory_in_use_error(&error) => verify_live(&common.dir)?,
                     found => found?,
                 };
                 if common.json {

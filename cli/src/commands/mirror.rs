@@ -15,7 +15,7 @@ use crate::stop::StopSignal;
 use crate::units::{self, pluralize};
 
 /// Interval at which signals are checked and the progress line is updated.
-const TICK_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -58,7 +58,7 @@ pub(crate) struct Mirror {
     #[arg(short = 'X', long, value_name = "KEY=VALUE")]
     property: Vec<String>,
     /// How long --once keeps retrying without progress before it fails
-    #[arg(long, value_parser = units::millis, default_value = "30s", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_duration_millis, default_value = "30s", value_name = "TIME")]
     patience: i64,
 }
 
@@ -78,15 +78,19 @@ impl Mirror {
             config = config.id(id);
         }
         for property in &self.property {
-            let (key, value) = properties::split(property)?;
+            let (key, value) = properties::split_key_value(property)?;
             config = config.property(key, value);
         }
         let stop = StopSignal::on_signals()?;
         let broker = if self.from.is_some() { common.open_or_create()? } else { common.open_existing()? };
-        let before = DirectorySnapshot::of(&broker);
+        let before = DirectorySnapshot::capture(&broker);
         let mirror = broker.mirror(config)?;
-        let mut notices = RetentionNotices { broker: &broker, before: Some(&before), blocking_groups: Vec::new() };
-        let mut outcome = self.watch(&mirror, &stop, &mut notices).map_err(CommandError::from);
+        let mut notices = RetentionChangeReporter {
+            broker: &broker,
+            snapshot_before_mirroring: Some(&before),
+            groups_blocking_deletion: Vec::new(),
+        };
+        let mut outcome = self.run_with_progress(&mirror, &stop, &mut notices).map_err(CommandError::from);
         let stats = mirror.stats();
         drop(mirror);
         if outcome.is_ok() && stats.topics == 0 && !stop.is_requested() {
@@ -97,13 +101,13 @@ impl Mirror {
             outcome = failed("interrupted");
         }
         if self.once && self.to.is_some() && stats.topics == 0 {
-            before.restore(&broker)?;
-            outcome = outcome.map_err(|failure| failure.with_suffix("; local topics and groups are unchanged"));
+            before.restore_retention_and_delete_group(&broker)?;
+            outcome = outcome.map_err(|failure| failure.append_to_message("; local topics and groups are unchanged"));
         } else {
             notices.report(&stats);
         }
         broker.close()?;
-        self.summarize(&stats, is_done);
+        self.print_summary(&stats, is_done);
         let printed = if common.json { print_json(&stats) } else { Ok(()) };
         outcome?;
         if self.once && 0 < stats.records_dead_lettered() {
@@ -113,15 +117,15 @@ impl Mirror {
     }
 
     /// Runs the mirror on a second thread, while this one shows its progress and handles signals.
-    fn watch(
+    fn run_with_progress(
         &self,
         mirror: &LibraryMirror,
         stop: &StopSignal,
-        notices: &mut RetentionNotices<'_>,
+        notices: &mut RetentionChangeReporter<'_>,
     ) -> thalweg::Result<()> {
         std::thread::scope(|scope| {
             let running = scope.spawn(|| if self.once { mirror.run_once() } else { mirror.run() });
-            let (progress, mut last_reported) = (progress(), None);
+            let (progress, mut last_reported) = (new_progress_bar(), None);
             while !running.is_finished() {
                 if stop.is_requested() {
                     mirror.stop();
@@ -130,7 +134,7 @@ impl Mirror {
                 let failure = stats.failure.as_ref().map(ToString::to_string);
                 // Tell the user about changed retention settings only once the change is final, that is, once this
                 // command will no longer restore the old settings.
-                if (0 < stats.topics || failure.is_some() && !self.once) && notices.has_unreported(&stats) {
+                if (0 < stats.topics || failure.is_some() && !self.once) && notices.has_unreported_changes(&stats) {
                     progress.suspend(|| notices.report(&stats));
                 }
                 // An error that ends a `--once` run is printed at the end, not here.
@@ -141,7 +145,7 @@ impl Mirror {
                 }
                 progress.set_message(self.progress_message(mirror));
                 progress.tick();
-                std::thread::sleep(TICK_INTERVAL);
+                std::thread::sleep(PROGRESS_UPDATE_INTERVAL);
             }
             progress.finish_and_clear();
             running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -150,7 +154,7 @@ impl Mirror {
 
     /// Prints the run's totals. Rejected and lost records are reported after a failure too, because the next run does
     /// not know of them.
-    fn summarize(&self, stats: &MirrorStats, is_done: bool) {
+    fn print_summary(&self, stats: &MirrorStats, is_done: bool) {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
             eprintln!("{done} {}", pluralize(stats.records_mirrored(), "record"));
@@ -205,7 +209,7 @@ struct DirectorySnapshot {
 }
 
 impl DirectorySnapshot {
-    fn of(broker: &Broker) -> Self {
+    fn capture(broker: &Broker) -> Self {
         DirectorySnapshot {
             topics: broker.topics(),
             groups: broker.groups().into_iter().map(|listing| listing.group).collect(),
@@ -213,7 +217,7 @@ impl DirectorySnapshot {
     }
 
     /// Returns the topics whose settings have changed, each with a description of the changes.
-    fn changed(&self, broker: &Broker) -> Vec<(&TopicDescription, String)> {
+    fn topics_with_changed_settings(&self, broker: &Broker) -> Vec<(&TopicDescription, String)> {
         let changes = |topic: &TopicDescription| {
             let now = broker.topic(topic.name()).ok()?.config().to_properties();
             let changes = topic.config().to_properties().into_iter().filter_map(|(key, old)| {
@@ -227,8 +231,8 @@ impl DirectorySnapshot {
 
     /// Restores the retention settings and deletes the mirror's group, so that a run with a wrong address has no
     /// lasting effect.
-    fn restore(&self, broker: &Broker) -> Result<()> {
-        for (topic, _) in self.changed(broker) {
+    fn restore_retention_and_delete_group(&self, broker: &Broker) -> Result<()> {
+        for (topic, _) in self.topics_with_changed_settings(broker) {
             broker.alter_topic(topic.name(), topic.config().clone())?;
         }
         for listing in broker.groups().iter().filter(|listing| !self.groups.contains(&listing.group)) {
@@ -239,34 +243,39 @@ impl DirectorySnapshot {
 }
 
 /// Prints each retention change and each group that blocks deletion, once.
-struct RetentionNotices<'a> {
+struct RetentionChangeReporter<'a> {
     broker: &'a Broker,
     /// `None` once the changed settings have been reported.
-    before: Option<&'a DirectorySnapshot>,
-    blocking_groups: Vec<String>,
+    snapshot_before_mirroring: Option<&'a DirectorySnapshot>,
+    groups_blocking_deletion: Vec<String>,
 }
 
-impl RetentionNotices<'_> {
-    fn has_unreported(&self, stats: &MirrorStats) -> bool {
-        self.before.is_some() || self.blocking_groups != stats.blocking_groups()
+impl RetentionChangeReporter<'_> {
+    fn has_unreported_changes(&self, stats: &MirrorStats) -> bool {
+        self.snapshot_before_mirroring.is_some() || self.groups_blocking_deletion != stats.blocking_groups()
     }
 
     fn report(&mut self, stats: &MirrorStats) {
-        for (topic, changes) in self.before.take().map(|before| before.changed(self.broker)).unwrap_or_default() {
+        for (topic, changes) in self
+            .snapshot_before_mirroring
+            .take()
+            .map(|snapshot_before_mirroring| snapshot_before_mirroring.topics_with_changed_settings(self.broker))
+            .unwrap_or_default()
+        {
             eprintln!(
                 "changed the settings of topic {} ({changes}), so that its records are retained until they are \
                  replicated",
                 topic.name()
             );
         }
-        for group in stats.blocking_groups().iter().filter(|group| !self.blocking_groups.contains(group)) {
+        for group in stats.blocking_groups().iter().filter(|group| !self.groups_blocking_deletion.contains(group)) {
             let group = group.escape_debug();
             eprintln!(
                 "replicated records are retained locally until group {group} has read them; if that group is no \
                  longer used, remove it with `thalweg groups delete`"
             );
         }
-        self.blocking_groups = stats.blocking_groups().to_vec();
+        self.groups_blocking_deletion = stats.blocking_groups().to_vec();
     }
 }
 
@@ -283,7 +292,7 @@ fn print_json(stats: &MirrorStats) -> io::Result<()> {
     writeln!(io::stdout(), "{object}")
 }
 
-fn progress() -> ProgressBar {
+fn new_progress_bar() -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

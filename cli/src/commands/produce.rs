@@ -55,7 +55,7 @@ pub(crate) struct Produce {
 
 impl Produce {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let template = self.template()?;
+        let template = self.record_template()?;
         let mut config = producer_config();
         if let Some(name) = &self.compression {
             let codec = Compression::from_name(&name.to_ascii_lowercase());
@@ -75,7 +75,7 @@ impl Produce {
         Ok(())
     }
 
-    fn template(&self) -> Result<RecordTemplate<'_>> {
+    fn record_template(&self) -> Result<RecordTemplate<'_>> {
         let property = |key: &str| {
             let found = self.property.iter().filter_map(|pair| pair.split_once('=')).find(|(name, _)| *name == key);
             found.map(|(_, value)| value)

@@ -11,17 +11,17 @@ use thalweg::{Broker, ErrorKind, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
-use crate::record_format::{Column, Format, RecordFormat, put_bytes};
+use crate::record_format::{Column, Format, RecordFormat, insert_as_text_or_base64};
 use crate::sending::{LineSender, RecordTemplate, producer_config};
 use crate::stop::StopSignal;
 use crate::table::Table;
 use crate::units::{self, pluralize};
 
 /// Maximum number of characters of a job that a table shows.
-const MAX_SHOWN_CHARS: usize = 60;
+const MAX_JOB_PREVIEW_CHARS: usize = 60;
 
 /// Number of dead letters that are loaded into memory at a time.
-const LETTERS_PER_PAGE: usize = 1000;
+const DEAD_LETTERS_PER_PAGE: usize = 1000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,7 +60,7 @@ enum QueueCommand {
         #[arg(short, long, value_name = "FILE")]
         file: Vec<PathBuf>,
         /// How long to delay the jobs before workers receive them, such as 10m
-        #[arg(long, value_parser = units::millis, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
+        #[arg(long, value_parser = units::parse_duration_millis, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
         delay: Option<i64>,
     },
     /// Print the dead-lettered jobs and the reason for each
@@ -84,15 +84,15 @@ impl Queue {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = BufWriter::new(io::stdout().lock());
         match self.command.as_ref().unwrap_or(&QueueCommand::List) {
-            QueueCommand::List => list(common, &mut out)?,
-            QueueCommand::Peek { queue, count, format } => peek(common, queue, *count, *format, &mut out)?,
+            QueueCommand::List => list_queues(common, &mut out)?,
+            QueueCommand::Peek { queue, count, format } => peek_jobs(common, queue, *count, *format, &mut out)?,
             QueueCommand::Push { queue, jobs, file, delay } => {
                 let broker = common.open_or_create()?;
-                let pushed = push(&broker, queue, jobs, file, *delay);
+                let pushed = push_jobs(&broker, queue, jobs, file, *delay);
                 broker.close()?;
                 eprintln!("added {} to {queue}", pluralize(pushed?, "job"));
             }
-            QueueCommand::DeadLetters { queue } => dead_letters(common, queue, &mut out)?,
+            QueueCommand::DeadLetters { queue } => print_dead_letters(common, queue, &mut out)?,
             QueueCommand::Redrive { queue, reason, to, execute } => {
                 let is_chosen = |letter: &DeadLetter| reason.as_ref().is_none_or(|text| letter.message.contains(text));
                 if !execute {
@@ -119,7 +119,7 @@ impl Queue {
     }
 }
 
-fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+fn list_queues(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     let broker = common.open_read_only()?;
     let mut table = Table::new(&["QUEUE", "TOPIC", "TO DO", "IN HAND", "WAITING", "OLDEST"]);
     for group in broker.describe_share_groups()? {
@@ -137,7 +137,7 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
             let backlog = backlog.map_or("-".to_owned(), |backlog| backlog.to_string());
             let (in_hand, waiting) = (share.in_hand.to_string(), share.waiting.to_string());
             let oldest = share.oldest.map_or(String::new(), units::time_text);
-            table.row([queue.clone(), topic.to_owned(), backlog, in_hand, waiting, oldest]);
+            table.add_row([queue.clone(), topic.to_owned(), backlog, in_hand, waiting, oldest]);
         }
     }
     if !common.json {
@@ -146,11 +146,11 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn peek(common: &GlobalOptions, queue: &str, count: usize, format: Format, out: &mut dyn Write) -> Result<()> {
+fn peek_jobs(common: &GlobalOptions, queue: &str, count: usize, format: Format, out: &mut dyn Write) -> Result<()> {
     let broker = common.open_read_only()?;
     let format = if common.json { Format::Json } else { format };
     let (columns, separator) = (vec![Column::Offset, Column::Time], "\t".to_owned());
-    let format = RecordFormat { format, columns, separator, escape: io::stdout().is_terminal() };
+    let format = RecordFormat { format, columns, separator, escape_control_chars: io::stdout().is_terminal() };
     format.print_header(out)?;
     let mut left = count;
     for share in broker.share_group(queue)?.partitions {
@@ -164,7 +164,7 @@ fn peek(common: &GlobalOptions, queue: &str, count: usize, format: Format, out: 
     Ok(())
 }
 
-fn push(broker: &Broker, name: &str, jobs: &[String], files: &[PathBuf], delay: Option<i64>) -> Result<u64> {
+fn push_jobs(broker: &Broker, name: &str, jobs: &[String], files: &[PathBuf], delay: Option<i64>) -> Result<u64> {
     let queue = broker.queue(name)?;
     if let Some(delay) = delay {
         let delay = u64::try_from(delay).map_err(|_| CommandError::Usage("--delay must not be negative".to_owned()))?;
@@ -190,7 +190,7 @@ fn for_each_dead_letter(
     mut visit: impl FnMut(&DeadLetter) -> Result<()>,
 ) -> Result<()> {
     let broker = common.open_read_only()?;
-    let mut letters = broker.dead_letters_page(queue, None, LETTERS_PER_PAGE)?;
+    let mut letters = broker.dead_letters_page(queue, None, DEAD_LETTERS_PER_PAGE)?;
     let is_unknown = |error: &thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
     let is_mirror = queue == "mirror"; // has dead letters, but is not a share group
     if letters.is_empty() && !is_mirror && broker.share_group(queue).is_err_and(|error| is_unknown(&error)) {
@@ -198,14 +198,14 @@ fn for_each_dead_letter(
     }
     loop {
         letters.iter().try_for_each(&mut visit)?;
-        if letters.len() < LETTERS_PER_PAGE {
+        if letters.len() < DEAD_LETTERS_PER_PAGE {
             return Ok(());
         }
-        letters = broker.dead_letters_page(queue, letters.last(), LETTERS_PER_PAGE)?;
+        letters = broker.dead_letters_page(queue, letters.last(), DEAD_LETTERS_PER_PAGE)?;
     }
 }
 
-fn dead_letters(common: &GlobalOptions, queue: &str, out: &mut dyn Write) -> Result<()> {
+fn print_dead_letters(common: &GlobalOptions, queue: &str, out: &mut dyn Write) -> Result<()> {
     let mut table = Table::new(&["OFFSET", "TRIES", "GIVEN UP", "REASON", "JOB"]);
     for_each_dead_letter(common, queue, |letter| {
         let value = letter.letter.value.as_deref().unwrap_or_default();
@@ -215,17 +215,17 @@ fn dead_letters(common: &GlobalOptions, queue: &str, out: &mut dyn Write) -> Res
                 "offset": letter.offset, "tries": letter.delivery_count, "given_up": letter.letter.timestamp,
                 "reason": letter.message});
             if let Some(line) = line.as_object_mut() {
-                put_bytes(line, "value", Some(value));
+                insert_as_text_or_base64(line, "value", Some(value));
             }
             return Ok(writeln!(out, "{line}")?);
         }
-        let mut shown: String = String::from_utf8_lossy(value).chars().take(MAX_SHOWN_CHARS).collect();
-        if MAX_SHOWN_CHARS < value.len() {
+        let mut shown: String = String::from_utf8_lossy(value).chars().take(MAX_JOB_PREVIEW_CHARS).collect();
+        if MAX_JOB_PREVIEW_CHARS < value.len() {
             shown.push('…');
         }
         let (offset, tries) = (letter.offset.to_string(), letter.delivery_count.to_string());
         let time = units::time_text(letter.letter.timestamp);
-        table.row([offset, tries, time, letter.message.clone(), shown]);
+        table.add_row([offset, tries, time, letter.message.clone(), shown]);
         Ok(())
     })?;
     if !common.json {

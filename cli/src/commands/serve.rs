@@ -19,7 +19,7 @@ use crate::stop::StopSignal;
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Connect timeout of `--check` for each address.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTH_CHECK_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,7 +82,7 @@ impl Serve {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let log = tracing_subscriber::fmt().with_writer(io::stderr).with_target(false).log_internal_errors(false);
         log.with_ansi(false).with_max_level(self.log_level).init();
-        let (server_config, broker_config) = self.configs()?;
+        let (server_config, broker_config) = self.build_configs()?;
         let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
         let stop = StopSignal::on_signals()?;
         if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
@@ -92,9 +92,9 @@ impl Serve {
         let broker = Broker::open_with(temporary.as_ref().map_or(&*common.dir, |dir| dir.path()), broker_config)?;
         let server = Server::bind(&broker, server_config)?;
         if self.check {
-            server.advertised_addrs().iter().try_for_each(|address| check(address, common.json))?;
+            server.advertised_addrs().iter().try_for_each(|address| check_server_is_reachable(address, common.json))?;
         } else {
-            announce(&server, common.json)?;
+            print_listen_addresses(&server, common.json)?;
             while !stop.is_requested() {
                 std::thread::sleep(SIGNAL_CHECK_INTERVAL);
             }
@@ -104,7 +104,7 @@ impl Serve {
     }
 
     /// Builds the configurations. Flags override `-X`, which overrides the configuration file.
-    fn configs(&self) -> Result<(ServerConfig, BrokerConfig)> {
+    fn build_configs(&self) -> Result<(ServerConfig, BrokerConfig)> {
         let file = self.config.as_deref().map(properties::read).transpose()?.unwrap_or_default();
         let mut all = Vec::new();
         if self.temporary {
@@ -112,7 +112,7 @@ impl Serve {
         }
         all.extend(file.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         for property in &self.property {
-            all.push(properties::split(property)?);
+            all.push(properties::split_key_value(property)?);
         }
         let flags = [
             ("listeners", self.listen.as_deref()),
@@ -133,17 +133,21 @@ impl Serve {
         if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
             return failed(format!("{key} is not supported: remove it, and name the directory with -d"));
         }
-        Ok((ServerConfig::from_properties(server)?, BrokerConfig::from_properties(broker).map_err(with_hint)?))
+        Ok((
+            ServerConfig::from_properties(server)?,
+            BrokerConfig::from_properties(broker).map_err(with_misplaced_setting_hint)?,
+        ))
     }
 }
 
 /// Adds a hint to the error for a setting that was parsed as a broker setting but may have been meant for topics or the
 /// server.
-fn with_hint(error: thalweg::Error) -> CommandError {
+fn with_misplaced_setting_hint(error: thalweg::Error) -> CommandError {
     let text = error.to_string();
     match error.kind() {
-        _ if text.contains("TopicConfig") => CommandError::from(error)
-            .with_suffix("; to set a default for topics, add the prefix `topic.` to the key, as in topic.retention.ms"),
+        _ if text.contains("TopicConfig") => CommandError::from(error).append_to_message(
+            "; to set a default for topics, add the prefix `topic.` to the key, as in topic.retention.ms",
+        ),
         // The unknown key resembles no broker setting, so parse it as a server setting, whose error may suggest a
         // similar server key.
         ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
@@ -153,7 +157,7 @@ fn with_hint(error: thalweg::Error) -> CommandError {
     }
 }
 
-fn announce(server: &Server, as_json: bool) -> io::Result<()> {
+fn print_listen_addresses(server: &Server, as_json: bool) -> io::Result<()> {
     server.local_addrs().iter().zip(server.advertised_addrs()).try_for_each(|(local, advertised)| match as_json {
         true => {
             writeln!(io::stdout(), "{}", serde_json::json!({"listening": local.to_string(), "advertised": advertised}))
@@ -162,9 +166,9 @@ fn announce(server: &Server, as_json: bool) -> io::Result<()> {
     })
 }
 
-fn check(address: &str, as_json: bool) -> Result<()> {
+fn check_server_is_reachable(address: &str, as_json: bool) -> Result<()> {
     let connected = address.to_socket_addrs().and_then(|found| {
-        let tries = found.map(|address| TcpStream::connect_timeout(&address, CHECK_TIMEOUT));
+        let tries = found.map(|address| TcpStream::connect_timeout(&address, HEALTH_CHECK_CONNECT_TIMEOUT));
         tries.reduce(io::Result::or).unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()))
     });
     match connected {

@@ -29,7 +29,7 @@ impl Stats {
             }
             let of: Vec<_> = labels.iter().map(|(name, value)| format!("{name} {value}")).collect();
             let value = (value * 1000.0).round() / 1000.0;
-            table.row([sample.name, value.to_string(), of.join(", ")]);
+            table.add_row([sample.name, value.to_string(), of.join(", ")]);
         }
         if !common.json {
             table.print(&mut out)?;

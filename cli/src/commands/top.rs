@@ -19,12 +19,12 @@ const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Args, Debug)]
 pub(crate) struct Top {
     /// The refresh interval, such as 500ms
-    #[arg(long, value_parser = interval, default_value = "1s", value_name = "TIME")]
+    #[arg(long, value_parser = parse_interval, default_value = "1s", value_name = "TIME")]
     interval: Duration,
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
-    let millis = u64::try_from(crate::units::millis(text)?).unwrap_or(0);
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let millis = u64::try_from(crate::units::parse_duration_millis(text)?).unwrap_or(0);
     if millis < 100 { Err("the minimum interval is 100 ms".to_owned()) } else { Ok(Duration::from_millis(millis)) }
 }
 
@@ -41,19 +41,19 @@ impl Top {
             // Keep running: an application may be about to initialize the directory.
             Err(CommandError::Failed(text)) if common.dir.is_dir() => {
                 let mut view = TopView::new(common, MetricsSnapshot::default());
-                view.fail(text);
+                view.show_error(text);
                 view
             }
             Err(error) => return Err(error),
         };
         let stop = StopSignal::on_signals()?;
         let mut terminal = ratatui::try_init()?;
-        let outcome = self.watch(common, &mut view, &stop, &mut terminal);
+        let outcome = self.run_refresh_loop(common, &mut view, &stop, &mut terminal);
         ratatui::restore();
         outcome
     }
 
-    fn watch(
+    fn run_refresh_loop(
         &self,
         common: &GlobalOptions,
         view: &mut TopView,
@@ -67,7 +67,7 @@ impl Top {
             if next <= now {
                 match MetricsSnapshot::read(common) {
                     Ok(numbers) => view.update(numbers),
-                    Err(CommandError::Failed(text)) => view.fail(text),
+                    Err(CommandError::Failed(text)) => view.show_error(text),
                     Err(error) => return Err(error),
                 }
                 // Computing the metrics from the logs can be slow. Delay the next refresh so that refreshing takes at

@@ -106,7 +106,7 @@ impl TopicSettingsArgs {
             all.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
         for (key, value) in &mut all {
-            normalize_unit(key, value);
+            convert_value_to_base_unit(key, value);
         }
         Ok(all)
     }
@@ -114,18 +114,18 @@ impl TopicSettingsArgs {
 
 /// Converts a value such as `7d` or `64MiB` to the unit of its key. An unparsable value is left for the library to
 /// reject.
-fn normalize_unit(key: &str, value: &mut String) {
-    let read = if key.ends_with(".ms") {
-        units::millis(value).ok().map(|millis| millis.to_string())
+fn convert_value_to_base_unit(key: &str, value: &mut String) {
+    let converted = if key.ends_with(".ms") {
+        units::parse_duration_millis(value).ok().map(|millis| millis.to_string())
     } else if key.ends_with("bytes") {
-        units::bytes(value).ok().map(|bytes| bytes.to_string())
+        units::parse_byte_size(value).ok().map(|bytes| bytes.to_string())
     } else {
         None
     };
-    *value = read.unwrap_or_else(|| std::mem::take(value));
+    *value = converted.unwrap_or_else(|| std::mem::take(value));
 }
 
-fn config(properties: &[(String, String)]) -> Result<TopicConfig> {
+fn config_from_properties(properties: &[(String, String)]) -> Result<TopicConfig> {
     Ok(TopicConfig::from_properties(properties.iter().map(|(key, value)| (key.as_str(), value.as_str())))?)
 }
 
@@ -133,10 +133,10 @@ impl Topics {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = io::stdout().lock();
         match self.command.as_ref().unwrap_or(&TopicsCommand::List) {
-            TopicsCommand::List => list(common, &mut out),
-            TopicsCommand::Describe(name) => describe(common, name.get(), &mut out),
+            TopicsCommand::List => list_topics(common, &mut out),
+            TopicsCommand::Describe(name) => describe_topic(common, name.get(), &mut out),
             TopicsCommand::Create { name, partitions, if_not_exists, settings } => {
-                let config = config(&settings.read()?)?;
+                let config = config_from_properties(&settings.read()?)?;
                 let broker = common.open_or_create()?;
                 let created = broker.create_topic(name.get(), *partitions, config);
                 broker.close()?;
@@ -167,7 +167,7 @@ impl Topics {
                     let known = broker.topic(name.get())?.config().to_properties();
                     all.extend(known.into_iter().map(|(key, value)| (key.to_owned(), value)));
                     all.extend(changed);
-                    let config = config(&all)?;
+                    let config = config_from_properties(&all)?;
                     if let Some(partitions) = partitions {
                         broker.create_partitions(name.get(), *partitions)?;
                     }
@@ -197,34 +197,36 @@ struct TopicTotals {
     records: i64,
     bytes: u64,
     /// The error of the first partition whose end is hidden by corrupt data.
-    damage: Option<thalweg::Error>,
+    corruption_error: Option<thalweg::Error>,
 }
 
-fn partitions<'a>(
+fn open_partitions<'a>(
     broker: &'a ReadOnlyBroker,
     topic: &'a TopicDescription,
 ) -> impl Iterator<Item = thalweg::Result<std::sync::Arc<Partition>>> + 'a {
     (0..topic.partitions()).map(|number| broker.partition(&TopicPartition::new(topic.name(), number)))
 }
 
-fn totals(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Result<TopicTotals> {
-    let mut totals = TopicTotals { records: 0, bytes: 0, damage: None };
-    for partition in partitions(broker, topic) {
+fn compute_topic_totals(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Result<TopicTotals> {
+    let mut totals = TopicTotals { records: 0, bytes: 0, corruption_error: None };
+    for partition in open_partitions(broker, topic) {
         let partition = partition?;
         totals.records += partition.high_watermark()? - partition.log_start()?;
         totals.bytes += partition.size()?;
-        totals.damage = totals.damage.or(partition.check_end().err());
+        totals.corruption_error = totals.corruption_error.or(partition.check_end().err());
     }
     Ok(totals)
 }
 
-fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+fn list_topics(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     let broker = common.open_read_only()?;
     let mut table = Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "SIZE"]);
     let mut failure = None;
     for name in broker.topic_names()? {
-        let listed =
-            broker.topic(&name).map_err(CommandError::from).and_then(|topic| Ok((totals(&broker, &topic)?, topic)));
+        let listed = broker
+            .topic(&name)
+            .map_err(CommandError::from)
+            .and_then(|topic| Ok((compute_topic_totals(&broker, &topic)?, topic)));
         let (sums, topic) = match listed {
             Ok(listed) => listed,
             Err(error) => {
@@ -232,7 +234,7 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
                 continue;
             }
         };
-        failure = failure.or(sums.damage.map(CommandError::from));
+        failure = failure.or(sums.corruption_error.map(CommandError::from));
         if common.json {
             let (name, is_internal) = (topic.name(), topic.is_internal());
             let line = json!({"topic": name, "partitions": topic.partitions(), "internal": is_internal,
@@ -240,7 +242,7 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
             writeln!(out, "{line}")?;
         }
         let cells = [topic.name().to_owned(), topic.partitions().to_string(), sums.records.to_string()];
-        table.row(cells.into_iter().chain([bytes_text(sums.bytes)]));
+        table.add_row(cells.into_iter().chain([bytes_text(sums.bytes)]));
     }
     if !common.json {
         table.print(out)?;
@@ -248,20 +250,20 @@ fn list(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
     failure.map_or(Ok(()), Err)
 }
 
-fn describe(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
+fn describe_topic(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
     let broker = common.open_read_only()?;
     let topic = broker.topic(name)?;
     let defaults = TopicConfig::new().to_properties();
     let settings: Vec<_> = topic.config().to_properties().into_iter().filter(|pair| !defaults.contains(pair)).collect();
     let mut table = Table::new(&["PARTITION", "FIRST", "END", "SIZE"]);
     let (mut described, mut checked) = (Vec::new(), Ok(()));
-    for partition in partitions(&broker, &topic) {
+    for partition in open_partitions(&broker, &topic) {
         let partition = partition?;
         let (number, first) = (partition.name().partition(), partition.log_start()?);
         let (end, bytes) = (partition.high_watermark()?, partition.size()?);
         checked = checked.and(partition.check_end());
         described.push(json!({"partition": number, "first": first, "end": end, "bytes": bytes}));
-        table.row([number.to_string(), first.to_string(), end.to_string(), bytes_text(bytes)]);
+        table.add_row([number.to_string(), first.to_string(), end.to_string(), bytes_text(bytes)]);
     }
     if common.json {
         let settings: serde_json::Map<_, _> =

@@ -44,7 +44,9 @@ struct UserArgs {
 impl Users {
     pub(crate) fn run(&self) -> Result<()> {
         match &self.action {
-            UsersCommand::Add(UserArgs { name, credentials }) => Ok(set_password(credentials, name, &password()?)?),
+            UsersCommand::Add(UserArgs { name, credentials }) => {
+                Ok(set_password(credentials, name, &read_password()?)?)
+            }
             UsersCommand::Remove(UserArgs { name, credentials }) => match remove_user(credentials, name)? {
                 true => Ok(()),
                 false => failed(format!("{} has no user {name}", credentials.display())),
@@ -53,7 +55,7 @@ impl Users {
     }
 }
 
-fn password() -> Result<String> {
+fn read_password() -> Result<String> {
     if !io::stdin().is_terminal() {
         let line = io::stdin().lock().take(MAX_LINE_BYTES).lines().next().transpose();
         let line = line.or_else(|error| failed(format!("cannot read the password: {error}")))?.unwrap_or_default();

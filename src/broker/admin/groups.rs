@@ -70,7 +70,7 @@ impl Broker {
     pub fn groups(&self) -> Vec<GroupListing> {
         // Return early in a forked child process: listing groups takes locks that a thread of the parent may have held
         // at the fork, and those are never released.
-        if self.engine().check_process().is_err() {
+        if self.engine().check_not_forked().is_err() {
             return Vec::new();
         }
         self.engine().groups()
@@ -225,7 +225,7 @@ impl Engine {
     pub(crate) fn groups(&self) -> Vec<GroupListing> {
         let mut groups = self.coordinator.list();
         for group in groups.iter_mut().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
-            group.state = self.shares.state(&group.group);
+            group.state = self.share_groups.state(&group.group);
         }
         groups
     }
@@ -234,7 +234,7 @@ impl Engine {
     pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
         self.check_open()?;
         if self.coordinator.is_share_group(group) {
-            self.shares.delete(group)
+            self.share_groups.delete(group)
         } else {
             self.coordinator.delete_group(group)
         }

@@ -6,7 +6,7 @@ use super::groups::OffsetReset;
 use crate::broker::Broker;
 use crate::broker::Engine;
 use crate::error::Result;
-use crate::schedule::Overdue;
+use crate::schedule::OverdueRecordStats;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Offset, TopicPartition};
@@ -17,27 +17,27 @@ impl Engine {
         // Count the scheduled records that are due but undelivered before describing the topics. In the opposite order,
         // a record delivered between the two steps would be in neither count.
         let mut overdue = HashMap::new();
-        let first = self.shares.describe(group)?;
+        let first = self.share_groups.describe(group)?;
         if self.topics.get(SCHEDULE_TOPIC).is_err() {
             return Ok(first);
         }
         for share in first.partitions.iter().filter(|share| share.partition.partition() == 0) {
             overdue.insert(share.partition.topic().to_owned(), self.schedule.overdue(share.partition.topic())?);
         }
-        Ok(with_overdue(self.shares.describe(group)?, &overdue))
+        Ok(add_overdue_records_to_backlog(self.share_groups.describe(group)?, &overdue))
     }
 }
 
 /// Adds each topic's overdue records (scheduled records that are due but not yet delivered) to the backlog reported for
 /// partition 0 of that topic.
-pub(in crate::broker) fn with_overdue(
+pub(in crate::broker) fn add_overdue_records_to_backlog(
     mut group: ShareGroupDescription,
-    overdue: &HashMap<String, Overdue>,
+    overdue: &HashMap<String, OverdueRecordStats>,
 ) -> ShareGroupDescription {
     for share in group.partitions.iter_mut().filter(|share| share.partition.partition() == 0) {
         let Some(overdue) = overdue.get(share.partition.topic()) else { continue };
         share.backlog = share.backlog.map(|backlog| backlog.saturating_add_unsigned(overdue.count));
-        share.oldest = share.oldest.into_iter().chain(overdue.earliest).min();
+        share.oldest = share.oldest.into_iter().chain(overdue.earliest_due_time).min();
     }
     group
 }
@@ -63,7 +63,7 @@ impl Broker {
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition).
     pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
         self.engine().check_open()?;
-        self.engine().shares.describe_unfinished_records(group, partition)
+        self.engine().share_groups.describe_unfinished_records(group, partition)
     }
 
     /// Resets the offsets of a share group that has no members, and returns the new offsets in the order of `partitions`.
@@ -100,7 +100,7 @@ impl Broker {
         to: OffsetReset,
     ) -> Result<Vec<(TopicPartition, Offset)>> {
         let plan = self.plan_share_group_offsets(group, partitions, to)?;
-        self.engine().shares.reset(group, &plan)?;
+        self.engine().share_groups.reset_start_offsets(group, &plan)?;
         Ok(plan)
     }
 
@@ -118,13 +118,13 @@ impl Broker {
     ) -> Result<Vec<(TopicPartition, Offset)>> {
         let engine = self.engine();
         engine.check_open()?;
-        engine.shares.existing_group(group)?;
+        engine.share_groups.existing_group(group)?;
         let plan = |name: &TopicPartition| {
             let partition = engine.topics.partition(name)?;
             // Only `ShiftBy` needs the group's current offset. Other resets do not read that offset, so they work even
             // if the group's stored state is corrupt.
             let is_shift = matches!(to, OffsetReset::ShiftBy(_));
-            let current = if is_shift { engine.shares.start_offset(group, &partition)? } else { None };
+            let current = if is_shift { engine.share_groups.start_offset(group, &partition)? } else { None };
             let offset = to.resolve(&partition, current, engine.clock.now())?;
             Ok((name.clone(), offset))
         };
@@ -139,6 +139,6 @@ impl Broker {
     /// [`NonEmptyGroup`](crate::ErrorKind::NonEmptyGroup), [`GroupIdNotFound`](crate::ErrorKind::GroupIdNotFound).
     pub fn delete_share_group_offsets(&self, group: &str, topic: &str) -> Result<()> {
         self.engine().check_open()?;
-        self.engine().shares.delete_offsets(group, topic)
+        self.engine().share_groups.delete_offsets(group, topic)
     }
 }

@@ -10,12 +10,17 @@ use crate::topic::{Topic, is_internal};
 impl Engine {
     /// Implements [`Broker::create_topic`](crate::Broker::create_topic).
     pub(crate) fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
-        self.create_topic_replacing_queue(name, partitions, config, self.shares.was_queue(name))
+        self.create_topic_discarding_old_dead_letters(
+            name,
+            partitions,
+            config,
+            self.share_groups.has_ever_had_queue(name),
+        )
     }
 
     /// Creates a topic. If `was_queue` is set, a deleted job queue had the same name, and the dead letters of that old
     /// queue are discarded first.
-    pub(crate) fn create_topic_replacing_queue(
+    pub(crate) fn create_topic_discarding_old_dead_letters(
         &self,
         name: &str,
         partitions: i32,
@@ -24,10 +29,10 @@ impl Engine {
     ) -> Result<Arc<Topic>> {
         self.check_topic_is_mutable(name)?;
         if was_queue && 0 < partitions && config.check().and_then(|()| config.check_codec()).is_ok() {
-            self.shares.discard_letters_of_deleted_queue(name)?;
+            self.share_groups.discard_dead_letters_of_deleted_queue(name)?;
         }
         let topic = self.topics.create(name, partitions, config)?;
-        self.coordinator.commit_start_offsets(&topic);
+        self.coordinator.commit_start_offsets_for_new_partitions(&topic);
         Ok(topic)
     }
 
@@ -41,7 +46,7 @@ impl Engine {
     pub(crate) fn create_partitions(&self, name: &str, count: i32) -> Result<Arc<Topic>> {
         self.check_topic_is_mutable(name)?;
         let topic = self.topics.create_partitions(name, count)?;
-        self.coordinator.commit_start_offsets(&topic);
+        self.coordinator.commit_start_offsets_for_new_partitions(&topic);
         Ok(topic)
     }
 
@@ -53,13 +58,13 @@ impl Engine {
     /// Deletes a topic. If `id` is given, a recreated topic with the same name and a different id is not deleted.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_topic_is_mutable(name)?;
-        let forget = |topic: &str| {
-            self.shares.remove_deleted_topic(topic)?;
-            self.schedule.invalidate_deleted_topic(topic)?;
+        let delete_topic_state = |topic: &str| {
+            self.share_groups.remove_deleted_topic(topic)?;
+            self.schedule.drop_records_of_deleted_topic(topic)?;
             self.coordinator.delete_topic_offsets(topic)
         };
-        let outcome = self.topics.delete(name, id, forget);
-        self.linger_timer.run_now(&*self.clock); // makes producers drop their references to the topic
+        let outcome = self.topics.delete(name, id, delete_topic_state);
+        self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
         outcome
     }
 

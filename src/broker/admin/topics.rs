@@ -155,9 +155,9 @@ mod tests {
                 let (broker, faults) = open(dir.path());
                 set_up(&faults);
                 faults.keeps_failing.store(fault_mode == FaultMode::Permanent, Ordering::SeqCst);
-                *faults.changes_left.lock() = Some(changes);
+                *faults.mutations_until_failure.lock() = Some(changes);
                 let mut outcome = change(&broker);
-                let ran_to_completion = faults.are_changes_left();
+                let ran_to_completion = faults.has_mutations_left_before_failure();
                 assert!(outcome.is_ok() || !ran_to_completion);
                 if outcome.is_err() && fault_mode == FaultMode::Retried {
                     outcome = change(&broker);
@@ -165,7 +165,7 @@ mod tests {
                     assert!(outcome.as_ref().err().is_none_or(is_storage), "{changes}: {outcome:?}");
                 }
                 if fault_mode != FaultMode::Permanent {
-                    *faults.changes_left.lock() = None;
+                    *faults.mutations_until_failure.lock() = None;
                 }
                 drop(broker);
                 let (broker, _) = open(dir.path());
@@ -186,7 +186,7 @@ mod tests {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         faults.skips_syncs.store(true, Ordering::SeqCst);
-        (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+        (Broker::open_with_disk_and_clock(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
     /// Asserts that the interrupted change left no files or intermediate topic states.
@@ -347,9 +347,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let listed_by = |change: &dyn Fn()| {
-            let before = faults.listed.load(Ordering::SeqCst);
+            let before = faults.listed_entry_count.load(Ordering::SeqCst);
             change();
-            faults.listed.load(Ordering::SeqCst) - before
+            faults.listed_entry_count.load(Ordering::SeqCst) - before
         };
         let change = || {
             broker.create_topic("t", 2, TopicConfig::new()).unwrap();
@@ -400,7 +400,7 @@ mod tests {
             content
         };
         let before = content();
-        assert!(log.seal_rolled().is_err());
+        assert!(log.seal_rolled_segments().is_err());
         assert!(log.delete_records(5, 0).is_err());
         assert!(log.enforce_retention(0, true).is_err());
         log.close().unwrap();
@@ -418,7 +418,7 @@ mod tests {
         producer.flush().unwrap();
         // Change only the log's settings, without the background sync that `alter_topic` would request.
         let partition = partition(&broker, 0).unwrap();
-        partition.log().unwrap().alter(&Arc::new(with(Durability::Fsync)));
+        partition.log().unwrap().alter_config(&Arc::new(with(Durability::Fsync)));
         assert_eq!(partition.high_watermark().unwrap(), 1);
         assert!(ack.try_wait().is_none(), "no sync has been requested yet");
         assert_eq!(ack.wait().unwrap().durability, Durability::Fsync);
@@ -436,11 +436,11 @@ mod tests {
         let create = || broker.engine().topics.create("t", 1, TopicConfig::new()).unwrap();
         let deleted = create();
         broker.delete_topic("t").unwrap();
-        broker.engine().coordinator.commit_start_offsets(&deleted);
+        broker.engine().coordinator.commit_start_offsets_for_new_partitions(&deleted);
         let initialized_count =
             || broker.group("g").unwrap().offsets.iter().filter(|offset| offset.committed.is_some()).count();
         assert_eq!(initialized_count(), 0);
-        broker.engine().coordinator.commit_start_offsets(&create());
+        broker.engine().coordinator.commit_start_offsets_for_new_partitions(&create());
         assert_eq!(initialized_count(), 1);
     }
 
@@ -454,7 +454,7 @@ mod tests {
         consumer.subscribe(&["t"]).unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(move || consumer.poll(Duration::from_secs(60)).unwrap().len());
-            while broker.engine().topics.waiters().count() == 0 {
+            while broker.engine().topics.topic_change_waiters().count() == 0 {
                 assert!(!waiting.is_finished(), "the poll returned without waiting for a topic change");
                 std::thread::yield_now();
             }

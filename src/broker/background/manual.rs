@@ -9,8 +9,8 @@ impl Broker {
     /// acknowledgement.
     pub(crate) fn flush_manually(&self) {
         let topics = &self.engine().topics;
-        for partition in &topics.partitions_with_unverified_tail() {
-            topics.sync_unverified_tail(partition);
+        for partition in &topics.partitions_unsynced_after_process_kill() {
+            topics.sync_data_left_by_killed_process(partition);
         }
         let flusher = topics.flusher();
         flusher.flush(&flusher.take_all());
@@ -32,7 +32,7 @@ impl Broker {
 
     /// Runs the compaction that `thalweg-clean` runs every `log.cleaner.backoff.ms`.
     pub(crate) fn compact_manually(&self) {
-        while self.engine().topics.compact_next(&|_| true) {}
+        while self.engine().topics.compact_dirtiest_logs(&|_| true) {}
     }
 
     /// Runs the offset expiration that `thalweg-clean` runs every `offsets.retention.check.interval.ms`.

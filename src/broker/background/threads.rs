@@ -25,11 +25,11 @@ use crate::broker::monitoring::publisher::Publisher;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::group::GroupCoordinator;
-use crate::log::ReclaimUrgency;
+use crate::log::SpaceReclaimUrgency;
 use crate::share::ShareGroups;
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenFiles};
-use crate::topic::{CleanerSignal, Flusher, PauseOutcome, Topics};
+use crate::topic::{CleanerSignal, Flusher, ThrottleSleepOutcome, Topics};
 use crate::types::Timestamp;
 use crate::wait::{PanicCounter, Timer};
 
@@ -76,7 +76,7 @@ impl Threads {
         for (name, timer) in ["thalweg-timer", "thalweg-linger"].into_iter().zip(threads.timers.clone()) {
             let clock = Arc::clone(&clock);
             if background == BackgroundMode::Threads {
-                timer.start();
+                timer.mark_thread_started();
             }
             threads.spawn(name, move || timer.run(&*clock))?;
         }
@@ -104,26 +104,30 @@ impl Threads {
 
     /// Starts the thread `thalweg-settle`, which syncs data that a killed process left unsynced, if any partition has
     /// such data.
-    pub(in crate::broker) fn start_tail_sync(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
-        let partitions = topics.partitions_with_unverified_tail();
+    pub(in crate::broker) fn start_post_crash_sync_thread(&mut self, topics: &Arc<Topics>) -> io::Result<()> {
+        let partitions = topics.partitions_unsynced_after_process_kill();
         if partitions.is_empty() {
             return Ok(());
         }
         let topics = Arc::clone(topics);
         self.spawn("thalweg-settle", move || {
-            partitions.iter().for_each(|partition| topics.sync_unverified_tail(partition))
+            partitions.iter().for_each(|partition| topics.sync_data_left_by_killed_process(partition))
         })
     }
 
     /// Starts `thalweg-metrics`, which publishes the metrics every `interval`.
-    pub(in crate::broker) fn start_metrics(&mut self, publisher: Publisher, interval: Duration) -> io::Result<()> {
+    pub(in crate::broker) fn start_metrics_publisher(
+        &mut self,
+        publisher: Publisher,
+        interval: Duration,
+    ) -> io::Result<()> {
         let signal = Arc::clone(&self.metrics_signal);
         self.spawn("thalweg-metrics", move || {
             let engine = &publisher.engine;
             let panics = &engine.topics.flusher().sync_thread.panics;
             loop {
                 panics.catch("metrics publishing", || publisher.publish());
-                if !signal.sleep_until(engine.clock.instant().checked_add(interval)) {
+                if !signal.wait_for_sealed_segment_until(engine.clock.instant().checked_add(interval)) {
                     break;
                 }
             }
@@ -160,7 +164,7 @@ impl Drop for Threads {
 }
 
 fn run_flusher(flusher: &Flusher, clock: &dyn Clock) {
-    while let Some(due) = flusher.next(|| clock.instant()) {
+    while let Some(due) = flusher.wait_for_due_requests(|| clock.instant()) {
         flusher.flush(&due);
     }
 }
@@ -179,12 +183,12 @@ struct PeriodicTasks {
 impl PeriodicTasks {
     fn run(&self) {
         let signal = &self.topics.flusher().cleaner_signal;
-        while signal.sleep_until(self.schedule.borrow().next()) {
-            let has_sealed = signal.take_sealed();
+        while signal.wait_for_sealed_segment_until(self.schedule.borrow().next_due_time()) {
+            let has_sealed = signal.take_segment_sealed_flag();
             let due = self.schedule.borrow_mut().take_due(self.clock.instant(), has_sealed);
             self.run_due(due);
             if due.compaction {
-                self.panics().catch("log compaction", || self.compact());
+                self.panic_counter().catch("log compaction", || self.compact());
             }
         }
     }
@@ -192,59 +196,60 @@ impl PeriodicTasks {
     /// Compacts logs until none needs it. That can take hours, so the other periodic tasks run in between whenever they
     /// are due.
     fn compact(&self) {
-        let throttle = self.schedule.borrow().throttle();
+        let throttle = self.schedule.borrow().new_compaction_throttle();
         let should_continue = |bytes| {
             let mut now = self.clock.instant();
-            let end = now + throttle.pause_after(bytes, now);
+            let end = now + throttle.record_io_and_get_delay(bytes, now);
             loop {
-                let next = self.schedule.borrow().next().map_or(end, |next| next.min(end));
-                let pause = self.topics.flusher().cleaner_signal.pause_until((now < end).then_some(next));
-                if pause == PauseOutcome::Stopped {
+                let next = self.schedule.borrow().next_due_time().map_or(end, |next| next.min(end));
+                let pause = self.topics.flusher().cleaner_signal.throttle_until((now < end).then_some(next));
+                if pause == ThrottleSleepOutcome::Stopped {
                     return false;
                 }
                 now = self.clock.instant();
                 let due = self.schedule.borrow_mut().take_due(now, false);
                 self.run_due(due);
-                if pause == PauseOutcome::Interrupted || end <= now {
+                if pause == ThrottleSleepOutcome::Interrupted || end <= now {
                     return true;
                 }
             }
         };
-        while should_continue(0) && self.topics.compact_next(&should_continue) {}
+        while should_continue(0) && self.topics.compact_dirtiest_logs(&should_continue) {}
     }
 
     /// Runs the due tasks, except compaction. A task that fails or panics is retried at its next interval.
     fn run_due(&self, due: DueTasks) {
-        if due.directory {
+        if due.directory_check {
             self.topics.check_directory_not_replaced();
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
-            self.panics().catch("share state pruning", || self.shares.prune());
+            self.panic_counter().catch("share state pruning", || self.shares.prune_superseded_state());
             // If an append was rejected for lack of space, free the space of completed queue jobs. Producer batches,
             // the server and the record scheduler only retry, and do not free space themselves.
-            if self.topics.usage().take_rejected() || self.topics.reserve().is_disk_full() {
-                self.panics().catch("space reclamation", || _ = self.shares.free_finished(ReclaimUrgency::Full));
+            if self.topics.disk_usage().take_rejected_append_flag() || self.topics.disk_space_reserve().is_disk_full() {
+                self.panic_counter()
+                    .catch("space reclamation", || _ = self.shares.delete_finished_records(SpaceReclaimUrgency::Full));
             }
         }
         if due.checkpoint {
-            self.panics().catch("log checkpointing", || self.topics.run_maintenance());
+            self.panic_counter().catch("log checkpointing", || self.topics.run_maintenance());
         }
         if due.retention {
-            self.panics().catch("retention enforcement", || {
-                let _ = self.shares.free_finished(ReclaimUrgency::Routine);
+            self.panic_counter().catch("retention enforcement", || {
+                let _ = self.shares.delete_finished_records(SpaceReclaimUrgency::Routine);
                 let _ = self.topics.enforce_retention();
-                self.coordinator.report_unread_deletions();
+                self.coordinator.report_records_deleted_before_consumed();
             });
         }
         if due.producer_expiry {
             let producer_expiration = self.schedule.borrow().producer_expiration;
-            self.panics().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
+            self.panic_counter().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
         }
         // Also run offset expiration right after a wall-clock jump, because it rewrites older offset commits with the
         // new time. If the process exited before that rewrite, those commits would later expire too early.
-        if due.offsets || (due.directory && self.has_clock_jumped()) {
+        if due.committed_offset_expiry || (due.directory_check && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
-            self.panics().catch("offset expiration", || self.coordinator.expire_offsets(retention));
+            self.panic_counter().catch("offset expiration", || self.coordinator.expire_offsets(retention));
         }
     }
 
@@ -254,7 +259,7 @@ impl PeriodicTasks {
         self.clock_jumped_at.replace(jumped_at) != jumped_at && jumped_at.is_some()
     }
 
-    fn panics(&self) -> &PanicCounter {
+    fn panic_counter(&self) -> &PanicCounter {
         &self.topics.flusher().sync_thread.panics
     }
 }
@@ -288,11 +293,11 @@ pub(in crate::broker) struct TaskSchedule {
 /// The set of periodic tasks that are due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct DueTasks {
-    directory: bool,
+    directory_check: bool,
     checkpoint: bool,
     retention: bool,
     producer_expiry: bool,
-    offsets: bool,
+    committed_offset_expiry: bool,
     compaction: bool,
 }
 
@@ -301,13 +306,13 @@ struct DueTasks {
 struct TaskInterval {
     interval: Duration,
     /// `None` if the due time overflows `Instant`, so that the task never runs.
-    next: Option<Instant>,
+    next_due: Option<Instant>,
 }
 
 impl TaskSchedule {
     /// Creates a schedule in which each task is first due one interval after `now`.
     pub(in crate::broker) fn new(config: &BrokerConfig, now: Instant) -> Self {
-        let every = |interval| TaskInterval { interval, next: now.checked_add(interval) };
+        let every = |interval| TaskInterval { interval, next_due: now.checked_add(interval) };
         TaskSchedule {
             directory: every(DIRECTORY_CHECK_INTERVAL),
             checkpoint: every(config.get_checkpoint_interval()),
@@ -322,27 +327,27 @@ impl TaskSchedule {
         }
     }
 
-    /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`. `has_sealed` means
+    /// Returns the tasks that are due at `now`, and reschedules each for one interval after `now`. `has_sealed_segment` means
     /// that a compacted log has sealed a segment, which also makes compaction due, unless background compaction is
     /// disabled.
-    fn take_due(&mut self, now: Instant, has_sealed: bool) -> DueTasks {
+    fn take_due(&mut self, now: Instant, has_sealed_segment: bool) -> DueTasks {
         DueTasks {
-            directory: self.directory.take_due(now),
-            checkpoint: self.checkpoint.take_due(now),
-            retention: self.retention.take_due(now),
-            producer_expiry: self.producer_expiry.take_due(now),
-            offsets: self.offsets.take_due(now),
-            compaction: self.compaction.take_due(now) || (has_sealed && self.compacts_on_seal),
+            directory_check: self.directory.reschedule_if_due(now),
+            checkpoint: self.checkpoint.reschedule_if_due(now),
+            retention: self.retention.reschedule_if_due(now),
+            producer_expiry: self.producer_expiry.reschedule_if_due(now),
+            committed_offset_expiry: self.offsets.reschedule_if_due(now),
+            compaction: self.compaction.reschedule_if_due(now) || (has_sealed_segment && self.compacts_on_seal),
         }
     }
 
     /// Creates the rate limiter for compaction I/O.
-    fn throttle(&self) -> Throttle {
+    fn new_compaction_throttle(&self) -> Throttle {
         Throttle::new(self.bytes_per_second)
     }
 
     /// Returns the earliest due time of any task.
-    fn next(&self) -> Option<Instant> {
+    fn next_due_time(&self) -> Option<Instant> {
         let all = [
             &self.directory,
             &self.checkpoint,
@@ -351,15 +356,15 @@ impl TaskSchedule {
             &self.offsets,
             &self.compaction,
         ];
-        all.into_iter().filter_map(|every| every.next).min()
+        all.into_iter().filter_map(|every| every.next_due).min()
     }
 }
 
 impl TaskInterval {
-    fn take_due(&mut self, now: Instant) -> bool {
-        let is_due = self.next.is_some_and(|next| next <= now);
+    fn reschedule_if_due(&mut self, now: Instant) -> bool {
+        let is_due = self.next_due.is_some_and(|next_due| next_due <= now);
         if is_due {
-            self.next = now.checked_add(self.interval);
+            self.next_due = now.checked_add(self.interval);
         }
         is_due
     }
@@ -382,20 +387,20 @@ mod tests {
         let mut due = Vec::new();
         for tick in 0..=8 {
             due.push(schedule.take_due(start + tick * second, false));
-            assert!(schedule.next().is_some_and(|next| start + tick * second < next));
+            assert!(schedule.next_due_time().is_some_and(|next| start + tick * second < next));
         }
         let times = |is_due: fn(&DueTasks) -> bool| due.iter().map(|due| u8::from(is_due(due))).collect::<Vec<_>>();
         assert_eq!(times(|due| due.checkpoint), [0, 0, 0, 1, 0, 0, 1, 0, 0]);
         assert_eq!(times(|due| due.retention), [0, 0, 1, 0, 1, 0, 1, 0, 1]);
         assert_eq!(times(|due| due.producer_expiry), [0; 9]);
-        assert_eq!(times(|due| due.offsets), [0, 0, 0, 0, 1, 0, 0, 0, 1]);
+        assert_eq!(times(|due| due.committed_offset_expiry), [0, 0, 0, 0, 1, 0, 0, 0, 1]);
         let late = schedule.take_due(start + 1000 * second, false);
         let all = DueTasks {
-            directory: true,
+            directory_check: true,
             checkpoint: true,
             retention: true,
             producer_expiry: true,
-            offsets: true,
+            committed_offset_expiry: true,
             compaction: true,
         };
         assert_eq!(late, all, "overdue tasks should be due exactly once");
@@ -415,7 +420,7 @@ mod tests {
             .log_cleaner_backoff(Duration::MAX);
         let mut schedule = TaskSchedule::new(&config, start);
         let due = schedule.take_due(start + Duration::from_secs(24 * 3600), false);
-        assert_eq!(due, DueTasks { directory: true, producer_expiry: true, ..DueTasks::default() });
+        assert_eq!(due, DueTasks { directory_check: true, producer_expiry: true, ..DueTasks::default() });
         assert_eq!(
             schedule.take_due(start + Duration::from_secs(24 * 3600), true),
             DueTasks::default(),

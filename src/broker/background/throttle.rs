@@ -15,7 +15,7 @@ pub(in crate::broker) struct Throttle {
 }
 
 /// The shortest pause that is worth sleeping for.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+const MIN_THROTTLE_SLEEP: Duration = Duration::from_millis(20);
 
 impl Throttle {
     pub(in crate::broker) fn new(limit: Option<u64>) -> Self {
@@ -23,15 +23,15 @@ impl Throttle {
     }
 
     /// Counts `bytes` of I/O, and returns how long the caller must pause to stay within the limit.
-    pub(super) fn pause_after(&self, bytes: usize, now: Instant) -> Duration {
+    pub(super) fn record_io_and_get_delay(&self, bytes: usize, now: Instant) -> Duration {
         let Some(limit) = self.limit else { return Duration::ZERO };
         let (window_start, before) = self.window.get().unwrap_or((now, 0));
         let (sum, elapsed) = (before + bytes as u64, now.saturating_duration_since(window_start));
         let min_duration = Duration::from_secs_f64(sum as f64 / limit as f64);
         let pause = min_duration.saturating_sub(elapsed);
-        let keeps_window = pause < PAUSE_MIN && elapsed < Duration::from_secs(1);
+        let keeps_window = pause < MIN_THROTTLE_SLEEP && elapsed < Duration::from_secs(1);
         self.window.set(keeps_window.then_some((window_start, sum)));
-        if pause < PAUSE_MIN { Duration::ZERO } else { pause }
+        if pause < MIN_THROTTLE_SLEEP { Duration::ZERO } else { pause }
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
         let (throttle, mut now) = (Throttle::new(limit), start);
         for _ in 0..1000 {
             now += read_time;
-            now += throttle.pause_after(chunk_len, now);
+            now += throttle.record_io_and_get_delay(chunk_len, now);
         }
         now.duration_since(start).as_secs_f64()
     }

@@ -33,8 +33,8 @@ pub(in crate::broker) fn copy_directory(
     let disk = &*directory.disk;
     check_target_is_unused(directory, &target)?;
     let staging = staging_path(&target);
-    check_replaceable(disk, &staging, &target)?;
-    let copied = build_copy(directory, topics, &staging).and_then(|report| {
+    check_target_is_replaceable(disk, &staging, &target)?;
+    let copied = build_backup_in_staging_dir(directory, topics, &staging).and_then(|report| {
         drop(guard);
         verify_logs(directory, &staging)?;
         rename(disk, &staging, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
@@ -77,7 +77,7 @@ fn check_target_is_unused(directory: &DataDirectory, target: &Path) -> Result<()
 
 /// Checks that an existing `target` can be replaced by a rename, by replacing it with an empty directory. This reports
 /// the problem before any data is copied.
-fn check_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<()> {
+fn check_target_is_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<()> {
     if disk.entry(target).is_err() {
         return Ok(());
     }
@@ -134,7 +134,7 @@ fn staging_path(target: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn build_copy(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Result<CheckpointReport> {
+fn build_backup_in_staging_dir(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
     disk.create_dir(staging).map_err(|error| Error::io("create the directory", staging, error))?;
     check_outside_data_directory(directory, staging)?; // check again: now that the parents exist, ".." may resolve differently
@@ -155,7 +155,7 @@ fn build_copy(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Res
             .and_then(|file| file.sync(SyncPoint::Backup))
             .map_err(|error| Error::io("create", &mark, error))?;
     }
-    directory.mark_clean_at(staging)?; // also syncs the directory
+    directory.write_clean_shutdown_marker_in(staging)?; // also syncs the directory
     Ok(report)
 }
 
@@ -165,7 +165,7 @@ fn verify_logs(directory: &DataDirectory, copy: &Path) -> Result<()> {
     let disk = &*directory.disk;
     for name in disk.names(copy).map_err(|error| Error::io("list", copy, error))? {
         let Some((topic, number)) = parse_partition_dir(&name) else { continue };
-        let verified = Log::verify_copy(disk, &copy.join(&name), &directory.path.join(&name));
+        let verified = Log::verify_backup(disk, &copy.join(&name), &directory.path.join(&name));
         verified.map_err(|error| error.in_partition(&TopicPartition::new(topic, number)))?;
     }
     Ok(())
@@ -193,7 +193,7 @@ mod tests {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         faults.skips_syncs.store(true, Ordering::SeqCst);
-        (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+        (Broker::open_with_disk_and_clock(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
     fn committed(broker: &Broker) -> Option<Offset> {
@@ -219,7 +219,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let mut consumer = prepare(&broker);
-        *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+        *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
         consumer.commit_sync_offsets(&commit_at_offset_7()).unwrap_err();
         assert_eq!(committed(&broker), None);
         // After the failed sync, no tombstone can be written for the commit, so the topic name stays reserved until the
@@ -251,11 +251,11 @@ mod tests {
         let (broker, faults) = open(&dir.path().join("data"));
         let target = dir.path().join("copy");
         std::fs::create_dir(&target).unwrap();
-        let written = faults.writes.load(Ordering::SeqCst);
-        *faults.next_rename.lock() = Some(io::ErrorKind::ResourceBusy);
+        let written = faults.write_count.load(Ordering::SeqCst);
+        *faults.next_rename_error.lock() = Some(io::ErrorKind::ResourceBusy);
         let error = broker.checkpoint(&target).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-        assert_eq!(faults.writes.load(Ordering::SeqCst), written);
+        assert_eq!(faults.write_count.load(Ordering::SeqCst), written);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "a staging directory was left");
         broker.checkpoint(&target).unwrap();
     }
@@ -266,7 +266,7 @@ mod tests {
         let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
         std::fs::create_dir(&from).unwrap();
         let disk = FaultyDisk::default();
-        *disk.faults().next_rename.lock() = Some(io::ErrorKind::CrossesDevices);
+        *disk.faults().next_rename_error.lock() = Some(io::ErrorKind::CrossesDevices);
         rename(&disk, &from, &to).unwrap();
         assert!(to.is_dir());
     }
@@ -278,11 +278,11 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let (broker, faults) = open(&dir.path().join("data"));
             prepare(&broker).commit_sync_offsets(&commit_at_offset_7()).unwrap();
-            *faults.changes_left.lock() = Some(changes);
+            *faults.mutations_until_failure.lock() = Some(changes);
             if broker.delete_topic("t").is_ok() || broker.topic("t").is_ok() {
                 continue;
             }
-            *faults.changes_left.lock() = None;
+            *faults.mutations_until_failure.lock() = None;
             let copy = dir.path().join("copy");
             let error = broker.checkpoint(&copy).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::IllegalState { .. }), "{error}");

@@ -9,14 +9,14 @@ use super::permissions::{check_writable, permission_error};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
+use crate::sys::{Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
 use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, TEMPORARY, encode_topic_id, is_meta_properties,
-    marks_data_directory, read_text,
+    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, TEMP_FILE_NAME, encode_topic_id,
+    identifies_data_directory, is_meta_properties, read_text,
 };
 
 /// Entries that an uninitialized data directory may contain: files from an interrupted first open, and `lost+found`.
-const LEFTOVERS: [&str; 3] = [LOCK, TEMPORARY, "lost+found"];
+const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 3] = [LOCK, TEMP_FILE_NAME, "lost+found"];
 
 /// An open data directory. The lock is held until it is dropped.
 #[derive(Debug)]
@@ -42,14 +42,15 @@ impl DataDirectory {
         let lock = DataDirectoryLock::open(path, &*disk)?;
         reject_unrelated_directory(path, &*disk)?; // before locking, which would create a lock file in it
         lock.lock(permission_error)?;
-        let names: Vec<_> = list(path, &*disk)?;
+        let names: Vec<_> = list_entry_names(path, &*disk)?;
         check_writable(path, &names, &*disk)?;
         if names.iter().any(|name| name == METRICS) {
             let _ = disk.remove_file(&path.join(METRICS)); // stale metrics of a killed process
         }
-        let created = !names.iter().any(|name| marks_data_directory(name));
+        let created = !names.iter().any(|name| identifies_data_directory(name));
         let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN);
-        let was_running = names.iter().any(|name| name == RUNNING) && RunningMarker::take(&*disk, path);
+        let was_running = names.iter().any(|name| name == RUNNING_MARKER_FILE)
+            && RunningMarker::remove_and_check_page_cache_intact(&*disk, path);
         let previous_exit = match (clean, was_running) {
             (true, _) => LastShutdown::Close,
             (false, true) => LastShutdown::Kill,
@@ -67,7 +68,7 @@ impl DataDirectory {
     }
 
     /// Returns a report for `meta.properties` if that file is corrupt.
-    pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
+    pub(in crate::broker) fn meta_properties_damage(&self) -> Option<DamagedFile> {
         let path = self.path.join(META_PROPERTIES);
         let text = read_text(&*self.disk, &path).ok()?;
         let what =
@@ -78,19 +79,19 @@ impl DataDirectory {
     /// Returns the unique `directory.id` from `meta.properties`, if it has one.
     #[cfg(feature = "kafka")]
     pub(in crate::broker) fn id(&self) -> Option<String> {
-        self.property("directory.id")
+        self.meta_property("directory.id")
     }
 
     /// Returns Kafka's `cluster.id` and `node.id` from `meta.properties`. The defaults are the nil UUID and 0.
     #[cfg(feature = "server")]
-    pub(in crate::broker) fn identity(&self) -> (String, i32) {
-        let cluster_id = self.property("cluster.id").unwrap_or_else(|| encode_topic_id(Uuid::nil()));
-        let node_id = self.property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
+    pub(in crate::broker) fn cluster_and_node_id(&self) -> (String, i32) {
+        let cluster_id = self.meta_property("cluster.id").unwrap_or_else(|| encode_topic_id(Uuid::nil()));
+        let node_id = self.meta_property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
         (cluster_id, node_id.unwrap_or(0))
     }
 
     #[cfg(any(feature = "kafka", feature = "server"))]
-    fn property(&self, key: &str) -> Option<String> {
+    fn meta_property(&self, key: &str) -> Option<String> {
         let text = read_text(&*self.disk, &self.path.join(META_PROPERTIES)).ok()?;
         let value = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))?.trim();
         (!value.is_empty()).then(|| value.to_owned())
@@ -116,12 +117,12 @@ impl DataDirectory {
     }
 
     /// Durably writes the clean-shutdown marker. This must be the last write to the directory.
-    pub(in crate::broker) fn mark_clean(&self) -> Result<()> {
-        self.mark_clean_at(&self.path)
+    pub(in crate::broker) fn write_clean_shutdown_marker(&self) -> Result<()> {
+        self.write_clean_shutdown_marker_in(&self.path)
     }
 
-    /// Like [`mark_clean`](DataDirectory::mark_clean), but writes the marker into `directory`, such as a backup.
-    pub(super) fn mark_clean_at(&self, directory: &Path) -> Result<()> {
+    /// Like [`write_clean_shutdown_marker`](DataDirectory::write_clean_shutdown_marker), but writes the marker into `directory`, such as a backup.
+    pub(super) fn write_clean_shutdown_marker_in(&self, directory: &Path) -> Result<()> {
         let path = directory.join(CLEAN_SHUTDOWN);
         let points = [SyncPoint::CleanMark, SyncPoint::CleanMarkName];
         write_atomically(&*self.disk, &path, b"{\"version\":0,\"brokerEpoch\":-1}", points)
@@ -155,15 +156,15 @@ fn is_device_error(error: &io::Error) -> bool {
     is_disk_full_error(error) || cfg!(unix) && error.raw_os_error() == Some(EIO)
 }
 
-fn list(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
+fn list_entry_names(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
     let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
     Ok(entries.into_iter().map(|entry| entry.name).collect())
 }
 
 /// Fails unless `path` is an initialized data directory. An empty directory also fails.
 pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
-    let names = list(path, disk)?;
-    if names.iter().any(|name| marks_data_directory(name)) {
+    let names = list_entry_names(path, disk)?;
+    if names.iter().any(|name| identifies_data_directory(name)) {
         return Ok(());
     }
     let found = names.into_iter().next().unwrap_or_else(|| "nothing".to_owned());
@@ -172,11 +173,11 @@ pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -
 
 /// Fails if the directory has unrelated content and no file that identifies it as a data directory.
 fn reject_unrelated_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
-    let names = list(path, disk)?;
-    if names.iter().any(|name| marks_data_directory(name)) {
+    let names = list_entry_names(path, disk)?;
+    if names.iter().any(|name| identifies_data_directory(name)) {
         return Ok(());
     }
-    match names.into_iter().find(|name| !LEFTOVERS.contains(&name.as_str())) {
+    match names.into_iter().find(|name| !ENTRIES_ALLOWED_IN_NEW_DIRECTORY.contains(&name.as_str())) {
         None => Ok(()),
         Some(found) => Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found })),
     }

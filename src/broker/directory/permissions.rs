@@ -8,8 +8,8 @@ use std::path::Path;
 
 use crate::error::{Error, Result};
 use crate::segment::SegmentFile;
-use crate::sys::{Disk, FileOwner, TEMPORARY, access, owner};
-use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, parse_partition_dir, topic_of_file};
+use crate::sys::{Disk, FileOwner, TEMP_FILE_NAME, access, owner};
+use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, parse_partition_dir, topic_name_from_file_name};
 
 /// Fails unless this user can write to the data directory, each partition directory, each active segment, and any
 /// leftover temporary files. `names` lists the data directory. Other files are replaced by rename, which needs only the
@@ -19,21 +19,22 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
     for name in names {
         let path = path.join(name);
         if let Some((topic, _)) = parse_partition_dir(name).filter(|_| path.is_dir()) {
-            let has_topic_file = names.iter().any(|name| topic_of_file(name) == Some(topic));
+            let has_topic_file = names.iter().any(|name| topic_name_from_file_name(name) == Some(topic));
             let found = disk.names(&path);
-            let has_log = |names: &Vec<String>| names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
+            let has_log =
+                |names: &Vec<String>| names.iter().any(|name| SegmentFile::Log.parse_base_offset(name).is_some());
             if !has_topic_file && !found.as_ref().is_ok_and(has_log) {
                 continue; // an unrelated directory whose name resembles a partition
             }
             check_write_access(&path, true)?;
             let names = found.map_err(|error| Error::io("list", &path, error))?;
-            let logs = names.iter().filter(|name| SegmentFile::Log.base_of(name).is_some());
-            let temp_files = names.iter().filter(|name| *name == TEMPORARY);
+            let logs = names.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some());
+            let temp_files = names.iter().filter(|name| *name == TEMP_FILE_NAME);
             logs.max()
                 .into_iter()
                 .chain(temp_files)
                 .try_for_each(|name| check_write_access(&path.join(name), false))?;
-        } else if [TEMPORARY, PRODUCER_IDS_TEMP, METRICS_TEMP].contains(&name.as_str()) {
+        } else if [TEMP_FILE_NAME, PRODUCER_IDS_TEMP, METRICS_TEMP].contains(&name.as_str()) {
             check_write_access(&path, false)?;
         }
     }

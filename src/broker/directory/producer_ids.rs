@@ -27,15 +27,15 @@ use uuid::Uuid;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, Reserve, SyncPoint, write_via_temporary};
+use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, write_via_temporary};
 use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_TEMP, read_text};
 
 /// Number of ids per block, as in Kafka. Each block costs one write, and a crash skips at most one block.
-const BLOCK_SIZE: i64 = 1000;
+const IDS_PER_BLOCK: i64 = 1000;
 
 /// The exclusive upper bound for a randomly chosen first producer id. It is half the range of `i64`, so that 2^62 ids
 /// remain for later allocations.
-const RANDOM_END: u128 = 1 << 62;
+const RANDOM_FIRST_ID_UPPER_BOUND: u128 = 1 << 62;
 
 /// Allocates producer ids that are unique within the data directory.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct ProducerIds {
     path: PathBuf,
     /// The disk space reserve, which lets the producer id file be written on a full disk. Freeing space may itself
     /// require a producer to write a record.
-    reserve: Arc<Reserve>,
+    disk_space_reserve: Arc<DiskSpaceReserve>,
     state: Mutex<ProducerIdState>,
 }
 
@@ -53,15 +53,15 @@ struct ProducerIdState {
     /// The unused ids of the block that the file has reserved.
     block: Range<i64>,
     /// The start of the next block, or `None` until the file has been read.
-    next: Option<i64>,
+    next_block_start: Option<i64>,
     /// Set at shutdown, after which another broker may own the directory.
     closed: bool,
 }
 
 impl ProducerIds {
     /// Creates the allocator for the data directory `dir`, without any I/O.
-    pub(in crate::broker) fn new(disk: Arc<dyn Disk>, dir: &Path, reserve: Arc<Reserve>) -> Self {
-        ProducerIds { disk, path: dir.join(PRODUCER_IDS), reserve, state: Mutex::default() }
+    pub(in crate::broker) fn new(disk: Arc<dyn Disk>, dir: &Path, disk_space_reserve: Arc<DiskSpaceReserve>) -> Self {
+        ProducerIds { disk, path: dir.join(PRODUCER_IDS), disk_space_reserve, state: Mutex::default() }
     }
 
     /// Allocates an id that has never been used and will not be allocated again.
@@ -77,22 +77,22 @@ impl ProducerIds {
         if let Some(id) = state.block.next() {
             return Ok(id);
         }
-        let block_start = match state.next.filter(|next| is_valid_block_start(*next)) {
+        let block_start = match state.next_block_start.filter(|next| is_valid_block_start(*next)) {
             Some(next) => next,
-            None => self.load()?.unwrap_or_else(random_block_start),
+            None => self.load_next_block_start()?.unwrap_or_else(random_block_start),
         };
-        let end = block_start + BLOCK_SIZE;
-        state.next = Some(block_start); // a failed write allocates no id, so the retry can start here too
-        self.store(end)?;
-        state.next = Some(end);
+        let end = block_start + IDS_PER_BLOCK;
+        state.next_block_start = Some(block_start); // a failed write allocates no id, so the retry can start here too
+        self.store_next_block_start(end)?;
+        state.next_block_start = Some(end);
         state.block = block_start + 1..end;
         Ok(block_start)
     }
 
     /// Returns a report for the `producer-ids` file if it is corrupt.
-    pub(in crate::broker) fn damaged_file(&self) -> Option<DamagedFile> {
+    pub(in crate::broker) fn id_file_damage(&self) -> Option<DamagedFile> {
         let text = read_text(&*self.disk, &self.path).ok()?;
-        let is_damaged = from_text(&text).is_none();
+        let is_damaged = parse_id_file(&text).is_none();
         is_damaged.then(|| {
             DamagedFile::new(
                 self.path.clone(),
@@ -108,39 +108,41 @@ impl ProducerIds {
     }
 
     /// Reads the start of the next block. Returns `None` if the file is missing or corrupt.
-    fn load(&self) -> Result<Option<i64>> {
+    fn load_next_block_start(&self) -> Result<Option<i64>> {
         match read_text(&*self.disk, &self.path) {
-            Ok(text) => Ok(from_text(&text)),
+            Ok(text) => Ok(parse_id_file(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(Error::io("read the producer ids", &self.path, error)),
         }
     }
 
-    fn store(&self, next: i64) -> Result<()> {
-        let (text, points) = (to_text(next), [SyncPoint::ProducerIds, SyncPoint::ProducerIdsName]);
+    fn store_next_block_start(&self, next: i64) -> Result<()> {
+        let (text, points) = (format_id_file(next), [SyncPoint::ProducerIds, SyncPoint::ProducerIdsName]);
         let store = || write_via_temporary(&*self.disk, PRODUCER_IDS_TEMP, &self.path, text.as_bytes(), points);
-        self.reserve.with_io(store).map_err(|error| Error::io("write the producer ids", &self.path, error))
+        self.disk_space_reserve
+            .retry_io_releasing_space(store)
+            .map_err(|error| Error::io("write the producer ids", &self.path, error))
     }
 }
 
 fn random_block_start() -> i64 {
-    i64::try_from(Uuid::new_v4().as_u128() % RANDOM_END).unwrap_or(0) / BLOCK_SIZE * BLOCK_SIZE
+    i64::try_from(Uuid::new_v4().as_u128() % RANDOM_FIRST_ID_UPPER_BOUND).unwrap_or(0) / IDS_PER_BLOCK * IDS_PER_BLOCK
 }
 
 /// Returns whether a whole block of non-negative ids can start at `next`.
 fn is_valid_block_start(next: i64) -> bool {
-    (0..=i64::MAX - BLOCK_SIZE).contains(&next)
+    (0..=i64::MAX - IDS_PER_BLOCK).contains(&next)
 }
 
-fn to_text(next: i64) -> String {
+fn format_id_file(next: i64) -> String {
     let text = format!("0\n1\nnext-id {next:020}\n");
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}crc32 {crc:08x}\n")
 }
 
-fn from_text(text: &str) -> Option<i64> {
+fn parse_id_file(text: &str) -> Option<i64> {
     let next = text.lines().find_map(|line| line.strip_prefix("next-id "))?.parse().ok()?;
-    (is_valid_block_start(next) && to_text(next) == text).then_some(next)
+    (is_valid_block_start(next) && format_id_file(next) == text).then_some(next)
 }
 
 #[cfg(test)]
@@ -196,7 +198,7 @@ mod tests {
             |path| std::fs::write(path, "").unwrap(),
             |path| std::fs::write(path, "0\n1\nnext-id 00000000000000000000\ncrc32 00000000\n").unwrap(),
             |path| std::fs::write(path, [0xff; 60]).unwrap(),
-            |path| std::fs::write(path, to_text(i64::MAX - 3)).unwrap(),
+            |path| std::fs::write(path, format_id_file(i64::MAX - 3)).unwrap(),
         ];
         for corrupt in corrupt {
             allocate_unique(&ids(dir.path()), 1500, &mut seen);
@@ -207,13 +209,13 @@ mod tests {
 
     #[test]
     fn bit_flips_and_truncations_of_the_file_are_detected() {
-        let text = to_text(4_711_000);
-        assert_eq!(from_text(&text), Some(4_711_000));
+        let text = format_id_file(4_711_000);
+        assert_eq!(parse_id_file(&text), Some(4_711_000));
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] ^= 1;
-            assert_eq!(from_text(&String::from_utf8(bytes).unwrap()), None, "byte {at}");
-            assert_eq!(from_text(&text[..at]), None, "truncated to {at} bytes");
+            assert_eq!(parse_id_file(&String::from_utf8(bytes).unwrap()), None, "byte {at}");
+            assert_eq!(parse_id_file(&text[..at]), None, "truncated to {at} bytes");
         }
     }
 
@@ -223,12 +225,14 @@ mod tests {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         let ids = ProducerIds::new(Arc::new(disk), dir.path(), Arc::default());
-        for fault in [&faults.next_create, &faults.next_write, &faults.next_sync, &faults.next_rename] {
+        for fault in
+            [&faults.next_create_error, &faults.next_write_error, &faults.next_sync_error, &faults.next_rename_error]
+        {
             *fault.lock() = Some(io::ErrorKind::Other);
             ids.next().unwrap_err();
             allocate_unique(&ids, 1000, &mut seen); // uses up one block
         }
-        *faults.next_rename.lock() = Some(io::ErrorKind::Other);
+        *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
         ids.next().unwrap_err();
         allocate_unique(&self::ids(dir.path()), 1001, &mut seen);
     }

@@ -43,13 +43,13 @@ impl fmt::Display for MetricKind {
 /// Collects all metrics. The values of different partitions can be from slightly different moments.
 pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> Vec<Metric> {
     let mut collector = MetricCollector::default();
-    collector.add_store(engine);
-    collector.add_syncs(engine);
-    collector.add_cleaner(engine);
-    collector.add_topics(engine);
-    collector.add_groups(engine);
-    collector.add_queues(engine);
-    collector.add_mirrors(engine);
+    collector.add_storage_metrics(engine);
+    collector.add_sync_metrics(engine);
+    collector.add_cleaner_metrics(engine);
+    collector.add_topic_metrics(engine);
+    collector.add_group_metrics(engine);
+    collector.add_queue_metrics(engine);
+    collector.add_mirror_metrics(engine);
     let schedule = engine.schedule.stats();
     collector.counter(
         "thalweg_scheduled_sent_total",
@@ -116,7 +116,7 @@ impl MetricCollector {
         self.0.push(Metric { name, kind, labels, help, samples });
     }
 
-    fn add_store(&mut self, engine: &Engine) {
+    fn add_storage_metrics(&mut self, engine: &Engine) {
         let stats = engine.stats();
         let (topics, partitions) = (stats.topics as f64, stats.partitions as f64);
         self.gauge(
@@ -154,7 +154,7 @@ impl MetricCollector {
         );
     }
 
-    fn add_syncs(&mut self, engine: &Engine) {
+    fn add_sync_metrics(&mut self, engine: &Engine) {
         let syncs = engine.topics.sync_stats();
         let times = [("0.50", syncs.median), ("0.99", syncs.p99), ("1", syncs.max)];
         self.add(
@@ -173,7 +173,7 @@ impl MetricCollector {
         );
     }
 
-    fn add_cleaner(&mut self, engine: &Engine) {
+    fn add_cleaner_metrics(&mut self, engine: &Engine) {
         let stats = engine.topics.compaction_stats();
         let (failed, is_running) = (stats.failed.len() as f64, f64::from(u8::from(stats.current.is_some())));
         let waiting: u64 = stats.failed.iter().map(|failed| failed.uncleanable_bytes).sum();
@@ -193,14 +193,14 @@ impl MetricCollector {
         self.counter("thalweg_cleaner_removed_bytes_total", "Bytes removed by compaction", stats.bytes_removed);
     }
 
-    fn add_topics(&mut self, engine: &Engine) {
+    fn add_topic_metrics(&mut self, engine: &Engine) {
         let [mut records, mut bytes, mut segments] = [const { Vec::new() }; 3];
         for topic in engine.topics.all() {
-            let counts: Vec<_> = topic.partitions().iter().filter_map(|partition| partition.counts()).collect();
+            let counts: Vec<_> = topic.partitions().iter().filter_map(|partition| partition.log_counts()).collect();
             let add = |samples: &mut Samples, count: fn(&LogCounts) -> f64| {
                 samples.push((vec![topic.name().to_string()], counts.iter().map(count).sum()));
             };
-            add(&mut records, |counts| counts.end as f64);
+            add(&mut records, |counts| counts.log_end_offset as f64);
             add(&mut bytes, |counts| counts.bytes as f64);
             add(&mut segments, |counts| counts.segments as f64);
         }
@@ -221,7 +221,7 @@ impl MetricCollector {
         );
     }
 
-    fn add_groups(&mut self, engine: &Engine) {
+    fn add_group_metrics(&mut self, engine: &Engine) {
         let name = "kafka_coordinator_group_groupmetadatamanager_numgroups";
         self.gauge(name, "Number of groups, including queues", engine.coordinator.list().len() as f64);
         let (mut members, mut lags) = (Vec::new(), Vec::new());
@@ -251,8 +251,8 @@ impl MetricCollector {
         );
     }
 
-    fn add_mirrors(&mut self, engine: &Engine) {
-        let mirrors = engine.mirrors.lock().clone();
+    fn add_mirror_metrics(&mut self, engine: &Engine) {
+        let mirrors = engine.mirror_metrics.lock().clone();
         let samples_of = |value_of: fn(&MirrorMetrics) -> f64| {
             mirrors.iter().map(|(id, counts)| (vec![id.clone()], value_of(counts))).collect::<Samples>()
         };
@@ -273,7 +273,7 @@ impl MetricCollector {
                 "thalweg_mirror_handed_over_total",
                 MetricKind::Counter,
                 "Records that a mirror has replicated to the cluster",
-                samples_of(|counts| counts.mirrored as f64),
+                samples_of(|counts| counts.records_mirrored as f64),
             ),
             (
                 "thalweg_mirror_lag_seconds",
@@ -285,7 +285,7 @@ impl MetricCollector {
                 "thalweg_mirror_lost_total",
                 MetricKind::Counter,
                 "Number of offsets that were deleted before a mirror could replicate them",
-                samples_of(|counts| counts.lost as f64),
+                samples_of(|counts| counts.records_lost as f64),
             ),
         ] {
             self.add(name, kind, &["mirror"], help, samples);
@@ -298,7 +298,7 @@ impl MetricCollector {
         self.add("thalweg_mirror_last_error_seconds", MetricKind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
-    fn add_queues(&mut self, engine: &Engine) {
+    fn add_queue_metrics(&mut self, engine: &Engine) {
         let now = engine.clock.now();
         let [mut backlog, mut acquired, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
         let groups = engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);

@@ -21,7 +21,7 @@ impl Publisher {
     pub(in crate::broker) fn publish(&self) {
         let metrics = collect(&self.engine, &self.recovery);
         #[cfg(feature = "metrics")]
-        record(&metrics);
+        send_to_metrics_recorder(&metrics);
         if let Err(error) = self.write(&metrics) {
             tracing::warn!("could not write the metrics file: {error}");
         }
@@ -47,7 +47,7 @@ impl Publisher {
 
 /// Passes the metrics to the recorder that the application has installed, if any.
 #[cfg(feature = "metrics")]
-fn record(collected: &[Metric]) {
+fn send_to_metrics_recorder(collected: &[Metric]) {
     use super::metrics::MetricKind;
 
     for Metric { name, kind, labels, help, samples } in collected {

@@ -68,15 +68,15 @@ impl Broker {
 
 impl Engine {
     pub(in crate::broker) fn stats(&self) -> BrokerStats {
-        let usage = self.topics.usage();
-        let pinned = usage.pinned(self.clock.now());
+        let usage = self.topics.disk_usage();
+        let pinned = usage.deleted_space_in_use(self.clock.now());
         let mut stats = BrokerStats {
-            appended_bytes: usage.appended(),
-            bytes_max: usage.limit(),
+            appended_bytes: usage.total_appended_bytes(),
+            bytes_max: usage.limit_bytes(),
             pinned_bytes: pinned.bytes,
-            oldest_pin: pinned.oldest,
-            open_files: self.topics.open_handles(),
-            positions_above_log_end: self.topics.positions_above_end(),
+            oldest_pin: pinned.oldest_segment_age,
+            open_files: self.topics.open_file_count(),
+            positions_above_log_end: self.topics.resets_past_log_end_count(),
             compaction: self.topics.compaction_stats(),
             schedule: self.schedule.stats(),
             sync_method: self.topics.sync_method().map(|(method, _)| method),
@@ -89,12 +89,12 @@ impl Engine {
         for topic in self.topics.all() {
             stats.topics += 1;
             stats.partitions += topic.partitions().len();
-            for counts in topic.partitions().iter().map(|partition| partition.counts()) {
+            for counts in topic.partitions().iter().map(|partition| partition.log_counts()) {
                 stats.read_only_partitions += usize::from(counts.is_none_or(|counts| counts.is_read_only));
                 let Some(counts) = counts else { continue };
                 stats.segments += counts.segments;
                 stats.bytes += counts.bytes;
-                stats.mapped_segments += counts.mapped;
+                stats.mapped_segments += counts.open_segments;
             }
         }
         stats
@@ -168,7 +168,7 @@ mod tests {
     fn open(dir: &Path) -> (Broker, Arc<Faults>) {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+        (Broker::open_with_disk_and_clock(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
     fn config() -> TopicConfig {
@@ -202,7 +202,7 @@ mod tests {
                 on_disk += if is_log { batch_bytes(&std::fs::read(file.path()).unwrap()) } else { 0 };
             }
         }
-        assert_eq!((broker.engine().topics.usage().bytes(), broker.stats().bytes), (on_disk, on_disk));
+        assert_eq!((broker.engine().topics.disk_usage().bytes(), broker.stats().bytes), (on_disk, on_disk));
         on_disk
     }
 
@@ -221,12 +221,12 @@ mod tests {
         // Wait for background sealing, whose index writes could otherwise hit the injected fault.
         for topic in broker.engine().topics.all() {
             for partition in topic.partitions() {
-                while partition.log().unwrap().has_unsealed() {
+                while partition.log().unwrap().has_unsealed_rolled_segments() {
                     std::thread::yield_now();
                 }
             }
         }
-        *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
+        *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
         send(&broker, "t", 1);
         assert_eq!(counted(), before, "a failed append must not be counted");
         let partitions = ["t", "u"].map(|topic| broker.partition(&TopicPartition::new(topic, 0)).unwrap());
@@ -288,7 +288,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         broker.create_topic("t", 3, config().durability(Durability::Fsync)).unwrap();
-        *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+        *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
         let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
         let error = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().wait().unwrap_err();
         assert!(error.is_storage(), "{error}");

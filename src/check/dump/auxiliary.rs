@@ -60,11 +60,11 @@ pub(super) fn dump_snapshot(bytes: &[u8], out: &mut dyn Write) -> io::Result<()>
              lastSeen: {}",
             state.epoch,
             state.coordinator_epoch,
-            state.transaction_start.unwrap_or(-1),
+            state.open_transaction_first_offset.unwrap_or(-1),
             state.last_timestamp,
             state.last_append_time
         )?;
-        for batch in state.batches() {
+        for batch in state.recent_batches() {
             write!(
                 out,
                 " (sequences: {} to {} offsets: {} to {} timestamp: {})",

@@ -11,7 +11,7 @@ use crate::check::locked_directory::read_file;
 use crate::error::{Error, ErrorKind, Result};
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, OpenMode, RealDisk};
-use crate::topic::{CLEAN_SHUTDOWN, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, topic_of_file};
+use crate::topic::{CLEAN_SHUTDOWN, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, topic_name_from_file_name};
 
 /// Options for [`dump`].
 #[derive(Clone, Debug, Default)]
@@ -67,10 +67,10 @@ impl DumpOptions {
 /// [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for an unsupported file type. [`Io`](crate::ErrorKind::Io) if
 /// a file cannot be opened or writing to `out` fails. A read error inside a segment is printed instead of returned.
 pub fn dump(path: impl AsRef<Path>, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
-    dump_on(&RealDisk::default(), path.as_ref(), options, out)
+    dump_with_disk(&RealDisk::default(), path.as_ref(), options, out)
 }
 
-fn dump_on(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
+fn dump_with_disk(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn Write) -> Result<()> {
     let entries = match disk.list(path) {
         Ok(entries) => entries,
         Err(_) if disk.entry(path).is_ok_and(|entry| !entry.is_dir) => return dump_file(disk, path, options, out),
@@ -91,7 +91,7 @@ fn dump_file(disk: &dyn Disk, path: &Path, options: &DumpOptions, out: &mut dyn 
     let kind = classify(&name);
     let is_text =
         matches!(kind, FileKind::Checkpoint | FileKind::Metadata | FileKind::LeaderEpochs | FileKind::TopicCopy)
-            || topic_of_file(&name).is_some()
+            || topic_name_from_file_name(&name).is_some()
             || [META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN].contains(&&*name);
     if matches!(kind, FileKind::Leftover | FileKind::Unknown) && !is_text {
         return Err(Error::illegal_argument(

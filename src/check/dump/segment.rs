@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use super::file::{DisplayBytes, DumpOptions};
 use crate::record::{Batch, ControlType, Decompressor, EndTransaction, HEADER_LEN, Record};
-use crate::segment::{data_end, find_batch_after, has_nonzero_header};
+use crate::segment::{find_valid_batch_after_damage, has_nonzero_header, nonzero_data_end};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset, resize_with_zeros};
 
@@ -26,7 +26,7 @@ pub(super) fn dump_log(
         out,
         expected_offset: base,
         bytes: Vec::new(),
-        inflater: Decompressor::default(),
+        decompressor: Decompressor::default(),
     };
     let len = match file.len() {
         Ok(len) => FilePos::try_from(len).unwrap_or(FilePos::MAX).min(i32::MAX as FilePos),
@@ -35,7 +35,7 @@ pub(super) fn dump_log(
     let mut file_pos = 0;
     while file_pos < len {
         if !has_nonzero_header(file, file_pos).unwrap_or(true)
-            && data_end(file, file_pos, len).is_ok_and(|end| end == file_pos)
+            && nonzero_data_end(file, file_pos, len).is_ok_and(|end| end == file_pos)
         {
             return dump
                 .print_corruption(file_pos, &format!("zeros up to the end of the file, {} bytes", len - file_pos));
@@ -44,7 +44,7 @@ pub(super) fn dump_log(
             Ok(Ok(size)) => file_pos.checked_add(size),
             Ok(Err(reason)) => {
                 dump.print_corruption(file_pos, &reason)?;
-                match find_batch_after(file, file_pos..len, base, dump.expected_offset) {
+                match find_valid_batch_after_damage(file, file_pos..len, base, dump.expected_offset) {
                     Ok(found) => found,
                     Err(error) => return dump.print_corruption(file_pos, &format!("could not read on: {error}")),
                 }
@@ -71,7 +71,7 @@ struct LogDump<'a> {
     /// The bytes of the current batch, or empty if no valid batch was read.
     bytes: Vec<u8>,
     /// Reusable buffer for decompressing records.
-    inflater: Decompressor,
+    decompressor: Decompressor,
 }
 
 impl LogDump<'_> {
@@ -85,8 +85,8 @@ impl LogDump<'_> {
         if self.bytes.len() < size && size <= remaining {
             self.fill_buffer(file_pos, size)?;
         }
-        let result = match Batch::first(&self.bytes) {
-            Ok(Some(print_batch)) => Ok(print_batch.size() as FilePos),
+        let result = match Batch::parse_first(&self.bytes) {
+            Ok(Some(batch)) => Ok(batch.size() as FilePos),
             Ok(None) => Err(format!("the file ends within a batch, {remaining} bytes behind its beginning")),
             Err(malformed) => Err(malformed.to_string()),
         };
@@ -98,8 +98,8 @@ impl LogDump<'_> {
 
     fn fill_buffer(&mut self, file_pos: FilePos, len: usize) -> io::Result<()> {
         resize_with_zeros(&mut self.bytes, len);
-        let read_batch = self.file.read_at(&mut self.bytes, u64::from(file_pos))?;
-        self.bytes.truncate(read_batch);
+        let bytes_read = self.file.read_at(&mut self.bytes, u64::from(file_pos))?;
+        self.bytes.truncate(bytes_read);
         Ok(())
     }
 
@@ -108,16 +108,16 @@ impl LogDump<'_> {
     }
 
     fn print_batch(&mut self, file_pos: FilePos) -> io::Result<()> {
-        let Ok(Some(print_batch)) = Batch::first(&self.bytes) else { return Ok(()) };
-        let is_valid = print_batch.verify_crc().is_ok();
-        let follows = self.expected_offset <= print_batch.base_offset();
-        self.expected_offset = print_batch.next_offset().max(self.base);
-        write_batch(&print_batch, self.start_pos.saturating_add(u64::from(file_pos)), is_valid, self.out)?;
+        let Ok(Some(batch)) = Batch::parse_first(&self.bytes) else { return Ok(()) };
+        let is_valid = batch.verify_crc().is_ok();
+        let follows = self.expected_offset <= batch.base_offset();
+        self.expected_offset = batch.next_offset().max(self.base);
+        write_batch(&batch, self.start_pos.saturating_add(u64::from(file_pos)), is_valid, self.out)?;
         if !follows {
             writeln!(self.out, "| the base offset is not behind the batch before")?;
         }
         if self.options.records {
-            write_records(&print_batch, &mut self.inflater, self.options, self.out)
+            write_records(&batch, &mut self.decompressor, self.options, self.out)
         } else {
             Ok(())
         }
@@ -158,11 +158,11 @@ fn write_batch(batch: &Batch<'_>, position: u64, is_valid: bool, out: &mut dyn W
 /// Prints one line per record, or a single line with the reason if any record is malformed.
 fn write_records(
     batch: &Batch<'_>,
-    inflater: &mut Decompressor,
+    decompressor: &mut Decompressor,
     options: &DumpOptions,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let written = batch.for_each_record(inflater, |record| match write_record(batch, record, options, out) {
+    let written = batch.for_each_record(decompressor, |record| match write_record(batch, record, options, out) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => ControlFlow::Break(error),
     });
@@ -194,12 +194,12 @@ fn write_record(batch: &Batch<'_>, record: &Record<'_>, options: &DumpOptions, o
         out.write_all(b"]")?;
     }
     if batch.is_control() {
-        return write_marker(key.unwrap_or_default(), value.unwrap_or_default(), out);
+        return write_transaction_marker(key.unwrap_or_default(), value.unwrap_or_default(), out);
     }
     writeln!(out, " key: {} payload: {}", display(key), display(value))
 }
 
-fn write_marker(key: &[u8], value: &[u8], out: &mut dyn Write) -> io::Result<()> {
+fn write_transaction_marker(key: &[u8], value: &[u8], out: &mut dyn Write) -> io::Result<()> {
     let name = match ControlType::from_key(key) {
         Ok(ControlType::Abort) => "ABORT".to_owned(),
         Ok(ControlType::Commit) => "COMMIT".to_owned(),

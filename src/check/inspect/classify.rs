@@ -1,9 +1,9 @@
 //! Classification of the files in a partition directory by their names.
 
-use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, CORRUPT, snapshot_offset};
+use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, QUARANTINE_SUFFIX, snapshot_offset};
 use crate::segment::SegmentFile;
-use crate::sys::{DiskEntry, SEGMENT_TEMPORARY, UNVERIFIED_TEMPORARY};
-use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, TEMPORARY, TOPIC_COPY};
+use crate::sys::{DiskEntry, SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
+use crate::topic::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_REDUNDANT_COPY};
 use crate::types::Offset;
 
 /// The role of a file in a partition directory.
@@ -35,18 +35,18 @@ pub(in crate::check) enum FileKind {
 /// Returns the role of the file with this name.
 pub(in crate::check) fn classify(name: &str) -> FileKind {
     let segment_files = [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex];
-    if let Some(found) = segment_files.into_iter().find_map(|file| Some((file, file.base_of(name)?))) {
+    if let Some(found) = segment_files.into_iter().find_map(|file| Some((file, file.parse_base_offset(name)?))) {
         return FileKind::Segment(found.0, found.1);
     }
     match name {
-        CHECKPOINT_FILE | CHECKPOINT_COPY => return FileKind::Checkpoint,
-        TOPIC_COPY => return FileKind::TopicCopy,
-        PARTITION_METADATA => return FileKind::Metadata,
-        LEADER_EPOCHS => return FileKind::LeaderEpochs,
-        TEMPORARY | SEGMENT_TEMPORARY | UNVERIFIED_TEMPORARY => return FileKind::Leftover,
+        CHECKPOINT_FILE | CHECKPOINT_COPY_FILE => return FileKind::Checkpoint,
+        TOPIC_FILE_REDUNDANT_COPY => return FileKind::TopicCopy,
+        PARTITION_METADATA_FILE => return FileKind::Metadata,
+        LEADER_EPOCH_FILE => return FileKind::LeaderEpochs,
+        TEMP_FILE_NAME | SEGMENT_COPY_TEMP_FILE_NAME | UNVERIFIED_SEGMENT_TEMP_FILE_NAME => return FileKind::Leftover,
         _ => {}
     }
-    if let Some(base) = name.strip_suffix(".txnindex").and_then(parse_offset_stem) {
+    if let Some(base) = name.strip_suffix(".txnindex").and_then(parse_offset_from_file_stem) {
         return FileKind::AbortedTransactions(base);
     }
     if snapshot_offset(name).is_some() {
@@ -60,7 +60,7 @@ pub(in crate::check) fn classify(name: &str) -> FileKind {
 }
 
 /// Returns whether the file belongs to an interrupted segment replacement or deletion, which the next open resolves.
-pub(in crate::check) fn is_replacement_file(name: &str) -> bool {
+pub(in crate::check) fn is_segment_swap_or_delete_file(name: &str) -> bool {
     let original_name = [".cleaned", ".swap", ".deleted"].iter().find_map(|ending| name.strip_suffix(ending));
     original_name.is_some_and(|original_name| {
         let kind = classify(original_name);
@@ -71,11 +71,11 @@ pub(in crate::check) fn is_replacement_file(name: &str) -> bool {
 /// Returns whether the next open will complete an interrupted segment replacement, which is indicated by a `.swap`
 /// file. If there is also an unfinished `.cleaned` file, `.swap` files with the same or a higher base offset are
 /// ignored, because the open rolls them back.
-pub(in crate::check) fn has_pending_swap(entries: &[DiskEntry]) -> bool {
+pub(in crate::check) fn has_pending_segment_swap(entries: &[DiskEntry]) -> bool {
     let bases = |ending: &'static str| {
-        let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_replacement_file(name));
+        let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_segment_swap_or_delete_file(name));
         let files = files.filter(move |name| name.ends_with(ending));
-        files.filter_map(|name| name.split('.').next().and_then(parse_offset_stem))
+        files.filter_map(|name| name.split('.').next().and_then(parse_offset_from_file_stem))
     };
     let uncommitted_from = bases(".cleaned").min().unwrap_or(Offset::MAX);
     bases(".swap").any(|base| base < uncommitted_from)
@@ -83,11 +83,11 @@ pub(in crate::check) fn has_pending_swap(entries: &[DiskEntry]) -> bool {
 
 /// Returns the base offset and file length of each segment, sorted by base offset. Also returns the base offsets of
 /// empty `.log` files between other segments, which are left by failed rolls and are not part of the log.
-pub(in crate::check) fn segments(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, Vec<Offset>) {
+pub(in crate::check) fn segments_and_empty_log_files(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, Vec<Offset>) {
     let mut all: Vec<_> = entries
         .iter()
         .filter(|entry| !entry.is_dir)
-        .filter_map(|entry| Some((SegmentFile::Log.base_of(&entry.name)?, entry.len)))
+        .filter_map(|entry| Some((SegmentFile::Log.parse_base_offset(&entry.name)?, entry.len)))
         .collect();
     all.sort_unstable();
     let ends = [all.first(), all.last()].map(|segment| segment.map(|(base, _)| *base));
@@ -97,23 +97,23 @@ pub(in crate::check) fn segments(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, 
 }
 
 /// Parses a file stem that is a 20-digit offset.
-fn parse_offset_stem(text: &str) -> Option<Offset> {
-    SegmentFile::Log.base_of(&format!("{text}.log"))
+fn parse_offset_from_file_stem(text: &str) -> Option<Offset> {
+    SegmentFile::Log.parse_base_offset(&format!("{text}.log"))
 }
 
 /// Parses the base offset and byte position from `<base>.log.<position>.corrupt` or `<base>.log.corrupt`. Both names
 /// may have a numeric suffix.
 fn parse_quarantine_name(name: &str) -> Option<(Offset, u64)> {
-    let (front, number) = name.split_once(CORRUPT)?;
+    let (front, number) = name.split_once(QUARANTINE_SUFFIX)?;
     let is_number = number.strip_prefix('.').is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
     if !number.is_empty() && !is_number {
         return None;
     }
-    if let Some(base) = SegmentFile::Log.base_of(front) {
+    if let Some(base) = SegmentFile::Log.parse_base_offset(front) {
         return Some((base, 0));
     }
     let (log, file_pos) = front.rsplit_once('.')?;
-    Some((SegmentFile::Log.base_of(log)?, file_pos.parse().ok()?))
+    Some((SegmentFile::Log.parse_base_offset(log)?, file_pos.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
             ("7.log.swap", false),
             ("notes.deleted", false),
         ] {
-            assert_eq!(is_replacement_file(name), expected, "{name}");
+            assert_eq!(is_segment_swap_or_delete_file(name), expected, "{name}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub(in crate::check) struct IndexCheck {
 /// offset.
 #[derive(Clone, Copy, Debug)]
 struct RawIndexEntry {
-    key: i64,
+    position_or_timestamp: i64,
     relative_offset: i64,
 }
 
@@ -37,17 +37,21 @@ impl IndexCheck {
         let offsets = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::OffsetIndex), |bytes| {
             let (entries, trailing_bytes) = read_offset_index(bytes);
             let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
-                let follows =
-                    last.is_none_or(|last| last.key < entry.key && last.relative_offset < entry.relative_offset);
-                follows && 0 <= entry.relative_offset && (0..i64::from(log_len)).contains(&entry.key)
+                let follows = last.is_none_or(|last| {
+                    last.position_or_timestamp < entry.position_or_timestamp
+                        && last.relative_offset < entry.relative_offset
+                });
+                follows && 0 <= entry.relative_offset && (0..i64::from(log_len)).contains(&entry.position_or_timestamp)
             };
             (entries, trailing_bytes, is_valid)
         });
         let times = IndexFileCheck::load(disk, segment_path(dir, base, SegmentFile::TimeIndex), |bytes| {
             let (entries, trailing_bytes) = read_time_index(bytes);
             let is_valid = |last: Option<&RawIndexEntry>, entry: &RawIndexEntry| {
-                let follows =
-                    last.is_none_or(|last| last.key < entry.key && last.relative_offset <= entry.relative_offset);
+                let follows = last.is_none_or(|last| {
+                    last.position_or_timestamp < entry.position_or_timestamp
+                        && last.relative_offset <= entry.relative_offset
+                });
                 follows && 0 <= entry.relative_offset
             };
             (entries, trailing_bytes, is_valid)
@@ -58,17 +62,18 @@ impl IndexCheck {
     /// Checks the index entries that refer to the next batch of the segment, which starts at `file_pos`.
     pub(in crate::check) fn on_batch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         let (file_pos, last) = (i64::from(file_pos), batch.last_offset());
-        while let Some(entry) = self.offsets.peek().filter(|entry| entry.key <= file_pos) {
+        while let Some(entry) = self.offsets.peek().filter(|entry| entry.position_or_timestamp <= file_pos) {
             let offset = self.base.saturating_add(entry.relative_offset);
-            self.offsets.record_result(match (entry.key == file_pos, offset == last) {
+            self.offsets.record_entry_result(match (entry.position_or_timestamp == file_pos, offset == last) {
                 (true, true) => Ok(()),
                 (true, false) => Err(format!(
                     "an index entry maps offset {offset} to byte {file_pos}, but the batch there ends with \
                      offset {last}"
                 )),
-                (false, _) => {
-                    Err(format!("an index entry maps offset {offset} to byte {}, but no batch starts there", entry.key))
-                }
+                (false, _) => Err(format!(
+                    "an index entry maps offset {offset} to byte {}, but no batch starts there",
+                    entry.position_or_timestamp
+                )),
             });
         }
         let is_larger = batch.max_timestamp() > self.max_timestamp;
@@ -76,15 +81,16 @@ impl IndexCheck {
             self.times.peek().filter(|entry| self.base.saturating_add(entry.relative_offset) <= last)
         {
             let offset = self.base.saturating_add(entry.relative_offset);
-            let matches_batch = is_larger && entry.key == batch.max_timestamp() && batch.base_offset() <= offset;
+            let matches_batch =
+                is_larger && entry.position_or_timestamp == batch.max_timestamp() && batch.base_offset() <= offset;
             self.times.mid_batch_entries += usize::from(matches_batch && offset != last);
-            self.times.record_result(if matches_batch {
+            self.times.record_entry_result(if matches_batch {
                 Ok(())
             } else {
                 Err(format!(
                     "a time index entry maps timestamp {} to offset {offset}, but that offset is not in the \
                      first batch with this maximum timestamp",
-                    entry.key
+                    entry.position_or_timestamp
                 ))
             });
         }
@@ -96,7 +102,7 @@ impl IndexCheck {
     pub(in crate::check) fn finish(mut self, saw_all_batches: bool, is_sealed: bool) -> Vec<Finding> {
         let mut findings = Vec::new();
         if saw_all_batches && is_sealed && self.times.is_intact() {
-            let last = self.times.entries.last().map_or(NO_TIMESTAMP, |entry| entry.key);
+            let last = self.times.entries.last().map_or(NO_TIMESTAMP, |entry| entry.position_or_timestamp);
             if last != self.max_timestamp {
                 let what = format!(
                     "the last time index entry has timestamp {last}, but the segment's largest timestamp is {}; \
@@ -113,14 +119,14 @@ impl IndexCheck {
     }
 }
 
-/// The entries of one index file and the progress of their validation. The first `checked` entries have been compared
+/// The entries of one index file and the progress of their validation. The first `entries_checked` entries have been compared
 /// with the log.
 #[derive(Debug)]
 struct IndexFileCheck {
     path: PathBuf,
     entry_len: u64,
     entries: Vec<RawIndexEntry>,
-    checked: usize,
+    entries_checked: usize,
     mismatches: usize,
     /// The byte position of the first mismatching entry, and a description of the mismatch.
     first_mismatch: Option<(u64, String)>,
@@ -141,7 +147,7 @@ impl IndexFileCheck {
             path,
             entry_len,
             entries: Vec::new(),
-            checked: 0,
+            entries_checked: 0,
             mismatches: 0,
             first_mismatch: None,
             mid_batch_entries: 0,
@@ -153,7 +159,7 @@ impl IndexFileCheck {
             Err(error) => loaded.parse_error = Some((Severity::Error, None, format!("could not read: {error}"))),
             Ok(bytes) => {
                 let (entries, trailing_bytes, is_valid) = read(&bytes);
-                loaded.store_valid_prefix(entries, trailing_bytes, is_valid);
+                loaded.store_leading_valid_entries(entries, trailing_bytes, is_valid);
             }
         }
         loaded
@@ -161,7 +167,7 @@ impl IndexFileCheck {
 
     /// Stores the entries up to the first one that `is_valid` rejects. `trailing_bytes` is the size of an incomplete
     /// last entry.
-    fn store_valid_prefix(
+    fn store_leading_valid_entries(
         &mut self,
         entries: Vec<RawIndexEntry>,
         trailing_bytes: u64,
@@ -184,16 +190,16 @@ impl IndexFileCheck {
     }
 
     fn peek(&self) -> Option<RawIndexEntry> {
-        self.entries.get(self.checked).copied()
+        self.entries.get(self.entries_checked).copied()
     }
 
-    fn record_result(&mut self, result: Result<(), String>) {
+    fn record_entry_result(&mut self, result: Result<(), String>) {
         if let Err(what) = result {
             self.mismatches += 1;
-            let file_pos = self.checked as u64 * self.entry_len;
+            let file_pos = self.entries_checked as u64 * self.entry_len;
             self.first_mismatch.get_or_insert((file_pos, what));
         }
-        self.checked += 1;
+        self.entries_checked += 1;
     }
 
     fn is_intact(&self) -> bool {
@@ -202,9 +208,9 @@ impl IndexFileCheck {
 
     fn finish(&mut self, saw_all_batches: bool, is_sealed: bool, findings: &mut Vec<Finding>) {
         while let Some(entry) = self.peek().filter(|_| saw_all_batches) {
-            self.record_result(Err(format!(
+            self.record_entry_result(Err(format!(
                 "an index entry with the position or timestamp {} matches no batch in the log",
-                entry.key
+                entry.position_or_timestamp
             )));
         }
         let mut push = |severity, file_pos, what: String| {
@@ -235,7 +241,7 @@ impl IndexFileCheck {
 fn read_offset_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
     let (entries, trailing_bytes) = bytes.as_chunks::<8>();
     let entry = |[a, b, c, d, e, f, g, h]: &[u8; 8]| RawIndexEntry {
-        key: i64::from(i32::from_be_bytes([*e, *f, *g, *h])),
+        position_or_timestamp: i64::from(i32::from_be_bytes([*e, *f, *g, *h])),
         relative_offset: i64::from(i32::from_be_bytes([*a, *b, *c, *d])),
     };
     (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
@@ -248,17 +254,23 @@ fn read_time_index(bytes: &[u8]) -> (Vec<RawIndexEntry>, u64) {
         let key = entry.first_chunk().map_or(0, |key| i64::from_be_bytes(*key));
         let relative_offset =
             entry.last_chunk().map_or(0, |relative_offset| i64::from(i32::from_be_bytes(*relative_offset)));
-        RawIndexEntry { key, relative_offset }
+        RawIndexEntry { position_or_timestamp: key, relative_offset }
     };
     (entries.iter().map(entry).collect(), trailing_bytes.len() as u64)
 }
 
 /// Returns the file position and absolute offset of each entry in an offset index.
 pub(in crate::check) fn offset_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (i64, Offset)> {
-    read_offset_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative_offset)))
+    read_offset_index(bytes)
+        .0
+        .into_iter()
+        .map(move |entry| (entry.position_or_timestamp, base.saturating_add(entry.relative_offset)))
 }
 
 /// Returns the timestamp and absolute offset of each entry in a time index.
 pub(in crate::check) fn time_entries(bytes: &[u8], base: Offset) -> impl Iterator<Item = (Timestamp, Offset)> {
-    read_time_index(bytes).0.into_iter().map(move |entry| (entry.key, base.saturating_add(entry.relative_offset)))
+    read_time_index(bytes)
+        .0
+        .into_iter()
+        .map(move |entry| (entry.position_or_timestamp, base.saturating_add(entry.relative_offset)))
 }

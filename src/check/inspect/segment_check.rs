@@ -8,7 +8,7 @@ use super::index_check::IndexCheck;
 use crate::check::finding::{Finding, Severity};
 use crate::log::LeaderEpochs;
 use crate::record::{Batch, Decompressor, Malformed};
-use crate::segment::{ScanOffsets, ScanResult, SegmentFile, scan, segment_path};
+use crate::segment::{ExpectedOffsets, ScanResult, SegmentFile, scan, segment_path};
 use crate::sys::{Disk, DiskFile};
 use crate::types::{FilePos, Offset};
 
@@ -50,7 +50,11 @@ pub(in crate::check) fn check_segment(
     let mut indexes = IndexCheck::load(context.disk, context.dir, context.base, context.len);
     let path = segment_path(context.dir, context.base, SegmentFile::Log);
     let mut batches = BatchCheck::new(path, context);
-    let offsets = ScanOffsets { base: context.base, from: context.base, gaps_below: context.gaps_below };
+    let offsets = ExpectedOffsets {
+        segment_base_offset: context.base,
+        first_batch_offset: context.base,
+        offset_gaps_allowed_below: context.gaps_below,
+    };
     let scanned = scan(file, 0..context.len, offsets, |file_pos, batch| {
         indexes.on_batch(file_pos, batch);
         batches.on_batch(file_pos, batch);
@@ -64,14 +68,14 @@ pub(in crate::check) fn check_segment(
 struct BatchCheck<'a> {
     context: &'a SegmentCheckContext<'a>,
     path: PathBuf,
-    inflater: Decompressor,
+    decompressor: Decompressor,
     records: u64,
     findings: Vec<Finding>,
     /// The number of batches whose codec this build does not support, and the last such error.
-    unsupported_codec: (u64, String),
+    unsupported_codec_count_and_error: (u64, String),
     /// The number of batches with an unexpected leader epoch, and the one finding to report for them: the most severe,
     /// or the earliest among equally severe ones.
-    wrong_epochs: (u64, Option<Finding>),
+    wrong_epoch_count_and_finding: (u64, Option<Finding>),
 }
 
 impl<'a> BatchCheck<'a> {
@@ -79,20 +83,21 @@ impl<'a> BatchCheck<'a> {
         BatchCheck {
             context,
             path,
-            inflater: Decompressor::default(),
+            decompressor: Decompressor::default(),
             records: 0,
             findings: Vec::new(),
-            unsupported_codec: (0, String::new()),
-            wrong_epochs: (0, None),
+            unsupported_codec_count_and_error: (0, String::new()),
+            wrong_epoch_count_and_finding: (0, None),
         }
     }
 
     fn on_batch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         self.check_leader_epoch(file_pos, batch);
-        match batch.for_each_record(&mut self.inflater, |_| ControlFlow::<()>::Continue(())) {
+        match batch.for_each_record(&mut self.decompressor, |_| ControlFlow::<()>::Continue(())) {
             Ok(_) => self.records += u64::try_from(batch.record_count()).unwrap_or(0),
             Err(reason @ Malformed::UnsupportedCompression(_)) => {
-                self.unsupported_codec = (self.unsupported_codec.0 + 1, reason.to_string());
+                self.unsupported_codec_count_and_error =
+                    (self.unsupported_codec_count_and_error.0 + 1, reason.to_string());
             }
             Err(reason) if self.findings.len() < FINDINGS_MAX => {
                 let location = (Some(u64::from(file_pos)), Some(batch.base_offset()));
@@ -112,21 +117,22 @@ impl<'a> BatchCheck<'a> {
         if epoch == expected {
             return;
         }
-        self.wrong_epochs.0 += 1;
+        self.wrong_epoch_count_and_finding.0 += 1;
         let severity = if (0..expected).contains(&epoch) { Severity::Note } else { Severity::Warning };
-        if self.wrong_epochs.1.as_ref().is_none_or(|first| first.severity < severity) {
+        if self.wrong_epoch_count_and_finding.1.as_ref().is_none_or(|first| first.severity < severity) {
             let what = format!("the batch has leader epoch {epoch}, but leader-epoch-checkpoint expects {expected}");
             let location = (Some(u64::from(file_pos)), Some(batch.base_offset()));
-            self.wrong_epochs.1 = Some(Finding::new(severity, &self.path, what).with_location(location.0, location.1));
+            self.wrong_epoch_count_and_finding.1 =
+                Some(Finding::new(severity, &self.path, what).with_location(location.0, location.1));
         }
     }
 
     fn finish(mut self) -> Vec<Finding> {
-        if let (count @ 1.., reason) = self.unsupported_codec {
+        if let (count @ 1.., reason) = self.unsupported_codec_count_and_error {
             let what = format!("the records of {count} batches were not checked: {reason}");
             self.findings.push(Finding::new(Severity::Note, &self.path, what));
         }
-        if let (count, Some(mut first)) = self.wrong_epochs {
+        if let (count, Some(mut first)) = self.wrong_epoch_count_and_finding {
             first.what.push_str(&format!("; {count} batches in total"));
             self.findings.push(first);
         }

@@ -6,35 +6,35 @@ use std::path::PathBuf;
 
 use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
-use super::lost_markers::restore_markers;
+use super::lost_markers::restore_transaction_markers;
 use super::salvage::SegmentSalvage;
-use super::segment::{SegmentHole, SegmentRepair};
+use super::segment::{SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::index_check::offset_entries;
 use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamageClassifier};
-use crate::segment::{SegmentEnd, SegmentFile, data_end, segment_path};
+use crate::segment::{SegmentEnd, SegmentFile, nonzero_data_end, segment_path};
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The planned rewrites of the corrupt segments of one log.
-pub(super) struct BatchRepair<'a> {
+pub(super) struct CorruptBatchRepair<'a> {
     log: LogDir<'a>,
     name: &'a TopicPartition,
     /// The base offset and file length of each segment, sorted by base offset.
     segments: &'a [(Offset, u64)],
     checkpoint: Option<Checkpoint>,
-    planned: Vec<SegmentRepair>,
+    planned_rewrites: Vec<SegmentRepair>,
 }
 
-impl<'a> BatchRepair<'a> {
+impl<'a> CorruptBatchRepair<'a> {
     pub(super) fn new(
         log: LogDir<'a>,
         name: &'a TopicPartition,
         segments: &'a [(Offset, u64)],
         checkpoint: Option<Checkpoint>,
     ) -> Self {
-        BatchRepair { log, name, segments, checkpoint, planned: Vec::new() }
+        CorruptBatchRepair { log, name, segments, checkpoint, planned_rewrites: Vec::new() }
     }
 
     /// Plans the rewrite of the segment at `index`, and returns the position where the segment's batches end. Returns
@@ -42,34 +42,42 @@ impl<'a> BatchRepair<'a> {
     ///
     /// If records are missing, as opposed to corrupt, the plan skips their offsets only if `accepts_loss` is set,
     /// because the user may still be able to restore the missing file.
-    pub(super) fn plan(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
+    pub(super) fn plan_segment_rewrite(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
         let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };
-        let (len, judge) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
+        let (len, classifier) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
         let file = self.log.disk.open(&self.path(base), OpenMode::Read)?;
-        let data_end = data_end(&*file, 0, len)?;
+        let data_end = nonzero_data_end(&*file, 0, len)?;
         let unchanged = self.checkpoint.filter(|checkpoint| {
-            base < checkpoint.active_base || (base == checkpoint.active_base && data_end <= checkpoint.active_size)
+            base < checkpoint.active_segment_base_offset
+                || (base == checkpoint.active_segment_base_offset && data_end <= checkpoint.active_segment_size)
         });
         let limit =
             self.segments.get(index + 1).map(|(next, _)| *next).or(unchanged.map(|checkpoint| checkpoint.log_end));
         let index =
             read_file(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
         let index = offset_entries(&index, base).filter_map(|(at, offset)| Some((FilePos::try_from(at).ok()?, offset)));
-        let salvage =
-            SegmentSalvage { file: &*file, base, len, gaps_below: judge.gaps_below(), limit, index: index.collect() };
-        let planned = SegmentRepair::plan(&salvage, judge)?;
-        let planned = planned.filter(|planned| accepts_loss || planned.holes.iter().all(|hole| !hole.bytes.is_empty()));
+        let salvage = SegmentSalvage {
+            file: &*file,
+            base,
+            len,
+            compacted_below_offset: classifier.offset_gaps_allowed_below(),
+            known_end_offset: limit,
+            offset_index: index.collect(),
+        };
+        let planned = SegmentRepair::plan(&salvage, classifier)?;
+        let planned = planned
+            .filter(|planned| accepts_loss || planned.unreadable_ranges.iter().all(|hole| !hole.bytes.is_empty()));
         let end = planned.as_ref().map(|planned| planned.end);
-        self.planned.extend(planned);
+        self.planned_rewrites.extend(planned);
         Ok(end)
     }
 
     /// Reports the planned rewrites and, unless this is a dry run, performs them. Returns false if they are not safe.
     pub(super) fn execute(&mut self, context: &mut RepairContext<'_>) -> Result<bool> {
-        if self.planned.is_empty() {
+        if self.planned_rewrites.is_empty() {
             return Ok(true);
         }
-        let restored = restore_markers(self.log, self.segments, &mut self.planned);
+        let restored = restore_transaction_markers(self.log, self.segments, &mut self.planned_rewrites);
         let io_error = |what, path: &_, error| Error::io(what, path, error).in_partition(self.name);
         if let Some(offset) = restored.map_err(|error| io_error("read the transactions of", self.log.dir, error))? {
             let what = format!(
@@ -80,9 +88,9 @@ impl<'a> BatchRepair<'a> {
             context.record_unrepaired(Some(self.name), self.log.dir, what);
             return Ok(false);
         }
-        for repair in &self.planned {
+        for repair in &self.planned_rewrites {
             let (path, mut executes) = (self.path(repair.base), false);
-            for hole in &repair.holes {
+            for hole in &repair.unreadable_ranges {
                 let lost = self.lost_records(hole);
                 executes = context.begin_step(Some(self.name), &path, self.describe(hole, lost.as_ref()))?;
                 context.record_loss(lost);
@@ -93,10 +101,15 @@ impl<'a> BatchRepair<'a> {
             let end = repair.apply(self.log).map_err(|error| io_error("write a repaired copy of", &path, error))?;
             let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
             let outdated = self.checkpoint.filter(|old| old.has_file_positions() && old.log_end <= end.offset);
-            if let Some(old) = outdated.filter(|old| old.active_base == repair.base || is_last) {
+            if let Some(old) = outdated.filter(|old| old.active_segment_base_offset == repair.base || is_last) {
                 let (recovery_point, log_end) = (end.offset, end.offset);
-                let new =
-                    Checkpoint { recovery_point, log_end, active_base: repair.base, active_size: end.file_pos, ..old };
+                let new = Checkpoint {
+                    recovery_point,
+                    log_end,
+                    active_segment_base_offset: repair.base,
+                    active_segment_size: end.file_pos,
+                    ..old
+                };
                 let stored = new.store(self.log.disk, self.log.dir);
                 stored.map_err(|error| io_error("write the checkpoint of", self.log.dir, error))?;
                 self.checkpoint = Some(new);
@@ -107,16 +120,23 @@ impl<'a> BatchRepair<'a> {
 
     /// Returns the records that are lost in `hole`, an unreadable range of a segment. Offsets below the log start and
     /// restored transaction markers do not count.
-    fn lost_records(&self, hole: &SegmentHole) -> Option<LostRecords> {
+    fn lost_records(&self, hole: &UnreadableSegmentRange) -> Option<LostRecords> {
         let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
         let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;
-        let restored =
-            hole.markers.iter().filter(|marker| marker.in_doubt_from.is_none() && offsets.contains(&marker.offset));
+        let restored = hole
+            .transaction_markers
+            .iter()
+            .filter(|marker| marker.unknown_outcome_first_offset.is_none() && offsets.contains(&marker.offset));
         let count = u64::try_from(offsets.end - offsets.start).ok()?.saturating_sub(restored.count() as u64);
-        (count > 0).then(|| LostRecords { partition: self.name.clone(), offsets, count, is_exact: hole.is_exact })
+        (count > 0).then(|| LostRecords {
+            partition: self.name.clone(),
+            offsets,
+            count,
+            is_exact: hole.every_offset_had_record,
+        })
     }
 
-    fn describe(&self, hole: &SegmentHole, lost: Option<&LostRecords>) -> String {
+    fn describe(&self, hole: &UnreadableSegmentRange, lost: Option<&LostRecords>) -> String {
         let mut what = match hole.bytes.len() {
             0 => format!("batches are missing at byte {}", hole.bytes.start),
             len => format!("{len} unreadable bytes at byte {} are moved to a .corrupt file", hole.bytes.start),
@@ -126,9 +146,9 @@ impl<'a> BatchRepair<'a> {
             Some(lost) => write!(what, ": {lost}; all other records keep their offsets"),
             None => write!(what, ": no record is lost"),
         };
-        for marker in &hole.markers {
+        for marker in &hole.transaction_markers {
             let id = marker.producer.id;
-            let _ = match marker.in_doubt_from {
+            let _ = match marker.unknown_outcome_first_offset {
                 Some(first) => write!(
                     what,
                     "; the transaction that producer {id} started at offset {first} has an unknown outcome, so \

@@ -39,7 +39,8 @@ fn write_damaged(data: &Path) {
 fn finish_and_check(data: &Path) -> Option<String> {
     let disk = SimulatedDisk::new();
     drop(disk.open_broker(data, crate::BrokerConfig::new()));
-    let report = repair_on(data, Arc::new(SimulatedDisk::new()), &RepairOptions::new().drop_damaged(true)).unwrap();
+    let report =
+        repair_with_disk(data, Arc::new(SimulatedDisk::new()), &RepairOptions::new().drop_damaged(true)).unwrap();
     let broker = SimulatedDisk::new().open_broker(data, crate::BrokerConfig::new()).unwrap();
     let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
     let records = partition.fetch(0, &FetchOptions::new()).and_then(|fetched| fetched.decode(true));
@@ -63,7 +64,7 @@ fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival], stride:
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     write_damaged(&data);
-    let report = repair_on(&data, Arc::new(disk.clone()), &RepairOptions::new().drop_damaged(true)).unwrap();
+    let report = repair_with_disk(&data, Arc::new(disk.clone()), &RepairOptions::new().drop_damaged(true)).unwrap();
     assert_eq!(report.lost.len(), DAMAGED.len(), "{report}");
     for at in (0..disk.operations()).step_by(stride).chain([disk.operations()]) {
         for (number, survival) in survivals.iter().copied().enumerate() {
@@ -101,8 +102,8 @@ fn full_disk_at_any_step_leaves_a_repairable_log() {
         write_damaged(dir.path());
         let disk = SimulatedDisk::new();
         disk.fail(Fault::of(crate::sys::OperationKind::Write).after(operations).errno(ENOSPC).for_ever());
-        let repaired = repair_on(dir.path(), Arc::new(disk), &RepairOptions::new().drop_damaged(true));
-        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_TEMPORARY).exists());
+        let repaired = repair_with_disk(dir.path(), Arc::new(disk), &RepairOptions::new().drop_damaged(true));
+        assert!(!dir.path().join("t-0").join(crate::sys::SEGMENT_COPY_TEMP_FILE_NAME).exists());
         assert_eq!(finish_and_check(dir.path()), None, "{operations}");
         if repaired.is_ok() {
             assert!(operations > 5);

@@ -10,8 +10,8 @@ use super::topic_file::rebuild_topic_file;
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING, RealDisk, SyncPoint};
-use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_of_file};
+use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
+use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_name_from_file_name};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -190,10 +190,10 @@ impl fmt::Display for RepairReport {
 /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) if a partition to truncate does not exist.
 /// - A disk error. Steps that were already completed are not undone.
 pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<RepairReport> {
-    repair_on(directory.as_ref(), Arc::new(RealDisk::default()), options)
+    repair_with_disk(directory.as_ref(), Arc::new(RealDisk::default()), options)
 }
 
-fn repair_on(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
+fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
     let directory = LockedDirectory::lock(path, disk)?;
     let mut partitions: Vec<_> = directory
         .entries
@@ -205,9 +205,9 @@ fn repair_on(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Resul
     partitions.sort();
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
-    let mut context = RepairContext { directory: &directory, options, report, has_started: false };
+    let mut context = RepairContext { directory: &directory, options, report, has_begun_first_step: false };
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
-        if let Some(topic) = topic_of_file(&entry.name) {
+        if let Some(topic) = topic_name_from_file_name(&entry.name) {
             rebuild_topic_file(&mut context, topic, &partitions)?;
         }
     }
@@ -237,7 +237,7 @@ pub(super) struct RepairContext<'a> {
     pub(super) options: &'a RepairOptions,
     report: RepairReport,
     /// Whether the first step has started, so that the clean-shutdown marker is already removed.
-    has_started: bool,
+    has_begun_first_step: bool,
 }
 
 impl RepairContext<'_> {
@@ -249,12 +249,12 @@ impl RepairContext<'_> {
         file: &Path,
         what: impl Into<String>,
     ) -> Result<bool> {
-        if !self.options.dry_run && !self.has_started {
+        if !self.options.dry_run && !self.has_begun_first_step {
             self.remove_clean_shutdown_marker()?;
-            self.has_started = true;
+            self.has_begun_first_step = true;
         }
-        let begin_step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
-        self.report.steps.push(begin_step);
+        let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
+        self.report.steps.push(step);
         Ok(!self.options.dry_run)
     }
 
@@ -270,13 +270,13 @@ impl RepairContext<'_> {
         file: &Path,
         what: impl Into<String>,
     ) {
-        let begin_step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
-        self.report.left.push(begin_step);
+        let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
+        self.report.left.push(step);
     }
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let LockedDirectory { path, disk, .. } = self.directory;
-        for mark in [RUNNING, CLEAN_SHUTDOWN].map(|name| path.join(name)) {
+        for mark in [RUNNING_MARKER_FILE, CLEAN_SHUTDOWN].map(|name| path.join(name)) {
             match disk.remove_file(&mark) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed
@@ -349,9 +349,9 @@ mod tests {
                 }
                 let disk = FaultyDisk::default();
                 let faults = disk.faults();
-                *faults.dir_syncs_left.lock() = Some(syncs);
-                let repaired = repair_on(dir.path(), Arc::new(disk), &options);
-                let failed = faults.dir_syncs_left.lock().is_none();
+                *faults.dir_syncs_until_failure.lock() = Some(syncs);
+                let repaired = repair_with_disk(dir.path(), Arc::new(disk), &options);
+                let failed = faults.dir_syncs_until_failure.lock().is_none();
                 assert_eq!(repaired.is_err(), failed);
                 if failed {
                     let opened = open_log_end(dir.path());
@@ -391,14 +391,14 @@ mod tests {
             let faults = disk.faults();
             faults.keeps_failing.store(true, crate::sync::Ordering::SeqCst);
             faults.skips_syncs.store(true, crate::sync::Ordering::SeqCst);
-            *faults.changes_left.lock() = Some(changes);
-            let _ = repair_on(dir.path(), Arc::new(disk), options);
-            let ran_to_completion = faults.are_changes_left();
+            *faults.mutations_until_failure.lock() = Some(changes);
+            let _ = repair_with_disk(dir.path(), Arc::new(disk), options);
+            let ran_to_completion = faults.has_mutations_left_before_failure();
             if !ran_to_completion {
                 drop(Broker::open(dir.path()).unwrap());
                 let disk = FaultyDisk::default();
                 disk.faults().skips_syncs.store(true, crate::sync::Ordering::SeqCst);
-                let report = repair_on(dir.path(), Arc::new(disk), options).unwrap();
+                let report = repair_with_disk(dir.path(), Arc::new(disk), options).unwrap();
                 assert!(report.left.is_empty(), "{changes}: {report}");
             }
             let end = open_log_end(dir.path()).unwrap();
@@ -435,7 +435,7 @@ mod tests {
         let remove_first_segments = |dir: &Path, damage| {
             undo_corruption(dir, damage);
             for entry in RealDisk::default().list(&dir.join("t-0")).unwrap() {
-                if SegmentFile::Log.base_of(&entry.name).is_some_and(|base| base < damage - 1) {
+                if SegmentFile::Log.parse_base_offset(&entry.name).is_some_and(|base| base < damage - 1) {
                     fs::remove_file(dir.join("t-0").join(entry.name)).unwrap();
                 }
             }
@@ -449,7 +449,7 @@ mod tests {
         let (dir, damage) = create_corrupt_directory();
         undo_corruption(dir.path(), damage);
         for entry in RealDisk::default().list(&dir.path().join("t-0")).unwrap() {
-            if SegmentFile::Log.base_of(&entry.name).is_some_and(|base| damage <= base) {
+            if SegmentFile::Log.parse_base_offset(&entry.name).is_some_and(|base| damage <= base) {
                 fs::remove_file(dir.path().join("t-0").join(entry.name)).unwrap();
             }
         }

@@ -12,16 +12,16 @@ use crate::types::FilePos;
 const CHUNK_LEN: FilePos = 64 * 1024;
 
 /// Maximum size in bytes of a record's length prefix and attributes.
-const PREFIX_MAX: usize = 6;
+const MAX_RECORD_PREFIX_BYTES: usize = 6;
 
 /// Maximum size of a varint in bytes.
-const VARINT_MAX: usize = 10;
+const MAX_VARINT_BYTES: usize = 10;
 
 /// Returns the end position of a well-formed record that starts at or after `from` and contains all of `batch` in one
 /// of its fields.
 ///
 /// The file has `len` bytes. A record is well-formed if the lengths of its fields add up to exactly its own length.
-pub(super) fn enclosing_record_end(
+pub(super) fn end_of_record_containing_batch(
     file: &dyn DiskFile,
     from: FilePos,
     batch: Range<FilePos>,
@@ -31,7 +31,7 @@ pub(super) fn enclosing_record_end(
     let mut chunk = Vec::new();
     for chunk_start in (from..position).step_by(CHUNK_LEN as usize) {
         let count = (position - chunk_start).min(CHUNK_LEN);
-        chunk.resize(count as usize + PREFIX_MAX, 0);
+        chunk.resize(count as usize + MAX_RECORD_PREFIX_BYTES, 0);
         let read = file.read_at(&mut chunk, u64::from(chunk_start))?;
         for at in 0..count {
             let mut rest = chunk.get(at as usize..read).unwrap_or_default();
@@ -41,9 +41,14 @@ pub(super) fn enclosing_record_end(
             let attributes = u64::from(chunk_start) + (read - rest.len()) as u64;
             let end = attributes + length;
             if rest.first() == Some(&0) && batch.end <= end && end <= u64::from(len) {
-                let mut fields =
-                    RecordFieldCursor { file, position: attributes + 1, end, batch: &batch, encloses_batch: false };
-                if fields.fields_match_length()? && fields.encloses_batch {
+                let mut fields = RecordFieldCursor {
+                    file,
+                    position: attributes + 1,
+                    end,
+                    embedded_batch_range: &batch,
+                    field_contains_embedded_batch: false,
+                };
+                if fields.fields_match_length()? && fields.field_contains_embedded_batch {
                     return Ok(Some(end as FilePos));
                 }
             }
@@ -58,22 +63,23 @@ struct RecordFieldCursor<'a> {
     file: &'a dyn DiskFile,
     position: u64,
     end: u64,
-    batch: &'a Range<u64>,
+    embedded_batch_range: &'a Range<u64>,
     /// Whether one of the skipped fields (key, value or header) fully contains the byte range `batch`, so that the
     /// apparent batch is only record content.
-    encloses_batch: bool,
+    field_contains_embedded_batch: bool,
 }
 
 impl RecordFieldCursor<'_> {
     /// Returns whether the fields after the attributes end exactly at the end of the record.
     fn fields_match_length(&mut self) -> io::Result<bool> {
-        let has_deltas = self.varint()?.is_some() && self.varint()?.is_some_and(|offset_delta| 0 <= offset_delta);
-        if !has_deltas || !self.skip_bytes(-1)? || !self.skip_bytes(-1)? {
+        let has_deltas =
+            self.read_varint()?.is_some() && self.read_varint()?.is_some_and(|offset_delta| 0 <= offset_delta);
+        if !has_deltas || !self.skip_length_prefixed_field(-1)? || !self.skip_length_prefixed_field(-1)? {
             return Ok(false);
         }
-        let Some(headers @ 0..) = self.varint()? else { return Ok(false) };
+        let Some(headers @ 0..) = self.read_varint()? else { return Ok(false) };
         for _ in 0..headers {
-            if !self.skip_bytes(0)? || !self.skip_bytes(-1)? {
+            if !self.skip_length_prefixed_field(0)? || !self.skip_length_prefixed_field(-1)? {
                 return Ok(false);
             }
         }
@@ -81,16 +87,17 @@ impl RecordFieldCursor<'_> {
     }
 
     /// Skips a length-prefixed field. Returns whether its length is at least `min` and it lies within the record.
-    fn skip_bytes(&mut self, min: i64) -> io::Result<bool> {
-        let Some(length) = self.varint()?.filter(|length| min <= *length) else { return Ok(false) };
+    fn skip_length_prefixed_field(&mut self, min: i64) -> io::Result<bool> {
+        let Some(length) = self.read_varint()?.filter(|length| min <= *length) else { return Ok(false) };
         let start = self.position;
         self.position = start.saturating_add(u64::try_from(length).unwrap_or(0));
-        self.encloses_batch |= start <= self.batch.start && self.batch.end <= self.position;
+        self.field_contains_embedded_batch |=
+            start <= self.embedded_batch_range.start && self.embedded_batch_range.end <= self.position;
         Ok(self.position <= self.end)
     }
 
-    fn varint(&mut self) -> io::Result<Option<i64>> {
-        let mut bytes = [0; VARINT_MAX];
+    fn read_varint(&mut self) -> io::Result<Option<i64>> {
+        let mut bytes = [0; MAX_VARINT_BYTES];
         let read = self.file.read_at(&mut bytes, self.position)?;
         let mut rest = bytes.get(..read).unwrap_or_default();
         let value = read_varlong(&mut rest).ok();

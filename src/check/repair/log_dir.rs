@@ -39,7 +39,7 @@ impl LogDir<'_> {
             let file = self.disk.open(&path, OpenMode::Read)?;
             quarantine_range(self.disk, &*file, &path, u64::from(end.file_pos)..len)?;
         }
-        self.increment_epoch(end.offset)?;
+        self.increment_leader_epoch(end.offset)?;
         for &(segment_base, segment_len) in later_segments.iter().rev() {
             self.quarantine_segment(segment_base, segment_len)?;
         }
@@ -56,8 +56,8 @@ impl LogDir<'_> {
     /// The leader epoch and the checkpoint are written first, so that [`is_interrupted_reset`](LogDir::is_interrupted_reset) can
     /// distinguish an interrupted reset from a loss of segments. If a crash leaves some old segments, the same repair
     /// finds the same problem again. An open then either fails or sees the old records from `offset` onward.
-    pub(super) fn reset(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
-        self.increment_epoch(offset)?;
+    pub(super) fn replace_with_empty_log(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
+        self.increment_leader_epoch(offset)?;
         empty_checkpoint(offset).store(self.disk, self.dir)?;
         for &(segment_base, segment_len) in segments.iter().rev() {
             self.quarantine_segment(segment_base, segment_len)?;
@@ -67,7 +67,7 @@ impl LogDir<'_> {
         self.disk.sync_dir(self.dir, SyncPoint::RepairName)
     }
 
-    /// Returns whether a log without segments was left by an interrupted [`reset`](LogDir::reset).
+    /// Returns whether a log without segments was left by an interrupted [`replace_with_empty_log`](LogDir::replace_with_empty_log).
     pub(super) fn is_interrupted_reset(self, checkpoint: Checkpoint) -> io::Result<bool> {
         Ok(checkpoint == empty_checkpoint(checkpoint.log_start) && self.was_truncated_at(checkpoint.log_start)?)
     }
@@ -78,7 +78,7 @@ impl LogDir<'_> {
     }
 
     /// Starts a new leader epoch at `log_end`. An unreadable epoch file is recreated.
-    pub(super) fn increment_epoch(self, log_end: Offset) -> io::Result<()> {
+    pub(super) fn increment_leader_epoch(self, log_end: Offset) -> io::Result<()> {
         LeaderEpochs::load(self.disk, self.dir)?.0.after_truncation(log_end).store(self.disk, self.dir)
     }
 
@@ -105,9 +105,9 @@ fn empty_checkpoint(offset: Offset) -> Checkpoint {
         recovery_point: offset,
         log_start: offset,
         cleaner_offset: offset,
-        gaps_below: offset,
+        offset_gaps_allowed_below: offset,
         log_end: offset,
-        active_base: offset,
-        active_size: 0,
+        active_segment_base_offset: offset,
+        active_segment_size: 0,
     }
 }

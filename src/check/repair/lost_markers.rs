@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::log_dir::LogDir;
-use super::segment::{SegmentHole, SegmentRepair};
+use super::segment::{SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::txn_index::{AbortedTransaction, parse_txn_index};
 use crate::check::locked_directory::read_file;
 use crate::record::{
-    Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN, ProducerEpoch,
-    RecordIter,
+    Batch, BatchBuilder, BatchFields, BatchHeader, Compression, ControlType, EndTransaction, HEADER_LEN,
+    ProducerIdAndEpoch, RecordIter,
 };
-use crate::segment::{ScanOffsets, SegmentFile, scan_valid_prefix, segment_path};
+use crate::segment::{ExpectedOffsets, SegmentFile, scan_valid_prefix, segment_path};
 use crate::sys::{DiskFile, OpenMode, SyncPoint, write_atomically};
 use crate::types::{FilePos, Offset, Timestamp};
 
@@ -41,11 +41,11 @@ const CRC_COVERAGE_START: usize = 21;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RestoredMarker {
     pub(super) offset: Offset,
-    pub(super) producer: ProducerEpoch,
+    pub(super) producer: ProducerIdAndEpoch,
     kind: ControlType,
     timestamp: Timestamp,
     /// Set if the transaction's real outcome is unknown and the repair aborts it. Holds the transaction's first offset.
-    pub(super) in_doubt_from: Option<Offset>,
+    pub(super) unknown_outcome_first_offset: Option<Offset>,
 }
 
 impl RestoredMarker {
@@ -62,16 +62,16 @@ impl RestoredMarker {
 
 /// The content of a segment's `.txnindex`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AbortedIndex(Vec<AbortedTransaction>);
+pub(super) struct AbortedTransactionIndex(Vec<AbortedTransaction>);
 
-impl AbortedIndex {
+impl AbortedTransactionIndex {
     /// Reads the index. Returns `None` if it is missing or malformed.
     fn load(log: LogDir<'_>, base: Offset) -> io::Result<Option<Self>> {
         match read_file(log.disk, &log.dir.join(format!("{base:020}.txnindex"))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             bytes => {
                 let (entries, damage) = parse_txn_index(&bytes?, base);
-                Ok((damage.is_none() && !entries.is_empty()).then_some(AbortedIndex(entries)))
+                Ok((damage.is_none() && !entries.is_empty()).then_some(AbortedTransactionIndex(entries)))
             }
         }
     }
@@ -92,7 +92,7 @@ impl AbortedIndex {
 /// The metadata of an intact transactional batch.
 #[derive(Clone, Copy)]
 struct TransactionalBatch {
-    producer: ProducerEpoch,
+    producer: ProducerIdAndEpoch,
     offset: Offset,
     timestamp: Timestamp,
     first_sequence: i32,
@@ -108,7 +108,7 @@ impl TransactionalBatch {
         let record = is_plain_marker.then(|| RecordIter::new(*batch, batch.records_bytes()).next()).flatten();
         let kind = record.and_then(|record| ControlType::from_key(record.key()?).ok());
         Some(TransactionalBatch {
-            producer: ProducerEpoch { id, epoch: batch.producer_epoch() },
+            producer: ProducerIdAndEpoch { id, epoch: batch.producer_epoch() },
             offset: batch.base_offset(),
             timestamp: batch.max_timestamp(),
             first_sequence: batch.base_sequence(),
@@ -130,10 +130,10 @@ struct OngoingTransaction {
 struct TransactionReplay {
     batches: Vec<TransactionalBatch>,
     /// The number of `batches` that have been replayed.
-    replayed: usize,
-    open: BTreeMap<i64, OngoingTransaction>,
+    replayed_batch_count: usize,
+    ongoing_by_producer_id: BTreeMap<i64, OngoingTransaction>,
     /// The well-formed `.txnindex` files, keyed by the base offset of their segment.
-    indexes: BTreeMap<Offset, AbortedIndex>,
+    aborted_indexes_by_segment: BTreeMap<Offset, AbortedTransactionIndex>,
 }
 
 /// Determines the transaction markers to restore in each hole (unreadable range) of `repairs`, and stores them in that
@@ -141,31 +141,36 @@ struct TransactionReplay {
 ///
 /// Returns `None` on success. If a hole has too few offsets for the markers that it needs, returns the first offset of
 /// that hole. Such a log cannot be repaired safely.
-pub(super) fn restore_markers(
+pub(super) fn restore_transaction_markers(
     log: LogDir<'_>,
     segments: &[(Offset, u64)],
     repairs: &mut [SegmentRepair],
 ) -> io::Result<Option<Offset>> {
-    let mut replay =
-        TransactionReplay { batches: Vec::new(), replayed: 0, open: BTreeMap::new(), indexes: BTreeMap::new() };
+    let mut replay = TransactionReplay {
+        batches: Vec::new(),
+        replayed_batch_count: 0,
+        ongoing_by_producer_id: BTreeMap::new(),
+        aborted_indexes_by_segment: BTreeMap::new(),
+    };
     for (base, len) in segments {
         let repair = repairs.iter().find(|repair| repair.base == *base);
-        replay.read(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;
+        replay.read_segment(log, *base, FilePos::try_from(*len).unwrap_or(FilePos::MAX), repair)?;
     }
     for repair in repairs {
         let file = log.disk.open(&segment_path(log.dir, repair.base, SegmentFile::Log), OpenMode::Read)?;
-        for hole in &mut repair.holes {
+        for hole in &mut repair.unreadable_ranges {
             replay.advance_to(hole.offsets.start);
-            let Some(markers) = replay.markers_for_hole(&*file, repair.base, hole)? else {
+            let Some(markers) = replay.markers_for_unreadable_range(&*file, repair.base, hole)? else {
                 return Ok(Some(hole.offsets.start));
             };
-            let last_stable_offset = replay.open.values().map(|open| open.first_offset).min().unwrap_or(0);
+            let last_stable_offset =
+                replay.ongoing_by_producer_id.values().map(|open| open.first_offset).min().unwrap_or(0);
             for marker in &markers {
-                let ended = replay.open.remove(&marker.producer.id);
+                let ended = replay.ongoing_by_producer_id.remove(&marker.producer.id);
                 let Some(open) = ended.filter(|_| marker.kind == ControlType::Abort) else { continue };
                 // Kafka's consumers learn of an abort only from the index, so the abort must be listed there.
-                let known = || replay.indexes.get(&repair.base).cloned().unwrap_or_default();
-                let AbortedIndex(entries) = repair.aborted.get_or_insert_with(known);
+                let known = || replay.aborted_indexes_by_segment.get(&repair.base).cloned().unwrap_or_default();
+                let AbortedTransactionIndex(entries) = repair.new_aborted_txn_index.get_or_insert_with(known);
                 if let Err(index) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
                     let (producer_id, first_offset, last_offset) =
                         (marker.producer.id, open.first_offset, marker.offset);
@@ -175,7 +180,7 @@ pub(super) fn restore_markers(
                     );
                 }
             }
-            hole.markers = markers;
+            hole.transaction_markers = markers;
         }
     }
     Ok(None)
@@ -183,10 +188,20 @@ pub(super) fn restore_markers(
 
 impl TransactionReplay {
     /// Collects the intact transactional batches of a segment, and loads its `.txnindex`.
-    fn read(&mut self, log: LogDir<'_>, base: Offset, len: FilePos, repair: Option<&SegmentRepair>) -> io::Result<()> {
+    fn read_segment(
+        &mut self,
+        log: LogDir<'_>,
+        base: Offset,
+        len: FilePos,
+        repair: Option<&SegmentRepair>,
+    ) -> io::Result<()> {
         let file = log.disk.open(&segment_path(log.dir, base, SegmentFile::Log), OpenMode::Read)?;
-        let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
-        let holes = repair.iter().flat_map(|repair| &repair.holes).map(|hole| hole.bytes.clone());
+        let offsets = ExpectedOffsets {
+            segment_base_offset: base,
+            first_batch_offset: base,
+            offset_gaps_allowed_below: Offset::MAX,
+        };
+        let holes = repair.iter().flat_map(|repair| &repair.unreadable_ranges).map(|hole| hole.bytes.clone());
         let mut from = 0;
         for skipped in holes.chain(std::iter::once(len..len)) {
             scan_valid_prefix(&*file, from..skipped.start, offsets, |_, batch| {
@@ -194,35 +209,36 @@ impl TransactionReplay {
             })?;
             from = skipped.end;
         }
-        self.indexes.extend(AbortedIndex::load(log, base)?.map(|index| (base, index)));
+        self.aborted_indexes_by_segment.extend(AbortedTransactionIndex::load(log, base)?.map(|index| (base, index)));
         Ok(())
     }
 
     fn advance_to(&mut self, offset: Offset) {
-        while let Some(batch) = self.batches.get(self.replayed).filter(|batch| batch.offset < offset) {
+        while let Some(batch) = self.batches.get(self.replayed_batch_count).filter(|batch| batch.offset < offset) {
             if batch.is_marker {
-                self.open.remove(&batch.producer.id);
+                self.ongoing_by_producer_id.remove(&batch.producer.id);
             } else {
-                self.open
+                self.ongoing_by_producer_id
                     .entry(batch.producer.id)
                     .or_insert(OngoingTransaction { first_offset: batch.offset, latest_batch: *batch })
                     .latest_batch = *batch;
             }
-            self.replayed += 1;
+            self.replayed_batch_count += 1;
         }
     }
 
     /// Returns the transaction markers to write in place of the unreadable range `hole`, sorted by offset. Returns
     /// `None` if the range has fewer offsets than there are markers.
-    fn markers_for_hole(
+    fn markers_for_unreadable_range(
         &self,
         file: &dyn DiskFile,
         base: Offset,
-        hole: &SegmentHole,
+        hole: &UnreadableSegmentRange,
     ) -> io::Result<Option<Vec<RestoredMarker>>> {
         let mut bytes = [0; MARKER_LEN];
         file.read_at(&mut bytes, u64::from(hole.bytes.start))?;
-        let Some(header) = BatchHeader::from_prefix_unchecked(&bytes).filter(|header| may_hold_marker(hole, header))
+        let Some(header) =
+            BatchHeader::from_prefix_unchecked(&bytes).filter(|header| may_contain_transaction_marker(hole, header))
         else {
             return Ok(Some(Vec::new()));
         };
@@ -233,37 +249,42 @@ impl TransactionReplay {
         }
         // Restore every abort marker that the `.txnindex` lists in this unreadable range, even if all records of the
         // transaction are lost too. Kafka's consumers skip a listed producer's records until they see its abort marker.
-        let listed = self.aborted().filter(|entry| hole.offsets.contains(&entry.last_offset));
-        let mut markers: BTreeMap<_, _> =
-            listed.map(|entry| (entry.last_offset, self.abort(entry.producer_id, entry.last_offset))).collect();
+        let listed = self.aborted_transactions().filter(|entry| hole.offsets.contains(&entry.last_offset));
+        let mut markers: BTreeMap<_, _> = listed
+            .map(|entry| (entry.last_offset, self.abort_marker_for_producer(entry.producer_id, entry.last_offset)))
+            .collect();
         if hole.offsets.clone().all(|offset| markers.contains_key(&offset)) {
             return Ok(Some(markers.into_values().collect()));
         }
-        for open in self.open.values().filter(|open| self.is_in_doubt(open, base, hole)) {
+        for open in self
+            .ongoing_by_producer_id
+            .values()
+            .filter(|open| self.may_have_ended_in_unreadable_range(open, base, hole))
+        {
             let Some(offset) = hole.offsets.clone().find(|offset| !markers.contains_key(offset)) else {
                 return Ok(None);
             };
             markers.insert(
                 offset,
                 RestoredMarker {
-                    in_doubt_from: Some(open.first_offset),
-                    ..self.abort(open.latest_batch.producer.id, offset)
+                    unknown_outcome_first_offset: Some(open.first_offset),
+                    ..self.abort_marker_for_producer(open.latest_batch.producer.id, offset)
                 },
             );
         }
         Ok(Some(markers.into_values().collect()))
     }
 
-    fn aborted(&self) -> impl Iterator<Item = &AbortedTransaction> {
-        self.indexes.values().flat_map(|index| &index.0)
+    fn aborted_transactions(&self) -> impl Iterator<Item = &AbortedTransaction> {
+        self.aborted_indexes_by_segment.values().flat_map(|index| &index.0)
     }
 
     /// Returns an abort marker with the producer's latest epoch and timestamp.
-    fn abort(&self, id: i64, offset: Offset) -> RestoredMarker {
-        let latest = self.batches.iter().take(self.replayed).rev().find(|batch| batch.producer.id == id);
-        let producer = latest.map_or(ProducerEpoch { id, epoch: 0 }, |batch| batch.producer);
+    fn abort_marker_for_producer(&self, id: i64, offset: Offset) -> RestoredMarker {
+        let latest = self.batches.iter().take(self.replayed_batch_count).rev().find(|batch| batch.producer.id == id);
+        let producer = latest.map_or(ProducerIdAndEpoch { id, epoch: 0 }, |batch| batch.producer);
         let timestamp = latest.map_or(0, |batch| batch.timestamp);
-        RestoredMarker { offset, producer, kind: ControlType::Abort, timestamp, in_doubt_from: None }
+        RestoredMarker { offset, producer, kind: ControlType::Abort, timestamp, unknown_outcome_first_offset: None }
     }
 
     /// Reconstructs a corrupt marker by encoding the possible markers of all open transactions. Returns the first one
@@ -274,16 +295,18 @@ impl TransactionReplay {
         header: &BatchHeader,
         bytes: &[u8; MARKER_LEN],
     ) -> io::Result<Option<RestoredMarker>> {
-        for ProducerEpoch { id, epoch } in self.open.values().map(|open| open.latest_batch.producer) {
+        for ProducerIdAndEpoch { id, epoch } in
+            self.ongoing_by_producer_id.values().map(|open| open.latest_batch.producer)
+        {
             for epoch in [header.producer_epoch(), epoch, epoch.saturating_add(1)] {
                 for timestamp in [header.base_timestamp(), header.max_timestamp()] {
                     for kind in [ControlType::Commit, ControlType::Abort] {
                         let marker = RestoredMarker {
                             offset,
-                            producer: ProducerEpoch { id, epoch },
+                            producer: ProducerIdAndEpoch { id, epoch },
                             kind,
                             timestamp,
-                            in_doubt_from: None,
+                            unknown_outcome_first_offset: None,
                         };
                         let candidate = marker.to_batch(BatchFields::default())?;
                         let parts = [CRC_POS..CRC_COVERAGE_START, CRC_COVERAGE_START..MARKER_LEN];
@@ -299,25 +322,31 @@ impl TransactionReplay {
 
     /// Returns whether the transaction `open` may have had its commit or abort marker in the unreadable range `hole`,
     /// with no evidence of which one it was.
-    fn is_in_doubt(&self, open: &OngoingTransaction, base: Offset, hole: &SegmentHole) -> bool {
+    fn may_have_ended_in_unreadable_range(
+        &self,
+        open: &OngoingTransaction,
+        base: Offset,
+        hole: &UnreadableSegmentRange,
+    ) -> bool {
         let producer = open.latest_batch.producer;
-        let is_listed = self.aborted().any(|entry| {
+        let is_listed = self.aborted_transactions().any(|entry| {
             entry.producer_id == producer.id && (entry.first_offset..entry.last_offset).contains(&open.first_offset)
         });
-        let mut later = self.batches.iter().skip(self.replayed).filter(|batch| batch.producer.id == producer.id);
+        let mut later =
+            self.batches.iter().skip(self.replayed_batch_count).filter(|batch| batch.producer.id == producer.id);
         let owns_hole = later.clone().next().is_some_and(|next| {
             let lost = Offset::from(next.first_sequence) - Offset::from(open.latest_batch.last_sequence) - 1;
             let is_adjacent = next.offset == hole.offsets.end && open.latest_batch.offset < hole.offsets.start;
             !next.is_marker && next.producer == producer && is_adjacent && lost == hole.offsets.end - hole.offsets.start
         });
-        let commits =
-            self.indexes.contains_key(&base) && later.find(|batch| batch.is_marker).is_some_and(|next| next.is_commit);
+        let commits = self.aborted_indexes_by_segment.contains_key(&base)
+            && later.find(|batch| batch.is_marker).is_some_and(|next| next.is_commit);
         !(is_listed || owns_hole || commits)
     }
 }
 
 /// Returns whether a hole that starts with the unvalidated `header` can contain a transaction marker.
-fn may_hold_marker(hole: &SegmentHole, header: &BatchHeader) -> bool {
+fn may_contain_transaction_marker(hole: &UnreadableSegmentRange, header: &BatchHeader) -> bool {
     let (len, offsets) = (hole.bytes.len(), hole.offsets.end - hole.offsets.start);
     if offsets == 0 || (1..MARKER_LEN).contains(&len) {
         return false;

@@ -4,15 +4,15 @@ use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::batches::BatchRepair;
+use super::batches::CorruptBatchRepair;
 use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
 use crate::check::finding::Severity;
-use crate::check::inspect::classify::{is_replacement_file, segments};
+use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, LeftoverPlan};
-use crate::segment::{ScanOffsets, SegmentEnd, SegmentFile, has_batch_after, scan, segment_path};
+use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan};
+use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
@@ -24,7 +24,7 @@ pub(super) struct PartitionRepair<'r, 'a> {
     dir: PathBuf,
     checkpoint: Option<Checkpoint>,
     /// A description of the corruption in the checkpoint file, if any.
-    damaged_checkpoint: Option<&'static str>,
+    checkpoint_corruption_reason: Option<&'static str>,
     /// The base offset and file length of each segment, sorted by base offset.
     segments: Vec<(Offset, u64)>,
 }
@@ -48,19 +48,22 @@ enum RepairPlan {
 impl<'r, 'a> PartitionRepair<'r, 'a> {
     pub(super) fn new(context: &'r mut RepairContext<'a>, name: TopicPartition) -> Self {
         let dir = context.directory.path.join(name.to_string());
-        let (segments, damaged_checkpoint) = (Vec::new(), None);
-        PartitionRepair { context, name, dir, checkpoint: None, damaged_checkpoint, segments }
+        let (segments, checkpoint_corruption_reason) = (Vec::new(), None);
+        PartitionRepair { context, name, dir, checkpoint: None, checkpoint_corruption_reason, segments }
     }
 
     pub(super) fn run(mut self) -> Result<()> {
         let disk = self.disk();
         let entries = disk.list(&self.dir).map_err(|error| self.io_error("list", &self.dir, error))?;
-        if let Some(entry) = entries.iter().find(|entry| is_replacement_file(&entry.name)) {
+        if let Some(entry) = entries.iter().find(|entry| is_segment_swap_or_delete_file(&entry.name)) {
             let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
             let checkpoint = Checkpoint::load(disk, &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
-            let plan = LeftoverPlan::examine(disk, &self.dir, &files, checkpoint).unwrap_or_default();
-            let only_copy = plan.only_copies.iter().find(|(name, _)| checkpoint.is_some() && is_replacement_file(name));
-            let (name, what) = match (&plan.corrupt, only_copy) {
+            let plan = SwapRecoveryPlan::from_directory(disk, &self.dir, &files, checkpoint).unwrap_or_default();
+            let only_copy = plan
+                .files_with_unique_records
+                .iter()
+                .find(|(name, _)| checkpoint.is_some() && is_segment_swap_or_delete_file(name));
+            let (name, what) = match (&plan.corrupt_swap_file, only_copy) {
                 (Some((name, ..)), _) => (
                     name,
                     "this replacement segment is corrupt. If the segments that it replaces still exist, move \
@@ -81,30 +84,31 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             self.record_unrepaired(&self.dir.join(name), what);
             return Ok(());
         }
-        self.segments = segments(&entries).0;
-        (self.checkpoint, self.damaged_checkpoint) = Checkpoint::load(disk, &self.dir)
+        self.segments = segments_and_empty_log_files(&entries).0;
+        (self.checkpoint, self.checkpoint_corruption_reason) = Checkpoint::load(disk, &self.dir)
             .map_err(|error| self.io_error("read the checkpoint of", &self.dir, error))?;
-        let below = self.judge().count_below_start(self.segments.iter().map(|(base, _)| *base));
+        let below =
+            self.damage_classifier().count_segments_below_log_start(self.segments.iter().map(|(base, _)| *base));
         self.segments.drain(..below); // the next open removes them
         if !entries.iter().any(|entry| entry.name == CHECKPOINT_FILE) {
-            self.damaged_checkpoint = None; // not corrupt, only missing: the next open writes one
+            self.checkpoint_corruption_reason = None; // not corrupt, only missing: the next open writes one
         }
         if self.segments.is_empty() {
-            return self.repair_empty();
+            return self.repair_log_without_segments();
         }
         let (dir, name, segments) = (self.dir.clone(), self.name.clone(), self.segments.clone());
-        let mut batches = BatchRepair::new(LogDir { disk, dir: &dir }, &name, &segments, self.checkpoint);
-        let drops = self.context.options.drop_damaged && self.requested_end().is_none();
-        let Some(mut scan_log) = self.scan_log(drops.then_some(&mut batches))? else { return Ok(()) };
+        let mut batches = CorruptBatchRepair::new(LogDir { disk, dir: &dir }, &name, &segments, self.checkpoint);
+        let drops = self.context.options.drop_damaged && self.requested_truncation_offset().is_none();
+        let Some(mut log_scan) = self.scan_log(drops.then_some(&mut batches))? else { return Ok(()) };
         if !batches.execute(self.context)? {
             if !self.context.options.cut_damage {
                 return Ok(());
             }
             let Some(undropped) = self.scan_log(None)? else { return Ok(()) };
-            scan_log = undropped;
+            log_scan = undropped;
         }
-        if let Some(plan) = self.plan(&scan_log)? {
-            self.execute(&scan_log, plan)?;
+        if let Some(plan) = self.plan(&log_scan)? {
+            self.execute(&log_scan, plan)?;
         }
         Ok(())
     }
@@ -115,7 +119,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Repairs a log that has no segments. If the log has no checkpoint either and the topic file does not list the
     /// partition, nothing was lost, and the next open creates the log.
-    fn repair_empty(&mut self) -> Result<()> {
+    fn repair_log_without_segments(&mut self) -> Result<()> {
         let (offset, reason) = match self.checkpoint {
             Some(Checkpoint { log_start, log_end, .. }) => {
                 (log_start, format!("all segments are missing, and the log had reached at least offset {log_end}"))
@@ -140,14 +144,14 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn is_listed_in_topic_file(&self) -> bool {
         let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
         let file = read_text(self.disk(), &path).ok().and_then(|text| TopicFile::from_text(&text).ok());
-        file.is_some_and(|file| file.state == TopicState::Live && file.is_materialized(self.name.partition()))
+        file.is_some_and(|file| file.state == TopicState::Live && file.has_partition_directory(self.name.partition()))
     }
 
     /// Scans the segments up to the first one that is corrupt or followed by a gap, and removes invalid index files. A
     /// segment that `batches` can repair counts as intact. Returns `None`, and reports the problem, if a segment cannot
     /// be read.
-    fn scan_log(&mut self, mut batches: Option<&mut BatchRepair<'_>>) -> Result<Option<LogScan>> {
-        let mut scan_log: Option<LogScan> = None;
+    fn scan_log(&mut self, mut batches: Option<&mut CorruptBatchRepair<'_>>) -> Result<Option<LogScan>> {
+        let mut log_scan: Option<LogScan> = None;
         for (index, (base, len)) in self.segments.clone().into_iter().enumerate() {
             let path = segment_path(&self.dir, base, SegmentFile::Log);
             let Some(checked_len) = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos) else {
@@ -157,62 +161,63 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 );
                 return Ok(None);
             };
-            let scan_segment = match self.scan_segment(base, checked_len) {
-                Ok(scan_segment) => scan_segment,
+            let checked = match self.scan_segment(base, checked_len) {
+                Ok(checked) => checked,
                 Err(error) => {
                     self.record_unrepaired(&path, &format!("could not read the segment: {error}"));
                     return Ok(None);
                 }
             };
             let next = self.segments.get(index + 1).map(|(next, _)| *next);
-            let end = SegmentEnd { offset: scan_segment.scan.next_offset, file_pos: scan_segment.scan.valid_end };
+            let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
             // It does not matter here whether intact batches follow the corruption.
-            let Ok(found) = self.judge().classify(
-                scan_segment.scan.damage,
+            let Ok(found) = self.damage_classifier().classify(
+                checked.scan.damage,
                 end.offset,
                 next,
                 self.is_scanned_by_recovery(index),
                 || Ok::<_, Infallible>(false),
             );
             if let Some(batches) = batches.as_deref_mut() {
-                let planned = self.plan_drop(batches, index, &scan_segment, found);
+                let planned = self.plan_dropping_unreadable_batches(batches, index, &checked, found);
                 if let Some(end) =
                     planned.map_err(|error| self.io_error("search for intact batches in", &path, error))?
                 {
-                    scan_log = Some(LogScan { last_segment: index, end, damage: None });
+                    log_scan = Some(LogScan { last_segment: index, end, damage: None });
                     continue;
                 }
             }
             let damage =
-                found.filter(|found| *found != DamageKind::Short).map(|found| match (scan_segment.scan.damage, next) {
+                found.filter(|found| *found != DamageKind::Short).map(|found| match (checked.scan.damage, next) {
                     (None, Some(next)) => {
                         (found, format!("the segment ends at offset {}, but the next one starts at {next}", end.offset))
                     }
                     (damage, _) => (found, damage.map(|damage| damage.to_string()).unwrap_or_default()),
                 });
-            self.remove_invalid_indexes(base, &scan_segment)?;
+            self.remove_invalid_indexes(base, &checked)?;
             let is_damaged = damage.is_some();
-            scan_log = Some(LogScan { last_segment: index, end, damage });
+            log_scan = Some(LogScan { last_segment: index, end, damage });
             if is_damaged {
                 break;
             }
         }
-        Ok(scan_log)
+        Ok(log_scan)
     }
 
     /// Plans to drop the unreadable batches of the segment at `index`. Returns the segment's end, or `None` if it needs
     /// no rewrite or cannot be repaired by one.
-    fn plan_drop(
+    fn plan_dropping_unreadable_batches(
         &self,
-        batches: &mut BatchRepair<'_>,
+        batches: &mut CorruptBatchRepair<'_>,
         index: usize,
-        scan_segment: &SegmentCheckResult,
+        checked: &SegmentCheckResult,
         found: Option<DamageKind>,
     ) -> io::Result<Option<SegmentEnd>> {
         let (base, len) = self.segments.get(index).copied().unwrap_or_default();
-        let location = self.judge().locate(scan_segment.scan.next_offset, index + 1 == self.segments.len());
+        let location =
+            self.damage_classifier().locate_damage(checked.scan.next_offset, index + 1 == self.segments.len());
         let is_damaged = match found {
-            None => scan_segment.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
+            None => checked.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
             Some(DamageKind::Damaged) => true,
             Some(found)
                 if !self.is_scanned_by_recovery(index) || !DamageClassifier::is_truncated_on_open(found, location) =>
@@ -223,23 +228,25 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             // follow, the cause is a corrupt length field instead of a torn write.
             Some(_) => {
                 let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
-                let range = scan_segment.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
-                has_batch_after(&*file, range, base, scan_segment.scan.next_offset)?
+                let range = checked.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+                has_valid_batch_after_damage(&*file, range, base, checked.scan.next_offset)?
             }
         };
-        if is_damaged { batches.plan(index, self.context.options.accept_loss) } else { Ok(None) }
+        if is_damaged { batches.plan_segment_rewrite(index, self.context.options.accept_loss) } else { Ok(None) }
     }
 
     /// Returns the records that a truncation at `end` removes, estimating the log end from the checkpoint and the scan.
-    fn records_lost_from(&self, end: Offset, scan_log: &LogScan) -> Option<LostRecords> {
-        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(scan_log.end.offset);
+    fn records_lost_from(&self, end: Offset, log_scan: &LogScan) -> Option<LostRecords> {
+        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(log_scan.end.offset);
         let (base, len) = self.segments.last().copied().unwrap_or_default();
-        let is_known = scan_log.damage.is_none()
-            || self.checkpoint.is_some_and(|known| (known.active_base, u64::from(known.active_size)) == (base, len));
+        let is_known = log_scan.damage.is_none()
+            || self.checkpoint.is_some_and(|known| {
+                (known.active_segment_base_offset, u64::from(known.active_segment_size)) == (base, len)
+            });
         // Where the checkpoint does not give the log end, assume at most one record per byte.
         let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
         let count = u64::try_from(log_end - end).ok().filter(|count| *count > 0)?;
-        let is_exact = is_known && self.judge().gaps_below() <= end;
+        let is_exact = is_known && self.damage_classifier().offset_gaps_allowed_below() <= end;
         Some(LostRecords { partition: self.name.clone(), offsets: end..log_end, count, is_exact })
     }
 
@@ -258,24 +265,24 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             dir: &self.dir,
             base,
             len,
-            gaps_below: self.judge().gaps_below(),
+            gaps_below: self.damage_classifier().offset_gaps_allowed_below(),
             epochs: &LeaderEpochs::default(),
             is_sealed: false,
         };
         check_segment(&*file, &check_context)
     }
 
-    fn judge(&self) -> DamageClassifier {
+    fn damage_classifier(&self) -> DamageClassifier {
         DamageClassifier(self.checkpoint)
     }
 
     /// Returns whether recovery would scan the segment at `index` on the next open.
     fn is_scanned_by_recovery(&self, index: usize) -> bool {
-        self.judge().first_scanned_index(self.segments.iter().map(|(base, _)| *base)) <= index
+        self.damage_classifier().first_segment_index_to_scan(self.segments.iter().map(|(base, _)| *base)) <= index
     }
 
-    fn remove_invalid_indexes(&mut self, base: Offset, scan_segment: &SegmentCheckResult) -> Result<()> {
-        let Some(finding) = scan_segment.index_findings.iter().find(|finding| finding.severity > Severity::Note) else {
+    fn remove_invalid_indexes(&mut self, base: Offset, checked: &SegmentCheckResult) -> Result<()> {
+        let Some(finding) = checked.index_findings.iter().find(|finding| finding.severity > Severity::Note) else {
             return Ok(());
         };
         let what = format!("{}: both indexes of the segment are removed, and will be rebuilt", finding.what);
@@ -287,27 +294,31 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Decides how to repair the log. Returns `None` if the options do not allow the necessary repair. A requested
     /// truncation takes precedence, and also removes any corruption after it.
-    fn plan(&mut self, scan_log: &LogScan) -> Result<Option<RepairPlan>> {
-        if let Some(cut) = self.plan_truncation(scan_log)? {
-            return Ok(self.check_against_checkpoint(scan_log, cut, true));
+    fn plan(&mut self, log_scan: &LogScan) -> Result<Option<RepairPlan>> {
+        if let Some(cut) = self.plan_requested_truncation(log_scan)? {
+            return Ok(self.check_plan_against_checkpoint(log_scan, cut, true));
         }
-        let truncated = self.has_truncated(scan_log)?;
-        Ok(self.plan_end(scan_log).and_then(|plan| self.check_against_checkpoint(scan_log, plan, truncated)))
+        let truncated = self.is_already_truncated_as_requested(log_scan)?;
+        Ok(self
+            .plan_for_damaged_log_end(log_scan)
+            .and_then(|plan| self.check_plan_against_checkpoint(log_scan, plan, truncated)))
     }
 
-    fn plan_end(&mut self, scan_log: &LogScan) -> Option<RepairPlan> {
-        let Some((found, damage)) = &scan_log.damage else { return Some(RepairPlan::Keep) };
-        let location = self.judge().locate(scan_log.end.offset, scan_log.last_segment + 1 == self.segments.len());
-        if self.is_scanned_by_recovery(scan_log.last_segment)
+    fn plan_for_damaged_log_end(&mut self, log_scan: &LogScan) -> Option<RepairPlan> {
+        let Some((found, damage)) = &log_scan.damage else { return Some(RepairPlan::Keep) };
+        let location = self
+            .damage_classifier()
+            .locate_damage(log_scan.end.offset, log_scan.last_segment + 1 == self.segments.len());
+        if self.is_scanned_by_recovery(log_scan.last_segment)
             && DamageClassifier::is_truncated_on_open(*found, location)
         {
             return Some(RepairPlan::Keep); // recovery truncates it on the next open
         }
-        let reason = format!("{damage}, at byte {} and offset {}", scan_log.end.file_pos, scan_log.end.offset);
+        let reason = format!("{damage}, at byte {} and offset {}", log_scan.end.file_pos, log_scan.end.offset);
         if self.context.options.cut_damage {
-            return Some(RepairPlan::Truncate { segment: scan_log.last_segment, end: scan_log.end, reason });
+            return Some(RepairPlan::Truncate { segment: log_scan.last_segment, end: log_scan.end, reason });
         }
-        let path = self.segment_path(scan_log.last_segment);
+        let path = self.segment_path(log_scan.last_segment);
         let advice = match found {
             DamageKind::Gap => {
                 "to keep all other records, use the option to drop damaged batches together with the option to \
@@ -323,9 +334,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     /// Returns whether an interrupted earlier run has already truncated the log as this run requests.
-    fn has_truncated(&self, scan_log: &LogScan) -> Result<bool> {
-        let end = scan_log.end.offset;
-        if scan_log.damage.is_some() || self.requested_end().is_none_or(|offset| offset < end) {
+    fn is_already_truncated_as_requested(&self, log_scan: &LogScan) -> Result<bool> {
+        let end = log_scan.end.offset;
+        if log_scan.damage.is_some() || self.requested_truncation_offset().is_none_or(|offset| offset < end) {
             return Ok(false);
         }
         let cut = self.log_dir().was_truncated_at(end);
@@ -333,32 +344,38 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     }
 
     /// Returns the lowest offset at which the options request a truncation of this partition.
-    fn requested_end(&self) -> Option<Offset> {
+    fn requested_truncation_offset(&self) -> Option<Offset> {
         let requested = self.context.options.truncate_to.iter().filter(|(name, _)| *name == self.name);
         requested.map(|(_, offset)| *offset).min()
     }
 
     /// Plans the truncation that the options request, if it would remove anything.
-    fn plan_truncation(&self, scan_log: &LogScan) -> Result<Option<RepairPlan>> {
-        let end = scan_log.end.offset;
-        let is_before = |offset: &Offset| *offset < end || (*offset == end && scan_log.damage.is_some());
-        let Some(offset) = self.requested_end().filter(is_before) else { return Ok(None) };
+    fn plan_requested_truncation(&self, log_scan: &LogScan) -> Result<Option<RepairPlan>> {
+        let end = log_scan.end.offset;
+        let is_before = |offset: &Offset| *offset < end || (*offset == end && log_scan.damage.is_some());
+        let Some(offset) = self.requested_truncation_offset().filter(is_before) else { return Ok(None) };
         let reason = format!("truncation at offset {offset} was requested");
-        let walked = self.segments.get(..=scan_log.last_segment).unwrap_or_default();
+        let walked = self.segments.get(..=log_scan.last_segment).unwrap_or_default();
         let Some(segment) = walked.partition_point(|(base, _)| *base <= offset).checked_sub(1) else {
             return Ok(Some(RepairPlan::Reset { offset, reason }));
         };
         let path = self.segment_path(segment);
-        let end = self.batch_start(segment, offset).map_err(|error| self.io_error("read the segment", &path, error))?;
+        let end = self
+            .start_of_batch_containing(segment, offset)
+            .map_err(|error| self.io_error("read the segment", &path, error))?;
         Ok(Some(RepairPlan::Truncate { segment, end, reason }))
     }
 
     /// Returns the start of the batch that contains `offset`, which must lie in the valid prefix of the segment at
     /// index `segment`.
-    fn batch_start(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
+    fn start_of_batch_containing(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
-        let offsets = ScanOffsets { base, from: base, gaps_below: self.judge().gaps_below() };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: base,
+            first_batch_offset: base,
+            offset_gaps_allowed_below: self.damage_classifier().offset_gaps_allowed_below(),
+        };
         let mut end = SegmentEnd { offset: base, file_pos: 0 };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         scan(&*file, range, offsets, |file_pos, batch| {
@@ -371,9 +388,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Checks the log's first segment and planned end against its checkpoint, and returns the plan to execute, or
     /// `None` if the options do not accept the loss. `truncated` is whether the log ends at a requested truncation.
-    fn check_against_checkpoint(
+    fn check_plan_against_checkpoint(
         &mut self,
-        scan_log: &LogScan,
+        log_scan: &LogScan,
         plan: RepairPlan,
         truncated: bool,
     ) -> Option<RepairPlan> {
@@ -381,7 +398,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
         let accepts = self.context.options.accept_loss;
         let (end, may_end_early) = match &plan {
-            RepairPlan::Keep => (scan_log.end.offset, accepts || truncated || self.context.options.cut_damage),
+            RepairPlan::Keep => (log_scan.end.offset, accepts || truncated || self.context.options.cut_damage),
             RepairPlan::Truncate { end, .. } => (end.offset, true),
             RepairPlan::Reset { .. } => return Some(plan),
         };
@@ -411,13 +428,13 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Some(plan)
     }
 
-    fn execute(&mut self, scan_log: &LogScan, plan: RepairPlan) -> Result<()> {
+    fn execute(&mut self, log_scan: &LogScan, plan: RepairPlan) -> Result<()> {
         match plan {
-            RepairPlan::Keep => self.correct_checkpoint(scan_log),
+            RepairPlan::Keep => self.correct_checkpoint(log_scan),
             RepairPlan::Reset { offset, reason } => self.reset_log(offset, &reason),
             RepairPlan::Truncate { segment, end, reason } => {
                 let path = self.segment_path(segment);
-                let lost = self.records_lost_from(end.offset, scan_log);
+                let lost = self.records_lost_from(end.offset, log_scan);
                 let what = format!(
                     "{reason}: the log is truncated to offset {}, the removed data is kept in .corrupt files, and \
                      a new leader epoch starts{}",
@@ -449,17 +466,17 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             recovery_point: end.offset,
             log_start: log_start.min(end.offset),
             cleaner_offset: self.checkpoint.map_or(0, |checkpoint| checkpoint.cleaner_offset.min(end.offset)),
-            gaps_below: self.judge().gaps_below().min(end.offset),
+            offset_gaps_allowed_below: self.damage_classifier().offset_gaps_allowed_below().min(end.offset),
             log_end: end.offset,
-            active_base: self.segments.get(segment).map_or(0, |(base, _)| *base),
-            active_size: end.file_pos,
+            active_segment_base_offset: self.segments.get(segment).map_or(0, |(base, _)| *base),
+            active_segment_size: end.file_pos,
         }
     }
 
     /// Rewrites the checkpoint if it is corrupt, or if it refers to offsets that the segments no longer contain.
-    fn correct_checkpoint(&mut self, scan_log: &LogScan) -> Result<()> {
+    fn correct_checkpoint(&mut self, log_scan: &LogScan) -> Result<()> {
         let path = self.dir.join(CHECKPOINT_FILE);
-        let corrected = self.new_checkpoint(scan_log.last_segment, scan_log.end);
+        let corrected = self.new_checkpoint(log_scan.last_segment, log_scan.end);
         let end = corrected.log_end;
         let (what, lost_end) = match self.checkpoint {
             Some(old) if end < old.recovery_point.max(old.log_start) => {
@@ -473,7 +490,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             Some(old) if old.log_start < corrected.log_start => {
                 (format!("the log start offset is raised to {} (it was {})", corrected.log_start, old.log_start), false)
             }
-            _ => match self.damaged_checkpoint {
+            _ => match self.checkpoint_corruption_reason {
                 Some(what) => {
                     (format!("{what}; the checkpoint is rewritten for offsets {} to {end}", corrected.log_start), false)
                 }
@@ -484,7 +501,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(());
         }
         let log_dir = self.log_dir();
-        let raised = if lost_end { log_dir.increment_epoch(end) } else { Ok(()) };
+        let raised = if lost_end { log_dir.increment_leader_epoch(end) } else { Ok(()) };
         raised
             .and_then(|()| corrected.store(log_dir.disk, log_dir.dir))
             .map_err(|error| self.io_error("write", &path, error))
@@ -497,7 +514,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         );
         if self.begin_step(&dir, what)? {
             self.log_dir()
-                .reset(offset, &self.segments)
+                .replace_with_empty_log(offset, &self.segments)
                 .map_err(|error| self.io_error("reset the log in", &dir, error))?;
         }
         Ok(())

@@ -2,8 +2,8 @@
 //!
 //! A valid checksum is not enough to keep a batch, for two reasons:
 //!
-//! - A record can contain a batch. [`SegmentSalvage::chains`] separates the segment's own batches from embedded ones.
-//! - No checksum covers the base offset. [`SegmentSalvage::remove_contradictions`] drops batches whose offsets contradict their neighbours'.
+//! - A record can contain a batch. [`SegmentSalvage::find_adjacent_valid_batches`] separates the segment's own batches from embedded ones.
+//! - No checksum covers the base offset. [`SegmentSalvage::remove_conflicting_offset_ranges`] drops batches whose offsets contradict their neighbours'.
 //!
 //! A batch that remains in doubt is dropped. Its bytes are kept in a `.corrupt` file, whereas the delivery of a wrong
 //! record could not be undone.
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{ControlFlow, Range};
 
-use super::embedded::enclosing_record_end;
+use super::embedded::end_of_record_containing_batch;
 use crate::record::{BatchHeader, Decompressor, HEADER_LEN, Malformed};
-use crate::segment::{ScanOffsets, SegmentEnd, data_end, find_batch_after, scan_until};
+use crate::segment::{ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, nonzero_data_end, scan_until};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
 
@@ -24,77 +24,80 @@ pub(super) struct SegmentSalvage<'a> {
     pub(super) base: Offset,
     pub(super) len: FilePos,
     /// Below this offset, compaction may have left gaps.
-    pub(super) gaps_below: Offset,
+    pub(super) compacted_below_offset: Offset,
     /// The exclusive upper bound of the segment's offsets, if it is known from the next segment's base offset or from
     /// the checkpoint.
-    pub(super) limit: Option<Offset>,
+    pub(super) known_end_offset: Option<Offset>,
     /// The offset index: the last offset of the batch at each position.
-    pub(super) index: BTreeMap<FilePos, Offset>,
+    pub(super) offset_index: BTreeMap<FilePos, Offset>,
 }
 
 /// Intact batches that are adjacent in the file and have consecutive offsets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchRun {
+pub(super) struct ConsecutiveBatches {
     pub(super) start: SegmentEnd,
     pub(super) end: SegmentEnd,
     /// Whether the offsets of these batches are confirmed by other evidence, such as an adjacent batch or an index
     /// entry. A base offset alone is unreliable, because no checksum covers it.
-    is_confirmed: bool,
+    are_offsets_corroborated: bool,
 }
 
-impl BatchRun {
+impl ConsecutiveBatches {
     fn len(&self) -> FilePos {
         self.end.file_pos - self.start.file_pos
     }
 }
 
 /// Batches with valid checksums that are adjacent in the file, whatever their offsets.
-struct BatchChain {
+struct AdjacentValidBatches {
     bytes: Range<FilePos>,
-    runs: Vec<BatchRun>,
+    consecutive_ranges: Vec<ConsecutiveBatches>,
     /// Whether these batches are known to belong to the segment itself, and not to be bytes inside a record's value.
-    is_anchored: bool,
+    is_known_not_inside_record: bool,
 }
 
 impl SegmentSalvage<'_> {
     /// Returns the intact batches to keep, grouped into sequences with consecutive offsets. The result is ordered by
     /// both file position and offset.
-    pub(super) fn runs(&self) -> io::Result<Vec<BatchRun>> {
-        let mut kept: Vec<BatchChain> = Vec::new();
-        let chains = self.chains()?;
+    pub(super) fn find_batches_to_keep(&self) -> io::Result<Vec<ConsecutiveBatches>> {
+        let mut kept: Vec<AdjacentValidBatches> = Vec::new();
+        let chains = self.find_adjacent_valid_batches()?;
         // Iterate backwards, so that each chain of adjacent batches is checked against the nearest later chain that was
         // accepted.
         for chain in chains.into_iter().rev() {
-            if chain.is_anchored || self.precedes_damaged_batch(&chain, kept.last())? {
+            if chain.is_known_not_inside_record || self.precedes_damaged_batch(&chain, kept.last())? {
                 kept.push(chain);
             }
         }
-        let runs = kept.into_iter().rev().flat_map(|chain| chain.runs);
-        Ok(self.remove_contradictions(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
+        let runs = kept.into_iter().rev().flat_map(|chain| chain.consecutive_ranges);
+        Ok(self.remove_conflicting_offset_ranges(&runs.filter(|run| self.is_within_segment(run)).collect::<Vec<_>>()))
     }
 
     /// Finds all sequences of adjacent batches with valid checksums. Skips sequences that lie inside a well-formed
     /// record, because those are only record content.
-    fn chains(&self) -> io::Result<Vec<BatchChain>> {
-        let mut chains = vec![BatchChain { is_anchored: true, ..self.chain_at(0)? }];
+    fn find_adjacent_valid_batches(&self) -> io::Result<Vec<AdjacentValidBatches>> {
+        let mut chains =
+            vec![AdjacentValidBatches { is_known_not_inside_record: true, ..self.adjacent_valid_batches_at(0)? }];
         let mut damage = chains.last().map_or(0, |chain| chain.bytes.end);
         while damage < self.len {
-            let framed = self.batch_after_damaged_one(damage)?;
+            let framed = self.position_after_damaged_batch(damage)?;
             let found = match framed {
                 Some(start) => Some(start),
-                None => find_batch_after(self.file, damage..self.len, self.base, self.base)?,
+                None => find_valid_batch_after_damage(self.file, damage..self.len, self.base, self.base)?,
             };
             let Some(start) = found else { break };
-            let mut chain = self.chain_at(start)?;
-            if let Some(first) = chain.runs.first_mut() {
-                first.is_confirmed |= framed.is_some();
+            let mut chain = self.adjacent_valid_batches_at(start)?;
+            if let Some(first) = chain.consecutive_ranges.first_mut() {
+                first.are_offsets_corroborated |= framed.is_some();
             }
             // If the damaged range starts with a batch header, search for records only after that header. Its checksum
             // and timestamps could be mistaken for the start of a record.
-            let is_header = chains.last().is_some_and(|last| last.is_anchored && last.bytes.end == damage);
+            let is_header =
+                chains.last().is_some_and(|last| last.is_known_not_inside_record && last.bytes.end == damage);
             let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
             let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
-            let enclosing = enclosing_record_end(self.file, records, start..start.saturating_add(size), self.len)?;
+            let enclosing =
+                end_of_record_containing_batch(self.file, records, start..start.saturating_add(size), self.len)?;
             // Resume one byte before the end of the enclosing record: the next search starts at `damage + 1`, and a
             // batch can start exactly where the record ends.
             damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);
@@ -107,44 +110,59 @@ impl SegmentSalvage<'_> {
 
     /// Returns the position of the batch that follows the damaged batch at `file_pos`, provided that the damaged
     /// header's length points to a batch whose base offset continues the damaged header's offsets.
-    fn batch_after_damaged_one(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
+    fn position_after_damaged_batch(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
         let header = self.header_at(file_pos)?;
-        let Some(end) = claimed_end(file_pos, &header).filter(|end| end.file_pos < self.len) else { return Ok(None) };
-        let offsets = ScanOffsets { base: self.base, from: end.offset, gaps_below: 0 };
+        let Some(end) = batch_end_from_unvalidated_header(file_pos, &header).filter(|end| end.file_pos < self.len)
+        else {
+            return Ok(None);
+        };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: self.base,
+            first_batch_offset: end.offset,
+            offset_gaps_allowed_below: 0,
+        };
         let found = scan_until(self.file, end.file_pos..self.len, offsets, |_, _| ControlFlow::Break(()))?;
-        Ok((found.batches > 0).then_some(end.file_pos))
+        Ok((found.batch_count > 0).then_some(end.file_pos))
     }
 
     /// Reads the sequence of adjacent batches with valid checksums that starts at byte `start`. A batch with malformed
     /// records does not end the sequence, but is left out of the batches to keep.
-    fn chain_at(&self, start: FilePos) -> io::Result<BatchChain> {
-        let mut chain = BatchChain { bytes: start..start, runs: Vec::new(), is_anchored: false };
-        let mut inflater = Decompressor::default();
+    fn adjacent_valid_batches_at(&self, start: FilePos) -> io::Result<AdjacentValidBatches> {
+        let mut chain = AdjacentValidBatches {
+            bytes: start..start,
+            consecutive_ranges: Vec::new(),
+            is_known_not_inside_record: false,
+        };
+        let mut decompressor = Decompressor::default();
         loop {
             // A scan stops at a batch whose offsets go backwards, so start each new scan at the base offset in the next
             // batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
-            let offsets = ScanOffsets { base: from, from, gaps_below: Offset::MAX };
+            let offsets = ExpectedOffsets {
+                segment_base_offset: from,
+                first_batch_offset: from,
+                offset_gaps_allowed_below: Offset::MAX,
+            };
             let found = scan_until(self.file, chain.bytes.end..self.len, offsets, |file_pos, batch| {
-                let is_indexed = self.index.get(&file_pos) == Some(&batch.last_offset());
-                chain.is_anchored |= is_indexed;
-                let records = batch.for_each_record(&mut inflater, |_| ControlFlow::<()>::Continue(()));
+                let is_indexed = self.offset_index.get(&file_pos) == Some(&batch.last_offset());
+                chain.is_known_not_inside_record |= is_indexed;
+                let records = batch.for_each_record(&mut decompressor, |_| ControlFlow::<()>::Continue(()));
                 if matches!(records, Ok(_) | Err(Malformed::UnsupportedCompression(_))) {
                     let start = SegmentEnd { offset: batch.base_offset(), file_pos };
                     let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
-                    match chain.runs.last_mut().filter(|run| run.end == start) {
-                        Some(run) => (run.end, run.is_confirmed) = (end, true),
-                        None => chain.runs.push(BatchRun {
+                    match chain.consecutive_ranges.last_mut().filter(|run| run.end == start) {
+                        Some(run) => (run.end, run.are_offsets_corroborated) = (end, true),
+                        None => chain.consecutive_ranges.push(ConsecutiveBatches {
                             start,
                             end,
-                            is_confirmed: is_indexed || self.is_at_edge(start, end),
+                            are_offsets_corroborated: is_indexed || self.is_first_or_last_batch(start, end),
                         }),
                     }
                 }
                 ControlFlow::Continue(())
             })?;
-            if found.batches == 0 {
-                chain.is_anchored |= chain.bytes.end == self.len;
+            if found.batch_count == 0 {
+                chain.is_known_not_inside_record |= chain.bytes.end == self.len;
                 return Ok(chain);
             }
             chain.bytes.end = found.valid_end;
@@ -152,18 +170,24 @@ impl SegmentSalvage<'_> {
     }
 
     /// Returns whether a batch is the first or the last one of the segment, by both its file position and its offsets.
-    fn is_at_edge(&self, start: SegmentEnd, end: SegmentEnd) -> bool {
+    fn is_first_or_last_batch(&self, start: SegmentEnd, end: SegmentEnd) -> bool {
         start == SegmentEnd { offset: self.base, file_pos: 0 }
-            || (end.file_pos == self.len && Some(end.offset) == self.limit)
+            || (end.file_pos == self.len && Some(end.offset) == self.known_end_offset)
     }
 
     /// Returns whether the bytes after `chain` look like a damaged batch of the segment. If so, `chain` belongs to the
     /// segment itself and is not embedded in a record.
-    fn precedes_damaged_batch(&self, chain: &BatchChain, next: Option<&BatchChain>) -> io::Result<bool> {
-        let Some(end) = chain.runs.last().map(|run| run.end.offset) else { return Ok(false) };
-        let next_start =
-            next.and_then(|next| next.runs.first()).filter(|run| run.is_confirmed).map(|run| run.start.offset);
-        if next_start.is_some_and(|next| next <= end) && chain.runs.len() == 1 {
+    fn precedes_damaged_batch(
+        &self,
+        chain: &AdjacentValidBatches,
+        next: Option<&AdjacentValidBatches>,
+    ) -> io::Result<bool> {
+        let Some(end) = chain.consecutive_ranges.last().map(|run| run.end.offset) else { return Ok(false) };
+        let next_start = next
+            .and_then(|next| next.consecutive_ranges.first())
+            .filter(|run| run.are_offsets_corroborated)
+            .map(|run| run.start.offset);
+        if next_start.is_some_and(|next| next <= end) && chain.consecutive_ranges.len() == 1 {
             return Ok(false); // no offset is left for the damaged batch in between
         }
         let (file_pos, next_pos) = (chain.bytes.end, next.map_or(self.len, |next| next.bytes.start));
@@ -171,28 +195,29 @@ impl SegmentSalvage<'_> {
         let header_end = file_pos.saturating_add(HEADER_LEN as FilePos);
         // Also treat the header as zeroed if only the first bytes of its 8-byte base offset are non-zero, because a
         // zeroed range can start in the middle of that field.
-        let is_zeroed = header_end <= self.len && data_end(self.file, file_pos, header_end)? < file_pos + 8;
+        let is_zeroed = header_end <= self.len && nonzero_data_end(self.file, file_pos, header_end)? < file_pos + 8;
         let is_framed =
             header.size() >= HEADER_LEN && u64::from(file_pos) + header.size() as u64 == u64::from(next_pos);
-        let is_too_long_to_embed = chain.bytes.len() > EMBEDDED_MAX;
+        let is_too_long_to_embed = chain.bytes.len() > MAX_BATCH_BYTES_INSIDE_RECORD;
         Ok(header.base_offset() == end || is_zeroed || is_framed || is_too_long_to_embed)
     }
 
-    fn is_within_segment(&self, run: &BatchRun) -> bool {
-        let limit = self.limit.unwrap_or(Offset::MAX).min(self.base.saturating_add(Offset::from(i32::MAX)));
-        let starts_late = run.start.file_pos == 0 && self.base < run.start.offset && self.gaps_below <= self.base;
-        self.base <= run.start.offset && run.end.offset <= limit && (run.is_confirmed || !starts_late)
+    fn is_within_segment(&self, run: &ConsecutiveBatches) -> bool {
+        let limit = self.known_end_offset.unwrap_or(Offset::MAX).min(self.base.saturating_add(Offset::from(i32::MAX)));
+        let starts_late =
+            run.start.file_pos == 0 && self.base < run.start.offset && self.compacted_below_offset <= self.base;
+        self.base <= run.start.offset && run.end.offset <= limit && (run.are_offsets_corroborated || !starts_late)
     }
 
     /// Drops sequences of batches whose offsets contradict those of other sequences, until the offsets of the remaining
     /// ones increase with their file position.
-    fn remove_contradictions(&self, runs: &[BatchRun]) -> Vec<BatchRun> {
-        let mut kept: Vec<BatchRun> = Vec::new();
+    fn remove_conflicting_offset_ranges(&self, runs: &[ConsecutiveBatches]) -> Vec<ConsecutiveBatches> {
+        let mut kept: Vec<ConsecutiveBatches> = Vec::new();
         'runs: for (index, run) in runs.iter().enumerate() {
-            while let Some(last) = kept.last().filter(|last| self.contradict(last, run)) {
+            while let Some(last) = kept.last().filter(|last| self.have_conflicting_offsets(last, run)) {
                 let before = kept.iter().rev().nth(1).map_or(self.base, |before| before.end.offset);
                 let after = runs.get(index + 1).map_or(Offset::MAX, |after| after.start.offset);
-                let (keeps_last, keeps_run) = match (last.is_confirmed, run.is_confirmed) {
+                let (keeps_last, keeps_run) = match (last.are_offsets_corroborated, run.are_offsets_corroborated) {
                     (true, true) => (last.len() >= run.len(), last.len() < run.len()),
                     (false, false) => {
                         let is_run_wrong = run.start.offset < before || after < run.end.offset;
@@ -214,16 +239,17 @@ impl SegmentSalvage<'_> {
     }
 
     /// Returns whether the offsets of two runs contradict each other, so that one of them must be wrong.
-    fn contradict(&self, first: &BatchRun, second: &BatchRun) -> bool {
+    fn have_conflicting_offsets(&self, first: &ConsecutiveBatches, second: &ConsecutiveBatches) -> bool {
         let skips_offsets = first.end.file_pos == second.start.file_pos
             && first.end.offset < second.start.offset
-            && self.gaps_below <= first.end.offset;
-        second.start.offset < first.end.offset || (skips_offsets && !(first.is_confirmed && second.is_confirmed))
+            && self.compacted_below_offset <= first.end.offset;
+        second.start.offset < first.end.offset
+            || (skips_offsets && !(first.are_offsets_corroborated && second.are_offsets_corroborated))
     }
 
     /// Returns an upper estimate for the end of the offsets in the unreadable bytes from `start` to the end of the file.
-    pub(super) fn estimate_end(&self, mut start: SegmentEnd) -> io::Result<Offset> {
-        let data_end = data_end(self.file, start.file_pos, self.len)?;
+    pub(super) fn estimate_end_offset(&self, mut start: SegmentEnd) -> io::Result<Offset> {
+        let data_end = nonzero_data_end(self.file, start.file_pos, self.len)?;
         while start.file_pos < data_end {
             let header = self.header_at(start.file_pos)?;
             let end = u64::from(start.file_pos) + header.size() as u64;
@@ -251,10 +277,10 @@ impl SegmentSalvage<'_> {
 
 /// Maximum size in bytes of a sequence of batches that could be embedded in a record's value. It is the default of
 /// `max.message.bytes`, rounded up.
-const EMBEDDED_MAX: usize = 2 << 20;
+const MAX_BATCH_BYTES_INSIDE_RECORD: usize = 2 << 20;
 
 /// Returns the end of the batch according to the unvalidated header at `file_pos`.
-fn claimed_end(file_pos: FilePos, header: &BatchHeader) -> Option<SegmentEnd> {
+fn batch_end_from_unvalidated_header(file_pos: FilePos, header: &BatchHeader) -> Option<SegmentEnd> {
     let offset = header.base_offset().checked_add(Offset::from(header.last_offset_delta()) + 1)?;
     let size = FilePos::try_from(header.size()).ok().filter(|size| *size >= HEADER_LEN as FilePos)?;
     Some(SegmentEnd { offset, file_pos: file_pos.checked_add(size)? })

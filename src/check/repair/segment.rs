@@ -12,12 +12,12 @@ use std::io;
 use std::ops::Range;
 
 use super::log_dir::LogDir;
-use super::lost_markers::{AbortedIndex, RestoredMarker};
+use super::lost_markers::{AbortedTransactionIndex, RestoredMarker};
 use super::salvage::SegmentSalvage;
 use crate::log::{DamageClassifier, LeaderEpochs, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
-use crate::segment::{Damage, ScanOffsets, SegmentEnd, SegmentFile, scan, segment_path};
-use crate::sys::{DiskFile, OpenMode, SEGMENT_TEMPORARY, SyncPoint};
+use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
+use crate::sys::{DiskFile, OpenMode, SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint};
 use crate::types::{FilePos, Offset};
 
 /// Number of bytes copied per write.
@@ -25,16 +25,16 @@ const CHUNK_LEN: FilePos = 256 * 1024;
 
 /// An unreadable range of a segment, which the repair replaces.
 #[derive(Debug)]
-pub(super) struct SegmentHole {
+pub(super) struct UnreadableSegmentRange {
     /// The range in the file. It is empty if the batches are missing entirely.
     pub(super) bytes: Range<FilePos>,
     /// The lost offsets. The range is empty if the bytes are garbage between consecutive batches.
     pub(super) offsets: Range<Offset>,
     /// Whether every offset in the lost range is known to have held a record, so that the number of lost records is
     /// exact instead of an upper bound.
-    pub(super) is_exact: bool,
+    pub(super) every_offset_had_record: bool,
     /// The transaction markers to write into the hole, sorted by offset.
-    pub(super) markers: Vec<RestoredMarker>,
+    pub(super) transaction_markers: Vec<RestoredMarker>,
 }
 
 /// The planned rewrite of one segment.
@@ -43,56 +43,68 @@ pub(super) struct SegmentRepair {
     pub(super) base: Offset,
     pub(super) len: FilePos,
     /// The unreadable ranges, sorted by file position.
-    pub(super) holes: Vec<SegmentHole>,
+    pub(super) unreadable_ranges: Vec<UnreadableSegmentRange>,
     /// The end, in the old file, of the last batch that the rewrite copies or replaces. Recovery deals with any bytes
     /// after that position at the next open.
     pub(super) end: SegmentEnd,
     /// The new index of aborted transactions, if it changes.
-    pub(super) aborted: Option<AbortedIndex>,
+    pub(super) new_aborted_txn_index: Option<AbortedTransactionIndex>,
 }
 
 impl SegmentRepair {
     /// Plans the rewrite of the segment in `salvage`. Returns `None` if the lost offsets do not fit into one segment.
-    pub(super) fn plan(salvage: &SegmentSalvage<'_>, judge: DamageClassifier) -> io::Result<Option<Self>> {
+    pub(super) fn plan(salvage: &SegmentSalvage<'_>, classifier: DamageClassifier) -> io::Result<Option<Self>> {
         let SegmentSalvage { base, len, .. } = *salvage;
         let mut repair = SegmentRepair {
             base,
             len,
-            holes: Vec::new(),
+            unreadable_ranges: Vec::new(),
             end: SegmentEnd { offset: base, file_pos: 0 },
-            aborted: None,
+            new_aborted_txn_index: None,
         };
-        for run in salvage.runs()? {
-            repair.add_hole(run.start, salvage.gaps_below, true);
+        for run in salvage.find_batches_to_keep()? {
+            repair.add_unreadable_range(run.start, salvage.compacted_below_offset, true);
             repair.end = run.end;
         }
-        if let Some(limit) = salvage.limit {
-            repair.add_hole(SegmentEnd { offset: limit, file_pos: len }, salvage.gaps_below, true);
+        if let Some(limit) = salvage.known_end_offset {
+            repair.add_unreadable_range(
+                SegmentEnd { offset: limit, file_pos: len },
+                salvage.compacted_below_offset,
+                true,
+            );
         } else {
-            let offsets = ScanOffsets { base, from: repair.end.offset, gaps_below: 0 };
+            let offsets = ExpectedOffsets {
+                segment_base_offset: base,
+                first_batch_offset: repair.end.offset,
+                offset_gaps_allowed_below: 0,
+            };
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
-            let is_corrupt = tail.batches > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
+            let is_corrupt = tail.batch_count > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
             // An incomplete write past the recovery point is not damage.
-            if is_corrupt || repair.end.offset < judge.guaranteed_end() {
-                let offset = salvage.estimate_end(repair.end)?.max(judge.guaranteed_end());
-                repair.add_hole(SegmentEnd { offset, file_pos: len }, salvage.gaps_below, false);
+            if is_corrupt || repair.end.offset < classifier.checkpointed_end_offset() {
+                let offset = salvage.estimate_end_offset(repair.end)?.max(classifier.checkpointed_end_offset());
+                repair.add_unreadable_range(
+                    SegmentEnd { offset, file_pos: len },
+                    salvage.compacted_below_offset,
+                    false,
+                );
             }
         }
         let fits = repair.end.offset - base <= Offset::from(i32::MAX) + 1;
-        Ok((fits && !repair.holes.is_empty()).then_some(repair))
+        Ok((fits && !repair.unreadable_ranges.is_empty()).then_some(repair))
     }
 
     /// Records any bytes or offsets between `self.end` and `to` as an unreadable range, and then advances `self.end` to
     /// `to`.
-    fn add_hole(&mut self, to: SegmentEnd, gaps_below: Offset, is_end_known: bool) {
+    fn add_unreadable_range(&mut self, to: SegmentEnd, compacted_below_offset: Offset, is_end_known: bool) {
         let (bytes, offsets) = (self.end.file_pos..to.file_pos, self.end.offset..to.offset);
-        let is_compacted = offsets.start < gaps_below;
+        let is_compacted = offsets.start < compacted_below_offset;
         if !bytes.is_empty() || (!offsets.is_empty() && !is_compacted) {
-            self.holes.push(SegmentHole {
+            self.unreadable_ranges.push(UnreadableSegmentRange {
                 bytes,
                 offsets,
-                is_exact: is_end_known && !is_compacted,
-                markers: Vec::new(),
+                every_offset_had_record: is_end_known && !is_compacted,
+                transaction_markers: Vec::new(),
             });
             self.end = to;
         }
@@ -102,15 +114,18 @@ impl SegmentRepair {
     ///
     /// It needs free space for a copy of the segment. After an error, the segment is either the old or the new one.
     pub(super) fn apply(&self, log: LogDir<'_>) -> io::Result<SegmentEnd> {
-        let (path, temp_path) = (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_TEMPORARY));
+        let (path, temp_path) =
+            (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_COPY_TEMP_FILE_NAME));
         let prepare = || -> io::Result<SegmentEnd> {
             let (old, new) = (log.disk.open(&path, OpenMode::Read)?, log.disk.open(&temp_path, OpenMode::Create)?);
             let end = self.write(&*old, &*new, &LeaderEpochs::load(log.disk, log.dir)?.0)?;
             new.sync(SyncPoint::Repair)?;
-            for hole in self.holes.iter().filter(|hole| !hole.bytes.is_empty()) {
+            for hole in self.unreadable_ranges.iter().filter(|hole| !hole.bytes.is_empty()) {
                 quarantine_range(log.disk, &*old, &path, u64::from(hole.bytes.start)..u64::from(hole.bytes.end))?;
             }
-            self.aborted.as_ref().map_or(Ok(()), |aborted| aborted.store(log, self.base))?;
+            self.new_aborted_txn_index
+                .as_ref()
+                .map_or(Ok(()), |new_aborted_txn_index| new_aborted_txn_index.store(log, self.base))?;
             Ok(end)
         };
         let end = prepare().and_then(|end| log.disk.rename(&temp_path, &path).map(|()| end)).inspect_err(|_| {
@@ -125,9 +140,9 @@ impl SegmentRepair {
 
     fn write(&self, old: &dyn DiskFile, new: &dyn DiskFile, epochs: &LeaderEpochs) -> io::Result<SegmentEnd> {
         let (mut read, mut written) = (0, 0);
-        for hole in &self.holes {
+        for hole in &self.unreadable_ranges {
             written = copy_range(old, read..hole.bytes.start, new, written)?;
-            let batches = hole.replacement(epochs)?;
+            let batches = hole.encode_replacement_batches(epochs)?;
             new.write_at(&batches, written)?;
             (read, written) = (hole.bytes.end, written + batches.len() as u64);
         }
@@ -139,16 +154,16 @@ impl SegmentRepair {
     }
 }
 
-impl SegmentHole {
+impl UnreadableSegmentRange {
     /// Returns the batches that replace the hole: its markers, and empty batches for all other offsets.
-    fn replacement(&self, epochs: &LeaderEpochs) -> io::Result<Vec<u8>> {
+    fn encode_replacement_batches(&self, epochs: &LeaderEpochs) -> io::Result<Vec<u8>> {
         let (mut bytes, mut next) = (Vec::with_capacity(HEADER_LEN), self.offsets.start);
         let fields = |base_offset| BatchFields {
             base_offset,
             leader_epoch: epochs.epoch_at(base_offset).unwrap_or(0),
             ..BatchFields::default()
         };
-        for marker in self.markers.iter().map(Some).chain([None]) {
+        for marker in self.transaction_markers.iter().map(Some).chain([None]) {
             let end = marker.map_or(self.offsets.end, |marker| marker.offset);
             if next < end {
                 let last_offset_delta = Some(i32::try_from(end - next - 1).map_err(io::Error::other)?);

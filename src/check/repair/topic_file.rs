@@ -9,8 +9,8 @@ use crate::check::locked_directory::{LockedDirectory, read_file};
 use crate::error::{Error, Result};
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
-    MAX_PARTITIONS, PARTITION_METADATA, TOPIC_FILE_EXTENSION, TopicFile, TopicState, count_partitions,
-    id_in_partition_metadata, imported_topic_config, read_text, read_topic_copy,
+    MAX_PARTITIONS, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION, TopicFile, TopicState, id_in_partition_metadata,
+    imported_topic_config, infer_partition_count, read_text, read_topic_file_copy,
 };
 use crate::types::TopicPartition;
 
@@ -40,7 +40,7 @@ pub(super) fn rebuild_topic_file(
         );
         return Ok(());
     }
-    if let Some(file) = read_topic_copy(&**disk, &context.directory.path, topic) {
+    if let Some(file) = read_topic_file_copy(&**disk, &context.directory.path, topic) {
         if context.begin_step(None, &path, format!("{damage}: the topic file is restored from its redundant copy"))? {
             write_topic_file(context.directory, &path, &file)?;
         }
@@ -48,7 +48,7 @@ pub(super) fn rebuild_topic_file(
     }
     let topic_partitions: Vec<_> = partitions.iter().filter(|partition| partition.topic() == topic).collect();
     let existing: Vec<_> = topic_partitions.iter().map(|partition| partition.partition()).collect();
-    let (count, materialized) = count_partitions(&**disk, &context.directory.path, topic, &existing);
+    let (count, materialized) = infer_partition_count(&**disk, &context.directory.path, topic, &existing);
     if !(1..=MAX_PARTITIONS).contains(&count) {
         context.record_unrepaired(
             None,
@@ -75,7 +75,7 @@ pub(super) fn rebuild_topic_file(
         state: TopicState::Live,
         id: find_topic_id(context.directory, &topic_partitions),
         partitions: count,
-        materialized,
+        partitions_with_directory: materialized,
         config: imported_topic_config(topic),
     };
     save_corrupt_file(context.directory, topic, &content)?;
@@ -89,7 +89,7 @@ fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) 
 
 fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) -> Uuid {
     let id_of = |partition: &&TopicPartition| {
-        let path = directory.path.join(partition.to_string()).join(PARTITION_METADATA);
+        let path = directory.path.join(partition.to_string()).join(PARTITION_METADATA_FILE);
         id_in_partition_metadata(&read_text(&*directory.disk, &path).ok()?)
     };
     partitions.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4)

@@ -9,11 +9,12 @@ use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, RUNNING, RealDisk, is_reserve_file};
+use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
     CLEAN_SHUTDOWN, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS,
-    PRODUCER_IDS_TEMP, TEMPORARY, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_kafka_internal_topic,
-    is_leftover, is_meta_properties, parse_partition_dir, read_text, read_topic_copy, topic_of_file,
+    PRODUCER_IDS_TEMP, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, parse_partition_dir, read_text,
+    read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -50,14 +51,14 @@ const IGNORED_ENTRIES: [&str; 6] = [
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), and [`Io`](crate::ErrorKind::Io) if the directory itself
 /// cannot be listed or locked.
 pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
-    verify_on(directory.as_ref(), Arc::new(RealDisk::default()))
+    verify_with_disk(directory.as_ref(), Arc::new(RealDisk::default()))
 }
 
-fn verify_on(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
+fn verify_with_disk(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
     let directory = LockedDirectory::lock(path, disk)?;
     let verification = Verification { clean: directory.is_clean(), ..Verification::default() };
     let mut check = DirectoryCheck { directory: &directory, verification };
-    check.check_names();
+    check.check_directory_entries();
     check.check_meta_properties();
     check.check_topics();
     check.verification.sort();
@@ -74,22 +75,30 @@ impl DirectoryCheck<'_> {
         self.verification.push(Finding::new(severity, self.directory.path.join(name), what));
     }
 
-    fn check_names(&mut self) {
-        const KNOWN: [&str; 7] =
-            [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN, RUNNING];
+    fn check_directory_entries(&mut self) {
+        const KNOWN_FILE_NAMES: [&str; 7] =
+            [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN, RUNNING_MARKER_FILE];
         for DiskEntry { name, is_dir, .. } in &self.directory.entries {
-            if *is_dir && (KNOWN.contains(&name.as_str()) || is_reserve_file(name) || topic_of_file(name).is_some()) {
+            if *is_dir
+                && (KNOWN_FILE_NAMES.contains(&name.as_str())
+                    || is_disk_reserve_file(name)
+                    || topic_name_from_file_name(name).is_some())
+            {
                 self.report(Severity::Error, name, "expected a file, but found a directory");
                 continue;
             }
-            if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_of_file(name).is_some() {
+            if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_name_from_file_name(name).is_some() {
                 continue;
             }
             let what = match name.as_str() {
-                TEMPORARY | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
+                TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
                     "a temporary file left by an interrupted write"
                 }
-                known if KNOWN.contains(&known) || IGNORED_ENTRIES.contains(&known) || is_reserve_file(known) => {
+                known
+                    if KNOWN_FILE_NAMES.contains(&known)
+                        || IGNORED_ENTRIES.contains(&known)
+                        || is_disk_reserve_file(known) =>
+                {
                     continue;
                 }
                 _ if ["-delete", "-future", "-stray"].iter().any(|ending| name.ends_with(ending)) => {
@@ -130,7 +139,7 @@ impl DirectoryCheck<'_> {
             numbers.sort_unstable();
         }
         for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
-            let Some(topic) = topic_of_file(&entry.name) else { continue };
+            let Some(topic) = topic_name_from_file_name(&entry.name) else { continue };
             let mut existing = partitions.remove(topic).unwrap_or_default();
             let file = self.read_topic_file(&entry.name);
             let unfinished = match file.as_ref().map(|file| file.state) {
@@ -182,8 +191,8 @@ impl DirectoryCheck<'_> {
             Ok(file) => return Some(file),
             Err(what) => what,
         };
-        let topic = topic_of_file(name).filter(|_| TopicFile::unsupported_version(&text).is_none());
-        let file = topic.and_then(|topic| read_topic_copy(&*self.directory.disk, &self.directory.path, topic));
+        let topic = topic_name_from_file_name(name).filter(|_| TopicFile::unsupported_version(&text).is_none());
+        let file = topic.and_then(|topic| read_topic_file_copy(&*self.directory.disk, &self.directory.path, topic));
         match file {
             Some(_) => self.report(
                 Severity::Warning,
@@ -198,7 +207,7 @@ impl DirectoryCheck<'_> {
     /// Compares the partition numbers in `existing`, which have a directory, with the topic file. Removes from
     /// `existing` the directories left by an interrupted partition creation.
     fn check_partition_numbers(&mut self, topic: &str, file: &TopicFile, existing: &mut Vec<i32>) {
-        for number in (0..file.partitions).filter(|number| file.is_materialized(*number)) {
+        for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
             if existing.binary_search(&number).is_err() {
                 let what = "the partition directory is missing, so its records are lost";
                 self.report(Severity::Error, &TopicPartition::new(topic, number).to_string(), what);
@@ -206,13 +215,13 @@ impl DirectoryCheck<'_> {
         }
         existing.retain(|number| {
             let name = TopicPartition::new(topic, *number).to_string();
-            if file.is_materialized(*number) {
+            if file.has_partition_directory(*number) {
                 return true;
             }
             let is_in_range = *number < file.partitions;
             let dir = self.directory.path.join(&name);
             let id = Some(file.id).filter(|_| !is_in_range);
-            let is_leftover = is_leftover(&*self.directory.disk, &dir, id).unwrap_or(false);
+            let is_leftover = is_partially_created_partition_dir(&*self.directory.disk, &dir, id).unwrap_or(false);
             if is_leftover {
                 let what = "this directory was left by an interrupted partition creation; the next open removes it";
                 self.report(Severity::Note, &name, what);
@@ -234,8 +243,8 @@ impl DirectoryCheck<'_> {
                 dir: self.directory.path.join(name.to_string()),
                 name,
                 topic_id: file.map(|file| file.id),
-                is_listed_in_topic_file: file.is_some_and(|file| file.is_materialized(*number)),
-                clean: self.directory.is_clean(),
+                is_listed_in_topic_file: file.is_some_and(|file| file.has_partition_directory(*number)),
+                was_closed_cleanly: self.directory.is_clean(),
             };
             verify_partition(&context, &mut self.verification);
         }
@@ -257,7 +266,7 @@ mod tests {
         let disk = FaultyDisk::default();
         let faults = disk.faults();
         faults.skips_syncs.store(true, Ordering::SeqCst);
-        (Broker::open_on(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
+        (Broker::open_with_disk_and_clock(dir, Arc::new(disk), Arc::new(SystemClock)).unwrap(), faults)
     }
 
     type TopicChange = fn(&Broker) -> Result<()>;
@@ -286,9 +295,9 @@ mod tests {
                 broker.close().unwrap();
                 let (broker, faults) = open(dir.path());
                 faults.keeps_failing.store(true, Ordering::SeqCst);
-                *faults.changes_left.lock() = Some(changes);
+                *faults.mutations_until_failure.lock() = Some(changes);
                 let _ = change(&broker);
-                let ran_to_completion = faults.are_changes_left();
+                let ran_to_completion = faults.has_mutations_left_before_failure();
                 drop(broker);
                 let found = verify(dir.path()).unwrap();
                 assert!(found.worst() < Some(Severity::Warning), "{name} {changes}: {found}");

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::inspect::classify::segments;
+use crate::check::inspect::classify::segments_and_empty_log_files;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{Checkpoint, LeaderEpochs};
 use crate::segment::{Damage, SegmentFile, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, RealDisk};
-use crate::topic::{marks_data_directory, parse_partition_dir};
+use crate::topic::{identifies_data_directory, parse_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// Maximum number of attempts to verify a partition whose segments change during the check.
-const ATTEMPTS_MAX: usize = 3;
+const MAX_VERIFY_ATTEMPTS: usize = 3;
 
 /// Verifies the checksums and records of all sealed segments, even while a broker has the directory open. The call
 /// takes no lock and changes nothing.
@@ -41,7 +41,7 @@ const ATTEMPTS_MAX: usize = 3;
 pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
     let (path, disk) = (directory.as_ref(), RealDisk::default());
     let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
-    if !entries.iter().any(|entry| marks_data_directory(&entry.name)) {
+    if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
         let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
         return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
     }
@@ -60,7 +60,7 @@ pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
 /// Verifies the sealed segments of one partition. Findings for segments that were deleted or replaced during the check
 /// are discarded, and the check is repeated.
 fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification) {
-    for attempt in 1..=ATTEMPTS_MAX {
+    for attempt in 1..=MAX_VERIFY_ATTEMPTS {
         let before = match list_segments(disk, dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => {
@@ -71,7 +71,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
         let mut found = Verification::default();
         // Compaction may have left gaps in the offsets.
         let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
-        let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
+        let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
         let mut tentative = Vec::new();
         for pair in before.windows(2) {
             let [segment, next] = pair else { continue };
@@ -85,7 +85,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
         let is_unchanged =
             |segment: &(Offset, u64), next: Offset| now.windows(2).any(|pair| pair[0] == *segment && pair[1].0 == next);
         tentative.retain(|(_, segment, next)| is_unchanged(segment, *next));
-        if tentative.len() == count || attempt == ATTEMPTS_MAX {
+        if tentative.len() == count || attempt == MAX_VERIFY_ATTEMPTS {
             verification.segments += found.segments;
             verification.batches += found.batches;
             verification.records += found.records;
@@ -98,49 +98,53 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
 }
 
 fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
-    let mut found = segments(&disk.list(dir)?).0;
+    let mut found = segments_and_empty_log_files(&disk.list(dir)?).0;
     found.dedup_by_key(|(base, _)| *base); // a concurrent rename can list a file twice
     Ok(found)
 }
 
-/// Checks one sealed segment, including that its offsets continue at `next`, the base offset of the following segment.
+/// Checks one sealed segment, including that its offsets continue at `next_base`, the base offset of the following segment.
 fn verify_sealed_segment(
     disk: &dyn Disk,
     dir: &Path,
     base: Offset,
     len: u64,
-    next: Offset,
-    gaps_below: Offset,
-    found: &mut Verification,
+    next_base: Offset,
+    compacted_below_offset: Offset,
+    verification: &mut Verification,
 ) {
     let path = segment_path(dir, base, SegmentFile::Log);
-    (found.segments, found.bytes) = (found.segments + 1, found.bytes + len);
-    let result = match scan_sealed(disk, dir, base, len) {
+    (verification.segments, verification.bytes) = (verification.segments + 1, verification.bytes + len);
+    let result = match scan_sealed_segment(disk, dir, base, len) {
         Ok(result) => result,
         Err(error) => {
             let finding = Finding::new(Severity::Error, path, format!("could not read: {error}"));
-            return found.push(in_partition(dir, finding.with_location(None, Some(base))));
+            return verification.push(attach_partition_to_finding(dir, finding.with_location(None, Some(base))));
         }
     };
-    (found.batches, found.records) = (found.batches + result.scan.batches, found.records + result.records);
+    (verification.batches, verification.records) =
+        (verification.batches + result.scan.batch_count, verification.records + result.records);
     for finding in result.batch_findings {
-        found.push(in_partition(dir, finding));
+        verification.push(attach_partition_to_finding(dir, finding));
     }
     let end = result.scan.next_offset;
-    let is_contiguous = end == next || end < next && next <= gaps_below;
+    let is_contiguous = end == next_base || end < next_base && next_base <= compacted_below_offset;
     let what = match result.scan.damage {
         Some(damage) if damage != Damage::Zeros || !is_contiguous => {
-            found.has_unreadable_batches = true;
+            verification.has_unreadable_batches = true;
             format!("{damage}; the rest of the segment was not checked")
         }
-        _ if !is_contiguous => format!("the segment ends at offset {end}, but the next one starts at {next}"),
+        _ if !is_contiguous => format!("the segment ends at offset {end}, but the next one starts at {next_base}"),
         _ => return,
     };
     let location = (Some(u64::from(result.scan.valid_end)), Some(end));
-    found.push(in_partition(dir, Finding::new(Severity::Error, path, what).with_location(location.0, location.1)));
+    verification.push(attach_partition_to_finding(
+        dir,
+        Finding::new(Severity::Error, path, what).with_location(location.0, location.1),
+    ));
 }
 
-fn scan_sealed(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentCheckResult> {
+fn scan_sealed_segment(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentCheckResult> {
     let len =
         FilePos::try_from(len).map_err(|_| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
     let epochs = LeaderEpochs::default();
@@ -149,7 +153,7 @@ fn scan_sealed(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Resul
     check_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &context)
 }
 
-fn in_partition(dir: &Path, mut finding: Finding) -> Finding {
+fn attach_partition_to_finding(dir: &Path, mut finding: Finding) -> Finding {
     let name = dir.file_name().and_then(|name| parse_partition_dir(name.to_str()?));
     finding.partition = name.map(|(topic, number)| TopicPartition::new(topic, number));
     finding

@@ -8,16 +8,20 @@ use uuid::Uuid;
 
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::inspect::classify::{FileKind, classify, has_pending_swap, is_replacement_file, segments};
+use crate::check::inspect::classify::{
+    FileKind, classify, has_pending_segment_swap, is_segment_swap_or_delete_file, segments_and_empty_log_files,
+};
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::log::{
-    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, LeftoverPlan, parse_snapshot,
+    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan, parse_snapshot,
 };
-use crate::segment::{Damage, ScanOffsets, ScanResult, SegmentFile, find_batch_after, scan, segment_path};
+use crate::segment::{
+    Damage, ExpectedOffsets, ScanResult, SegmentFile, find_valid_batch_after_damage, scan, segment_path,
+};
 use crate::sys::{Disk, DiskEntry, OpenMode};
-use crate::topic::{LEADER_EPOCHS, PARTITION_METADATA, id_in_partition_metadata, read_text};
+use crate::topic::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, id_in_partition_metadata, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The partition to verify, and the facts about its topic and data directory that the checks need.
@@ -30,13 +34,13 @@ pub(super) struct PartitionCheckContext<'a> {
     /// Whether the topic file lists the partition as created, so that it must contain a log.
     pub(super) is_listed_in_topic_file: bool,
     /// Whether the data directory was closed cleanly.
-    pub(super) clean: bool,
+    pub(super) was_closed_cleanly: bool,
 }
 
 /// Checks all files in the partition's directory, and adds the findings to `verification`.
 pub(super) fn verify_partition(context: &PartitionCheckContext<'_>, verification: &mut Verification) {
     let (checkpoint, epochs) = (None, LeaderEpochs::default());
-    let mut check = PartitionCheck { context, verification, checkpoint, epochs, has_pending_swap: false };
+    let mut check = PartitionCheck { context, verification, checkpoint, epochs, has_pending_segment_swap: false };
     match context.disk.list(&context.dir) {
         Ok(entries) => check.run(&entries),
         Err(error) => check.report(Finding::new(Severity::Error, &context.dir, format!("could not list: {error}"))),
@@ -50,7 +54,7 @@ struct PartitionCheck<'a> {
     epochs: LeaderEpochs,
     /// Whether the next open will complete a segment replacement. Until then, the segments cannot be checked for
     /// consecutive offsets.
-    has_pending_swap: bool,
+    has_pending_segment_swap: bool,
 }
 
 /// The end of a log, as found by scanning its segments.
@@ -65,8 +69,8 @@ struct ScannedLogEnd {
 impl PartitionCheck<'_> {
     fn run(&mut self, entries: &[DiskEntry]) {
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-        self.has_pending_swap = has_pending_swap(entries);
-        let (mut segments, strays) = segments(entries);
+        self.has_pending_segment_swap = has_pending_segment_swap(entries);
+        let (mut segments, strays) = segments_and_empty_log_files(entries);
         for base in strays {
             let path = segment_path(&self.context.dir, base, SegmentFile::Log);
             self.report(Finding::new(
@@ -76,13 +80,13 @@ impl PartitionCheck<'_> {
             ));
         }
         self.load_checkpoint(has(CHECKPOINT_FILE));
-        self.check_epochs(has(LEADER_EPOCHS));
-        self.check_metadata(has(PARTITION_METADATA));
-        let only_copies = self.check_only_copies(entries);
+        self.check_leader_epoch_file(has(LEADER_EPOCH_FILE));
+        self.check_partition_metadata_file(has(PARTITION_METADATA_FILE));
+        let only_copies = self.report_files_with_records_in_no_segment(entries);
         for entry in entries.iter().filter(|entry| !only_copies.contains(&entry.name)) {
             self.check_auxiliary_file(entry, &segments);
         }
-        let below = self.judge().count_below_start(segments.iter().map(|(base, _)| *base));
+        let below = self.damage_classifier().count_segments_below_log_start(segments.iter().map(|(base, _)| *base));
         for (base, _) in segments.drain(..below) {
             let path = segment_path(&self.context.dir, base, SegmentFile::Log);
             self.report(Finding::new(
@@ -93,7 +97,7 @@ impl PartitionCheck<'_> {
         }
         let end = self.check_segments(&segments);
         match self.checkpoint {
-            _ if self.has_pending_swap => {}
+            _ if self.has_pending_segment_swap => {}
             Some(checkpoint) => self.check_against_checkpoint(checkpoint, segments.first().map(|(base, _)| *base), end),
             None if segments.is_empty() && self.context.is_listed_in_topic_file => {
                 let what = "all segments and the checkpoint are missing, so the records are lost";
@@ -126,24 +130,24 @@ impl PartitionCheck<'_> {
         }
     }
 
-    fn check_epochs(&mut self, exists: bool) {
-        let path = self.path(LEADER_EPOCHS);
+    fn check_leader_epoch_file(&mut self, exists: bool) {
+        let path = self.path(LEADER_EPOCH_FILE);
         if !exists {
             return self.report(Finding::new(Severity::Note, path, "missing"));
         }
-        let read_text = self.read_text(&path);
-        match read_text.and_then(|read_text| LeaderEpochs::from_text(&read_text)) {
+        let text = self.read_text(&path);
+        match text.and_then(|text| LeaderEpochs::from_text(&text)) {
             Ok(epochs) => self.epochs = epochs,
             Err(what) => self.report(Finding::new(Severity::Warning, path, what)),
         }
     }
 
-    fn check_metadata(&mut self, exists: bool) {
-        let path = self.path(PARTITION_METADATA);
+    fn check_partition_metadata_file(&mut self, exists: bool) {
+        let path = self.path(PARTITION_METADATA_FILE);
         if !exists {
             return self.report(Finding::new(Severity::Note, path, "missing"));
         }
-        match self.read_text(&path).map(|read_text| id_in_partition_metadata(&read_text)) {
+        match self.read_text(&path).map(|text| id_in_partition_metadata(&text)) {
             Ok(Some(id)) if self.context.topic_id.is_none_or(|topic_id| topic_id == id) => {}
             Ok(Some(_)) => {
                 self.report(Finding::new(
@@ -184,19 +188,19 @@ impl PartitionCheck<'_> {
                 Some((Severity::Note, None, "the index has no matching segment".to_owned()))
             }
             FileKind::Segment(..) => None, // checked together with its segment
-            FileKind::AbortedTransactions(base) => self.read_bytes(&path).map_or_else(Some, |read_bytes| {
-                parse_txn_index(&read_bytes, base).1.map(|(at, what)| (Severity::Warning, Some(at), what))
+            FileKind::AbortedTransactions(base) => self.read_bytes(&path).map_or_else(Some, |bytes| {
+                parse_txn_index(&bytes, base).1.map(|(at, what)| (Severity::Warning, Some(at), what))
             }),
-            FileKind::ProducerSnapshot => self.read_bytes(&path).map_or_else(Some, |read_bytes| {
-                parse_snapshot(&read_bytes).err().map(|what| (Severity::Warning, None, what))
-            }),
+            FileKind::ProducerSnapshot => self
+                .read_bytes(&path)
+                .map_or_else(Some, |bytes| parse_snapshot(&bytes).err().map(|what| (Severity::Warning, None, what))),
             FileKind::Quarantined(..) => Some((
                 Severity::Note,
                 None,
                 format!("this file holds {} bytes that recovery or repair removed from the log", entry.len),
             )),
-            FileKind::Leftover if is_replacement_file(&entry.name) => {
-                Some(self.check_replacement_file(&entry.name, entry.len))
+            FileKind::Leftover if is_segment_swap_or_delete_file(&entry.name) => {
+                Some(self.check_segment_swap_or_delete_file(&entry.name, entry.len))
             }
             FileKind::Leftover => {
                 Some((Severity::Note, None, "a temporary file left by an interrupted write or deletion".to_owned()))
@@ -210,16 +214,18 @@ impl PartitionCheck<'_> {
 
     /// Reports files that are marked as obsolete although no segment holds their records, and returns their names.
     /// Opening the log does not delete such files.
-    fn check_only_copies(&mut self, entries: &[DiskEntry]) -> Vec<String> {
+    fn report_files_with_records_in_no_segment(&mut self, entries: &[DiskEntry]) -> Vec<String> {
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
-        if self.checkpoint.is_none() || !files.iter().any(|name| is_replacement_file(name)) {
+        if self.checkpoint.is_none() || !files.iter().any(|name| is_segment_swap_or_delete_file(name)) {
             return Vec::new();
         }
         // Ignore read errors here: an unreadable file is reported when that file itself is checked.
-        let plan =
-            LeftoverPlan::examine(self.context.disk, &self.context.dir, &files, self.checkpoint).unwrap_or_default();
+        let plan = SwapRecoveryPlan::from_directory(self.context.disk, &self.context.dir, &files, self.checkpoint)
+            .unwrap_or_default();
         let mut names = Vec::new();
-        for (name, offset) in plan.only_copies.into_iter().filter(|(name, _)| is_replacement_file(name)) {
+        for (name, offset) in
+            plan.files_with_unique_records.into_iter().filter(|(name, _)| is_segment_swap_or_delete_file(name))
+        {
             let what = "this file is marked as obsolete, but no segment holds its records: restore the missing \
              segment, or rename this file so that its name ends in `.log`";
             self.report(Finding::new(Severity::Error, self.path(&name), what).with_location(None, Some(offset)));
@@ -230,13 +236,17 @@ impl PartitionCheck<'_> {
 
     /// Checks a file that the next open renames or removes, and returns the severity, position and text of its finding.
     /// A `.swap` segment is scanned, because the open also scans it before using it.
-    fn check_replacement_file(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
+    fn check_segment_swap_or_delete_file(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
         let what =
             "this file was left by an interrupted segment replacement or deletion, which the next open completes";
         let finished = (Severity::Warning, None, what.to_owned());
-        let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.base_of(name));
-        let Some(base) = base.filter(|_| self.has_pending_swap) else { return finished };
-        let offsets = ScanOffsets { base, from: base, gaps_below: Offset::MAX };
+        let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.parse_base_offset(name));
+        let Some(base) = base.filter(|_| self.has_pending_segment_swap) else { return finished };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: base,
+            first_batch_offset: base,
+            offset_gaps_allowed_below: Offset::MAX,
+        };
         let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
         let opened = self.context.disk.open(&self.path(name), OpenMode::Read);
         match opened.and_then(|file| scan(&*file, range, offsets, |_, _| {})) {
@@ -270,8 +280,8 @@ impl PartitionCheck<'_> {
                  earlier offset";
                 self.report(Finding::new(Severity::Warning, &path, what).with_location(None, Some(*base)));
             }
-            let scan_segment = match self.scan_segment(*base, *len, next.is_none()) {
-                Ok(scan_segment) => scan_segment,
+            let checked = match self.scan_segment(*base, *len, next.is_none()) {
+                Ok(checked) => checked,
                 Err(what) => {
                     self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(*base)));
                     is_intact = false;
@@ -280,12 +290,12 @@ impl PartitionCheck<'_> {
                 }
             };
             let is_scanned_by_recovery =
-                self.judge().first_scanned_index(segments.iter().map(|(base, _)| *base)) <= index;
+                self.damage_classifier().first_segment_index_to_scan(segments.iter().map(|(base, _)| *base)) <= index;
             let (is_segment_intact, severity) =
-                self.check_end_of_segment(&path, *base, *len, &scan_segment, next, is_scanned_by_recovery);
+                self.check_end_of_segment(&path, *base, *len, &checked, next, is_scanned_by_recovery);
             is_intact &= is_segment_intact;
             follows_truncation |= !is_segment_intact && severity == Severity::Warning;
-            let (offset, file_pos) = (scan_segment.scan.next_offset, scan_segment.scan.valid_end);
+            let (offset, file_pos) = (checked.scan.next_offset, checked.scan.valid_end);
             end = Some(ScannedLogEnd { offset, base: *base, file_pos, is_intact });
         }
         end.map(|end| ScannedLogEnd { is_intact, ..end })
@@ -299,31 +309,31 @@ impl PartitionCheck<'_> {
             dir: &self.context.dir,
             base,
             len,
-            gaps_below: self.judge().gaps_below(),
+            gaps_below: self.damage_classifier().offset_gaps_allowed_below(),
             epochs: &self.epochs,
-            is_sealed: self.context.clean || !is_last,
+            is_sealed: self.context.was_closed_cleanly || !is_last,
         };
         let path = segment_path(&self.context.dir, base, SegmentFile::Log);
         let walked =
             self.context.disk.open(&path, OpenMode::Read).and_then(|file| check_segment(&*file, &segment_context));
-        let mut scan_segment = walked.map_err(|error: io::Error| format!("could not read: {error}"))?;
-        self.verification.batches += scan_segment.scan.batches;
-        self.verification.records += scan_segment.records;
+        let mut checked = walked.map_err(|error: io::Error| format!("could not read: {error}"))?;
+        self.verification.batches += checked.scan.batch_count;
+        self.verification.records += checked.records;
         self.verification.has_unreadable_batches |=
-            scan_segment.batch_findings.iter().any(|found| found.severity == Severity::Error);
-        for finding in scan_segment.batch_findings.drain(..) {
+            checked.batch_findings.iter().any(|found| found.severity == Severity::Error);
+        for finding in checked.batch_findings.drain(..) {
             self.report(finding);
         }
-        for mut finding in scan_segment.index_findings.drain(..) {
-            if !self.context.clean {
+        for mut finding in checked.index_findings.drain(..) {
+            if !self.context.was_closed_cleanly {
                 finding.severity = finding.severity.min(Severity::Warning); // after a crash, indexes may be unsynced, and they are validated before use
             }
             self.report(finding);
         }
-        Ok(scan_segment)
+        Ok(checked)
     }
 
-    fn judge(&self) -> DamageClassifier {
+    fn damage_classifier(&self) -> DamageClassifier {
         DamageClassifier(self.checkpoint)
     }
 
@@ -337,32 +347,33 @@ impl PartitionCheck<'_> {
         path: &Path,
         base: Offset,
         len: u64,
-        scan_segment: &SegmentCheckResult,
+        checked: &SegmentCheckResult,
         next: Option<Offset>,
         is_scanned_by_recovery: bool,
     ) -> (bool, Severity) {
-        let (end, judge) = (scan_segment.scan.next_offset, self.judge());
-        let location = (Some(u64::from(scan_segment.scan.valid_end)), Some(end));
-        let has_more = scan_segment.scan.damage.is_some_and(|damage| damage != Damage::Zeros);
-        let next_intact = if has_more { self.find_next_intact_batch(path, base, len, scan_segment) } else { None };
-        let Ok(found) = judge.classify(scan_segment.scan.damage, end, next, is_scanned_by_recovery, || {
+        let (end, classifier) = (checked.scan.next_offset, self.damage_classifier());
+        let location = (Some(u64::from(checked.scan.valid_end)), Some(end));
+        let has_more = checked.scan.damage.is_some_and(|damage| damage != Damage::Zeros);
+        let next_intact = if has_more { self.find_next_intact_batch(path, base, len, checked) } else { None };
+        let Ok(found) = classifier.classify(checked.scan.damage, end, next, is_scanned_by_recovery, || {
             Ok::<_, Infallible>(next_intact.is_some())
         });
         let is_truncated = |found| {
-            is_scanned_by_recovery && DamageClassifier::is_truncated_on_open(found, judge.locate(end, next.is_none()))
+            is_scanned_by_recovery
+                && DamageClassifier::is_truncated_on_open(found, classifier.locate_damage(end, next.is_none()))
         };
         let severity =
             if is_truncated(found.unwrap_or(DamageKind::Torn)) { Severity::Warning } else { Severity::Error };
-        let read_bytes = len - u64::from(scan_segment.scan.valid_end);
-        if found.is_none() && scan_segment.scan.damage.is_some() {
-            let what = format!("{read_bytes} bytes are preallocated after the last batch; the next open releases them");
+        let bytes = len - u64::from(checked.scan.valid_end);
+        if found.is_none() && checked.scan.damage.is_some() {
+            let what = format!("{bytes} bytes are preallocated after the last batch; the next open releases them");
             self.report(Finding::new(Severity::Note, path, what).with_location(location.0, location.1));
             return (true, severity);
         }
-        if let Some(damage) = scan_segment.scan.damage {
+        if let Some(damage) = checked.scan.damage {
             let mut what = match severity {
-                Severity::Warning => format!("{damage}; the next open truncates {read_bytes} bytes"),
-                _ => format!("{damage}; the remaining {read_bytes} bytes of the segment cannot be read"),
+                Severity::Warning => format!("{damage}; the next open truncates {bytes} bytes"),
+                _ => format!("{damage}; the remaining {bytes} bytes of the segment cannot be read"),
             };
             self.verification.has_unreadable_batches |=
                 severity == Severity::Error || found == Some(DamageKind::Damaged);
@@ -372,7 +383,7 @@ impl PartitionCheck<'_> {
             self.report(Finding::new(severity, path, what).with_location(location.0, location.1));
             return (false, severity);
         }
-        let Some(next) = next.filter(|_| found == Some(DamageKind::Gap) && !self.has_pending_swap) else {
+        let Some(next) = next.filter(|_| found == Some(DamageKind::Gap) && !self.has_pending_segment_swap) else {
             return (true, severity);
         };
         let what = format!("the segment ends at offset {end}, but the next one starts at {next}");
@@ -385,11 +396,11 @@ impl PartitionCheck<'_> {
         path: &Path,
         base: Offset,
         len: u64,
-        scan_segment: &SegmentCheckResult,
+        checked: &SegmentCheckResult,
     ) -> Option<FilePos> {
         let file = self.context.disk.open(path, OpenMode::Read).ok()?;
-        let range = scan_segment.scan.valid_end..FilePos::try_from(len).ok()?;
-        find_batch_after(&*file, range, base, scan_segment.scan.next_offset).ok()?
+        let range = checked.scan.valid_end..FilePos::try_from(len).ok()?;
+        find_valid_batch_after_damage(&*file, range, base, checked.scan.next_offset).ok()?
     }
 
     /// Compares the checkpoint with the actual start and end of the log.
@@ -408,7 +419,14 @@ impl PartitionCheck<'_> {
             }
             return;
         };
-        let Checkpoint { recovery_point, log_start, log_end, active_base, active_size, .. } = checkpoint;
+        let Checkpoint {
+            recovery_point,
+            log_start,
+            log_end,
+            active_segment_base_offset: active_base,
+            active_segment_size: active_size,
+            ..
+        } = checkpoint;
         if log_start < first_base {
             let what = format!("the segments from the log start {log_start} to offset {first_base} are missing");
             self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(log_start)));
@@ -420,7 +438,7 @@ impl PartitionCheck<'_> {
                 recovery_point.max(log_start)
             );
             self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(end.offset)));
-        } else if self.context.clean
+        } else if self.context.was_closed_cleanly
             && checkpoint.has_file_positions()
             && end.is_intact
             && (end.offset, end.base, end.file_pos) != (log_end, active_base, active_size)

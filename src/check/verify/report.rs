@@ -78,8 +78,11 @@ impl fmt::Display for Verification {
         )?;
         let (notes, others): (Vec<_>, Vec<_>) =
             self.findings.iter().partition(|finding| finding.severity == Severity::Note);
-        others.iter().chain(notes.iter().take(NOTES_SHOWN)).try_for_each(|finding| write!(f, "\n  {finding}"))?;
-        if let Some(more @ 1..) = notes.len().checked_sub(NOTES_SHOWN) {
+        others
+            .iter()
+            .chain(notes.iter().take(MAX_NOTES_DISPLAYED))
+            .try_for_each(|finding| write!(f, "\n  {finding}"))?;
+        if let Some(more @ 1..) = notes.len().checked_sub(MAX_NOTES_DISPLAYED) {
             write!(f, "\n  and {more} more notes")?;
         }
         if self.has_unreadable_batches {
@@ -93,4 +96,4 @@ impl fmt::Display for Verification {
 }
 
 /// Maximum number of notes that `Display` prints, so that they do not hide warnings and errors.
-const NOTES_SHOWN: usize = 10;
+const MAX_NOTES_DISPLAYED: usize = 10;

@@ -43,7 +43,7 @@ impl BrokerConfig {
     /// range, a value that requests an unsupported feature, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = BrokerConfig::new();
-        keys::read(BROKER_KEYS, &IGNORED_BROKER_KEYS, &mut config, properties)?;
+        keys::apply_properties(BROKER_KEYS, &IGNORED_BROKER_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }
@@ -56,12 +56,12 @@ impl BrokerConfig {
     /// assert!(properties.contains(&("store.max.bytes", "-1".to_owned())));
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        keys::write(BROKER_KEYS, self)
+        keys::to_properties(BROKER_KEYS, self)
     }
 
     /// Fails with `InvalidConfig` if a value is out of range or values conflict.
     pub(crate) fn check(&self) -> Result<()> {
-        keys::check(BROKER_KEYS, self)?;
+        keys::check_value_ranges(BROKER_KEYS, self)?;
         self.check_groups()
     }
 }

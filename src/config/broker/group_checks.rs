@@ -1,11 +1,11 @@
 //! Validation of the broker's group settings against each other.
 
 use super::settings::BrokerConfig;
-use crate::config::keys::{SettingValue, invalid, whole_millis};
+use crate::config::keys::{SettingValue, invalid_config_error, whole_millis};
 use crate::error::Result;
 
 /// The maximum length, in bytes, of the metadata string in an offset commit record.
-const METADATA_LEN_MAX: usize = i16::MAX as usize;
+const OFFSET_METADATA_LEN_MAX: usize = i16::MAX as usize;
 
 /// The names of the server-side assignors.
 pub(super) const ASSIGNORS: [&str; 2] = ["uniform", "range"];
@@ -24,9 +24,9 @@ impl BrokerConfig {
     /// Follows the constructor of Kafka's `GroupCoordinatorConfig`, except that Kafka does not compare the session
     /// timeout bounds of the classic protocol.
     pub(super) fn check_groups(&self) -> Result<()> {
-        if METADATA_LEN_MAX < self.offset_metadata_max_bytes {
+        if OFFSET_METADATA_LEN_MAX < self.offset_metadata_max_bytes {
             tracing::warn!(
-                "offset.metadata.max.bytes is {}, but an offset commit record holds at most {METADATA_LEN_MAX} \
+                "offset.metadata.max.bytes is {}, but an offset commit record holds at most {OFFSET_METADATA_LEN_MAX} \
                  bytes of metadata; longer metadata will be rejected",
                 self.offset_metadata_max_bytes
             );
@@ -48,7 +48,7 @@ impl BrokerConfig {
         } else {
             return Ok(());
         };
-        Err(invalid(key, &whole_millis(value).to_string(), expected))
+        Err(invalid_config_error(key, &whole_millis(value).to_string(), expected))
     }
 }
 

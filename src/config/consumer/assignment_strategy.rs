@@ -96,7 +96,7 @@ pub(super) fn common_protocol(strategies: &[AssignmentStrategy]) -> Option<Rebal
 impl SettingValue for Vec<AssignmentStrategy> {
     fn to_text(&self) -> Option<String> {
         let is_custom = |strategy| matches!(strategy, &AssignmentStrategy::Custom(_));
-        if self.iter().any(is_custom) { None } else { Some(names(self)) }
+        if self.iter().any(is_custom) { None } else { Some(comma_separated_names(self)) }
     }
 
     fn from_text(text: &str) -> Option<Self> {
@@ -111,7 +111,7 @@ impl SettingValue for Vec<AssignmentStrategy> {
     }
 }
 
-pub(super) fn names(strategies: &[AssignmentStrategy]) -> String {
+pub(super) fn comma_separated_names(strategies: &[AssignmentStrategy]) -> String {
     strategies.iter().map(AssignmentStrategy::name).collect::<Vec<_>>().join(",")
 }
 

@@ -43,7 +43,7 @@ impl AutoOffsetReset {
             "earliest" => Some(AutoOffsetReset::Earliest),
             "latest" => Some(AutoOffsetReset::Latest),
             "none" => Some(AutoOffsetReset::None),
-            _ => name.strip_prefix("by_duration:").and_then(read_duration).map(AutoOffsetReset::ByDuration),
+            _ => name.strip_prefix("by_duration:").and_then(parse_iso8601_duration).map(AutoOffsetReset::ByDuration),
         }
     }
 }
@@ -54,7 +54,7 @@ impl fmt::Display for AutoOffsetReset {
             AutoOffsetReset::Earliest => f.write_str("earliest"),
             AutoOffsetReset::Latest => f.write_str("latest"),
             AutoOffsetReset::None => f.write_str("none"),
-            AutoOffsetReset::ByDuration(age) => write!(f, "by_duration:{}", write_duration(*age)),
+            AutoOffsetReset::ByDuration(age) => write!(f, "by_duration:{}", format_iso8601_duration(*age)),
         }
     }
 }
@@ -70,7 +70,7 @@ impl SettingValue for AutoOffsetReset {
 }
 
 /// Formats a duration like `java.time.Duration.toString`: hours, minutes and seconds, omitting parts that are zero.
-fn write_duration(time: Duration) -> String {
+fn format_iso8601_duration(time: Duration) -> String {
     let mut text = "PT".to_owned();
     for (count, unit) in [(time.as_secs() / 3600, 'H'), (time.as_secs() / 60 % 60, 'M')] {
         if count > 0 {
@@ -87,7 +87,7 @@ fn write_duration(time: Duration) -> String {
 
 /// Parses a duration like `java.time.Duration.parse`, but rejects negative results. The format is `PnDTnHnMn.nS`. Parts
 /// can be omitted, and both the whole duration and each number can have a sign.
-fn read_duration(text: &str) -> Option<Duration> {
+fn parse_iso8601_duration(text: &str) -> Option<Duration> {
     let text = text.to_ascii_uppercase();
     let (sign, text) = match text.strip_prefix('-') {
         Some(rest) => (-1, rest),
@@ -95,40 +95,40 @@ fn read_duration(text: &str) -> Option<Duration> {
     };
     let text = text.strip_prefix('P').filter(|text| !text.is_empty() && !text.ends_with('T'))?;
     let (mut date, mut time) = text.split_once('T').unwrap_or((text, ""));
-    let days = take_number(&mut date, 'D').parse::<i64>().ok()?;
-    let hours = take_number(&mut time, 'H').parse::<i64>().ok()?;
-    let minutes = take_number(&mut time, 'M').parse::<i64>().ok()?;
-    let nanos = read_seconds(take_number(&mut time, 'S'))?;
+    let days = take_number_before_unit(&mut date, 'D').parse::<i64>().ok()?;
+    let hours = take_number_before_unit(&mut time, 'H').parse::<i64>().ok()?;
+    let minutes = take_number_before_unit(&mut time, 'M').parse::<i64>().ok()?;
+    let nanos = parse_seconds_as_nanos(take_number_before_unit(&mut time, 'S'))?;
     if !date.is_empty() || !time.is_empty() {
         return None;
     }
     let minutes = (i128::from(days) * 24 + i128::from(hours)) * 60 + i128::from(minutes);
-    let nanos = u128::try_from(sign * (minutes * 60 * NANOS + nanos)).ok()?;
-    let seconds = i64::try_from(nanos / NANOS.unsigned_abs()).ok()?; // the range of Java's `Duration`
-    Some(Duration::new(seconds.unsigned_abs(), (nanos % NANOS.unsigned_abs()) as u32))
+    let nanos = u128::try_from(sign * (minutes * 60 * NANOS_PER_SECOND + nanos)).ok()?;
+    let seconds = i64::try_from(nanos / NANOS_PER_SECOND.unsigned_abs()).ok()?; // the range of Java's `Duration`
+    Some(Duration::new(seconds.unsigned_abs(), (nanos % NANOS_PER_SECOND.unsigned_abs()) as u32))
 }
 
 /// Removes a number and the `unit` after it from the front of `text`, and returns the number. Returns "0" if the unit
 /// is absent.
-fn take_number<'a>(text: &mut &'a str, unit: char) -> &'a str {
+fn take_number_before_unit<'a>(text: &mut &'a str, unit: char) -> &'a str {
     let Some((number, rest)) = text.split_once(unit) else { return "0" };
     *text = rest;
     number
 }
 
 /// Parses seconds with up to nine decimal places, and returns nanoseconds.
-fn read_seconds(text: &str) -> Option<i128> {
+fn parse_seconds_as_nanos(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
     if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
     let sign = if whole.starts_with('-') { -1 } else { 1 };
     let fraction: i128 = format!("{fraction:0<9}").parse().ok()?;
-    Some(i128::from(whole.parse::<i64>().ok()?) * NANOS + sign * fraction)
+    Some(i128::from(whole.parse::<i64>().ok()?) * NANOS_PER_SECOND + sign * fraction)
 }
 
 /// Nanoseconds per second.
-const NANOS: i128 = 1_000_000_000;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {
@@ -173,9 +173,9 @@ mod tests {
             ("PT10M", "PT10M", 600_000),
             ("PT9223372036854775807S", "PT2562047788015215H30M7S", 9_223_372_036_854_775_807_000),
         ] {
-            let time = read_duration(text).unwrap();
-            assert_eq!((write_duration(time).as_str(), time.as_millis()), (written, millis), "{text}");
-            assert_eq!(read_duration(written), Some(time));
+            let time = parse_iso8601_duration(text).unwrap();
+            assert_eq!((format_iso8601_duration(time).as_str(), time.as_millis()), (written, millis), "{text}");
+            assert_eq!(parse_iso8601_duration(written), Some(time));
         }
     }
 
@@ -210,7 +210,7 @@ mod tests {
             "PT-0.5S",
             "PT1M-61S",
         ] {
-            assert_eq!(read_duration(text), None, "{text}");
+            assert_eq!(parse_iso8601_duration(text), None, "{text}");
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::assignment_strategy::{AssignmentStrategy, common_protocol, names};
+use super::assignment_strategy::{AssignmentStrategy, comma_separated_names, common_protocol};
 use super::group_protocol::GroupProtocol;
 use super::settings::{CONSUMER_CLIENT_KEYS, CONSUMER_KEYS, ConsumerConfig};
 use crate::client::{ConsumerInterceptor, RebalanceProtocol};
-use crate::config::keys::client::{NAME_LEN_MAX, UnknownKey};
-use crate::config::keys::{self, SettingValue, invalid, whole_millis};
+use crate::config::keys::client::{CLIENT_NAME_LEN_MAX, UnknownKey};
+use crate::config::keys::{self, SettingValue, invalid_config_error, whole_millis};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 
@@ -45,7 +45,7 @@ impl ConsumerConfig {
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ConsumerConfig::new();
         for (name, text) in keys::normalize_properties(properties) {
-            CONSUMER_CLIENT_KEYS.read_one(&mut config, name, text)?;
+            CONSUMER_CLIENT_KEYS.apply_property(&mut config, name, text)?;
         }
         config.validate()?;
         Ok(config)
@@ -60,7 +60,7 @@ impl ConsumerConfig {
     /// assert!(properties.contains(&("max.poll.records", "500".to_owned())));
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        let mut properties = keys::write(CONSUMER_KEYS, self);
+        let mut properties = keys::to_properties(CONSUMER_KEYS, self);
         properties.extend(self.others.network.0.iter().cloned());
         properties
     }
@@ -89,11 +89,11 @@ impl ConsumerConfig {
     /// Follows Kafka's `ConsumerConfig.postProcessParsedConfig`, and then the constructors of the consumer and of its
     /// coordinator. Kafka creates the coordinator only if `group.id` is set.
     fn validate(&self) -> Result<()> {
-        keys::check(CONSUMER_KEYS, self)?;
+        keys::check_value_ranges(CONSUMER_KEYS, self)?;
         self.check_protocol()?;
         let Some(group) = &self.group_id else {
             if self.enable_auto_commit == Some(true) {
-                return Err(invalid("enable.auto.commit", "true", "false, or a group.id"));
+                return Err(invalid_config_error("enable.auto.commit", "true", "false, or a group.id"));
             }
             return Ok(());
         };
@@ -101,10 +101,10 @@ impl ConsumerConfig {
             return Err(Error::new(ErrorKind::InvalidGroupId));
         }
         if group.len() > GROUP_ID_LEN_MAX {
-            return Err(invalid("group.id", group, "at most 32767 bytes"));
+            return Err(invalid_config_error("group.id", group, "at most 32767 bytes"));
         }
         match self.group_protocol {
-            GroupProtocol::Classic => self.check_classic_member(),
+            GroupProtocol::Classic => self.check_classic_protocol_settings(),
             GroupProtocol::Consumer => Ok(()),
         }
     }
@@ -118,7 +118,10 @@ impl ConsumerConfig {
             ),
             GroupProtocol::Consumer => (
                 vec![
-                    ("partition.assignment.strategy", self.partition_assignment_strategy.as_deref().map(names)),
+                    (
+                        "partition.assignment.strategy",
+                        self.partition_assignment_strategy.as_deref().map(comma_separated_names),
+                    ),
                     ("heartbeat.interval.ms", self.heartbeat_interval.to_text()),
                     ("session.timeout.ms", self.session_timeout.to_text()),
                 ],
@@ -135,13 +138,13 @@ impl ConsumerConfig {
             .map(|(key, value)| (key, value, "this setting to be unset, because it applies only to share consumers"));
         for (key, value, expected) in foreign.chain(share) {
             if let Some(value) = value.filter(|value| !value.trim().is_empty()) {
-                return Err(invalid(key, &value, expected));
+                return Err(invalid_config_error(key, &value, expected));
             }
         }
         Ok(())
     }
 
-    fn check_classic_member(&self) -> Result<()> {
+    fn check_classic_protocol_settings(&self) -> Result<()> {
         let (heartbeat, session) = (self.get_heartbeat_interval(), self.get_session_timeout());
         if session <= heartbeat {
             let (heartbeat, session) = (whole_millis(heartbeat), whole_millis(session));
@@ -154,10 +157,14 @@ impl ConsumerConfig {
             strategies.iter().take(at).any(|other| other.name() == strategy.name())
         };
         if strategies.iter().enumerate().any(is_repeated) {
-            return Err(invalid("partition.assignment.strategy", &names(strategies), "a list without duplicate names"));
+            return Err(invalid_config_error(
+                "partition.assignment.strategy",
+                &comma_separated_names(strategies),
+                "a list without duplicate names",
+            ));
         }
         if !strategies.is_empty() && self.get_rebalance_protocol().is_none() {
-            let names = names(strategies);
+            let names = comma_separated_names(strategies);
             return Err(Error::illegal_argument(format!(
                 "the strategies in partition.assignment.strategy ({names}) have no rebalance protocol in common"
             )));
@@ -191,7 +198,7 @@ impl ConsumerConfig {
     }
 
     /// Returns the auto-commit interval, or `None` if automatic commits are disabled.
-    pub(crate) fn get_auto_commit(&self) -> Option<Duration> {
+    pub(crate) fn auto_commit_interval_if_enabled(&self) -> Option<Duration> {
         self.enable_auto_commit.unwrap_or(self.group_id.is_some()).then_some(self.auto_commit_interval)
     }
 
@@ -220,20 +227,20 @@ impl ConsumerConfig {
         self.group_instance_id.as_deref()
     }
 
-    /// Returns `client.id`, or by default `consumer-<group>-<instance id>`. `number` replaces the instance id if there
+    /// Returns `client.id`, or by default `consumer-<group>-<instance id>`. `consumer_number` replaces the instance id if there
     /// is none. A long group id is truncated so that the result is a valid client id.
     ///
     /// Follows Kafka's `ConsumerConfig.maybeOverrideClientId`.
-    pub(crate) fn get_client_id(&self, number: u64) -> String {
+    pub(crate) fn get_client_id(&self, consumer_number: u64) -> String {
         if !self.client_id.is_empty() {
             return self.client_id.clone();
         }
         let group = self.group_id.as_deref().unwrap_or("null");
-        let end = (0..=NAME_LEN_MAX - 300).rev().find(|end| group.is_char_boundary(*end));
+        let end = (0..=CLIENT_NAME_LEN_MAX - 300).rev().find(|end| group.is_char_boundary(*end));
         let group = group.get(..end.unwrap_or(0)).unwrap_or_default();
         match &self.group_instance_id {
             Some(id) => format!("consumer-{group}-{id}"),
-            None => format!("consumer-{group}-{number}"),
+            None => format!("consumer-{group}-{consumer_number}"),
         }
     }
 
@@ -247,7 +254,7 @@ impl ConsumerConfig {
     }
 
     /// Returns the initial and the maximum retry backoff.
-    pub(crate) fn get_retry_backoff(&self) -> (Duration, Duration) {
+    pub(crate) fn initial_and_max_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
     }
 }

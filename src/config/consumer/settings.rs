@@ -7,7 +7,7 @@ use super::auto_offset_reset::AutoOffsetReset;
 use super::group_protocol::GroupProtocol;
 use super::isolation_level::IsolationLevel;
 use crate::client::ConsumerInterceptor;
-use crate::config::keys::client::{ClientKeys, OtherProperties, is_valid_client_name};
+use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, is_valid_client_name};
 use crate::config::keys::{
     I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, is_positive_int_millis, satisfies, settings,
 };
@@ -45,7 +45,7 @@ settings! {
         /// A static member that closes and returns within [`session_timeout`](Self::session_timeout) keeps its partitions,
         /// without a rebalance. Its partitions stay unread until it returns or the timeout expires.
         "group.instance.id" in "1 to 249 letters, digits, \".\", \"_\" and \"-\", and not \".\" or \"..\""
-            if |id| id.as_deref().is_none_or(is_instance_id);
+            if |id| id.as_deref().is_none_or(is_valid_group_instance_id);
         group_instance_id: Option<String> = None;
         fn group_instance_id(id: impl Into<String>) = Some(id.into());
 
@@ -247,13 +247,13 @@ settings! {
         fn share_acquire_mode(mode: impl Into<String>) = Some(mode.into());
     } without keys {
         interceptors: Vec<Arc<dyn ConsumerInterceptor>> = Vec::new();
-        others: OtherProperties = OtherProperties::default();
+        others: PropertiesWithoutField = PropertiesWithoutField::default();
     }
 }
 
 /// Returns whether `id` is a valid `group.instance.id`. As in Kafka's `JoinGroupRequest.validateGroupInstanceId`, the
 /// rules are those of a topic name.
-fn is_instance_id(id: &str) -> bool {
+fn is_valid_group_instance_id(id: &str) -> bool {
     (1..=249).contains(&id.len())
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
         && !matches!(id, "." | "..")

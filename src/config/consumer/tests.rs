@@ -123,8 +123,8 @@ fn properties_and_setters_set_the_same_fields() {
     assert_eq!(set.get_auto_offset_reset(), AutoOffsetReset::ByDuration(Duration::from_secs(90 * 60)));
     assert_eq!(set.get_isolation_level(), IsolationLevel::ReadCommitted);
     assert!(!set.get_check_crcs() && !set.get_exclude_internal_topics());
-    assert_eq!(set.get_retry_backoff(), (10 * MS, 50 * MS));
-    assert_eq!(set.retry_backoff_max(5 * MS).get_retry_backoff(), (5 * MS, 5 * MS));
+    assert_eq!(set.initial_and_max_retry_backoff(), (10 * MS, 50 * MS));
+    assert_eq!(set.retry_backoff_max(5 * MS).initial_and_max_retry_backoff(), (5 * MS, 5 * MS));
 }
 
 #[test]
@@ -213,9 +213,9 @@ fn check_rejects_out_of_range_setter_values() {
 
 #[test]
 fn auto_commit_defaults_to_on_only_with_group_id() {
-    assert_eq!(ConsumerConfig::new().get_auto_commit(), None);
-    assert!(ConsumerConfig::new().group_id("g").get_auto_commit().is_some());
-    assert_eq!(ConsumerConfig::new().group_id("g").enable_auto_commit(false).get_auto_commit(), None);
+    assert_eq!(ConsumerConfig::new().auto_commit_interval_if_enabled(), None);
+    assert!(ConsumerConfig::new().group_id("g").auto_commit_interval_if_enabled().is_some());
+    assert_eq!(ConsumerConfig::new().group_id("g").enable_auto_commit(false).auto_commit_interval_if_enabled(), None);
     ConsumerConfig::new().enable_auto_commit(false).check().unwrap();
     assert!(config_error(&[("enable.auto.commit", "true")]).starts_with("enable.auto.commit cannot be true"));
 }

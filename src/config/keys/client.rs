@@ -7,7 +7,7 @@
 use std::fmt;
 
 use super::other::{is_bool, is_integer_in_range};
-use crate::config::keys::{self, I32_MAX, SettingKey, invalid};
+use crate::config::keys::{self, I32_MAX, SettingKey, invalid_config_error};
 use crate::error::Result;
 
 /// A key in the properties of a [`ProducerConfig`](crate::ProducerConfig) or a
@@ -45,7 +45,7 @@ impl fmt::Display for UnknownKey {
 
 /// The properties of a client that have no field in its configuration struct.
 #[derive(Clone, Debug, Default)]
-pub(in crate::config) struct OtherProperties {
+pub(in crate::config) struct PropertiesWithoutField {
     pub(in crate::config) network: NetworkProperties,
     pub(in crate::config) unknown: Vec<UnknownKey>,
 }
@@ -82,73 +82,75 @@ pub(in crate::config) struct ClientKeys<C: 'static> {
     /// The keys that name Java classes, each with a hint about what to use instead.
     pub(in crate::config) classes: &'static [(&'static str, &'static str)],
     /// Returns the part of the configuration struct `C` that stores the properties that have no field of their own.
-    pub(in crate::config) others: fn(&mut C) -> &mut OtherProperties,
+    pub(in crate::config) others: fn(&mut C) -> &mut PropertiesWithoutField,
 }
 
 impl<C> ClientKeys<C> {
     /// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
-    pub(in crate::config) fn read_one(&self, config: &mut C, name: &str, text: &str) -> Result<()> {
-        if keys::read_one(self.fields, config, name, text)? {
+    pub(in crate::config) fn apply_property(&self, config: &mut C, name: &str, text: &str) -> Result<()> {
+        if keys::apply_property(self.fields, config, name, text)? {
             if self.no_effect.contains(&name) {
-                self.log_no_effect(name);
+                self.log_ignored_key(name);
             }
         } else if let Some(key) = NETWORK_KEYS.iter().find(|key| key.name == name) {
             if !(key.accepts)(text) {
-                return Err(invalid(name, text, key.range));
+                return Err(invalid_config_error(name, text, key.accepted_values_text));
             }
-            self.log_no_effect(name);
+            self.log_ignored_key(name);
             (self.others)(config).network.insert(key.name, text);
         } else if let Some(key) = SECURITY_KEYS.iter().find(|key| **key == name) {
-            self.log_no_effect(name);
+            self.log_ignored_key(name);
             (self.others)(config).network.insert(key, text);
         } else if let Some((_, instead)) = self.classes.iter().find(|(key, _)| *key == name) {
-            if !is_no_class(text) {
+            if !is_empty_or_null_class_name(text) {
                 tracing::warn!(key = name, class = text, "{name} names Java classes and is ignored; {instead}");
             }
         } else {
-            let unknown = UnknownKey { key: name.to_owned(), nearest: self.nearest(name), client: self.client };
+            let unknown =
+                UnknownKey { key: name.to_owned(), nearest: self.suggest_key_for_typo(name), client: self.client };
             tracing::warn!(key = name, nearest = unknown.nearest, "{unknown}");
             (self.others)(config).unknown.push(unknown);
         }
         Ok(())
     }
 
-    fn log_no_effect(&self, name: &str) {
+    fn log_ignored_key(&self, name: &str) {
         let client = self.client;
         tracing::info!(key = name, "{name} has no effect on a {client} that is in the same process as its broker");
     }
 
     /// Returns the known key of which `name` could be a typo, or an empty string if there is none.
-    fn nearest(&self, name: &str) -> &'static str {
+    fn suggest_key_for_typo(&self, name: &str) -> &'static str {
         let fields = self.fields.iter().map(|key| key.name);
         let network = NETWORK_KEYS.iter().map(|key| key.name).chain(SECURITY_KEYS.iter().copied());
         let classes = self.classes.iter().map(|(key, _)| *key);
-        keys::nearest(fields.chain(classes).chain(network).map(|key| (key, key)), name).unwrap_or_default()
+        keys::find_by_most_similar_key(fields.chain(classes).chain(network).map(|key| (key, key)), name)
+            .unwrap_or_default()
     }
 }
 
 /// Returns whether the value of a class-valued key is empty or `null`.
-pub(in crate::config) fn is_no_class(text: &str) -> bool {
+pub(in crate::config) fn is_empty_or_null_class_name(text: &str) -> bool {
     matches!(text.trim(), "" | "null")
 }
 
 /// The maximum length of `client.id` and `client.rack`, in bytes. Group records store string lengths in 16 bits, and a
 /// member id is the client id plus 37 characters.
-pub(in crate::config) const NAME_LEN_MAX: usize = 32_700;
+pub(in crate::config) const CLIENT_NAME_LEN_MAX: usize = 32_700;
 
 pub(in crate::config) fn is_valid_client_name(name: &str) -> bool {
-    name.len() <= NAME_LEN_MAX
+    name.len() <= CLIENT_NAME_LEN_MAX
 }
 
 /// A network key of Kafka's clients. Its value is validated and stored as text, and `to_properties` returns it.
 struct NetworkKey {
     name: &'static str,
-    range: &'static str,
+    accepted_values_text: &'static str,
     accepts: fn(&str) -> bool,
 }
 
 const fn network_key(name: &'static str, range: &'static str, accepts: fn(&str) -> bool) -> NetworkKey {
-    NetworkKey { name, range, accepts }
+    NetworkKey { name, accepted_values_text: range, accepts }
 }
 
 /// The network keys, with the ranges from Kafka's `ProducerConfig.configDef` and `ConsumerConfig.configDef`.

@@ -1,27 +1,27 @@
 //! Typo detection, for suggesting a known name in place of an unknown one.
 
 /// The number of characters of a name that are compared. No key is this long, so a longer name matches none.
-const LETTERS_MAX: usize = 200;
+const COMPARED_CHARS_MAX: usize = 200;
 
 /// The typo tolerance: one edit is allowed per this many characters of the longer of the two compared names.
-const LETTERS_PER_EDIT: usize = 4;
+const CHARS_PER_ALLOWED_EDIT: usize = 4;
 
 /// The maximum number of edits that still counts as a typo.
-const EDITS_MAX: usize = 3;
+const TYPO_EDIT_DISTANCE_MAX: usize = 3;
 
 /// Returns the edit distance from `typed` to `meant`, or `None` if it is too large for a typo. Only letters and digits
 /// are compared, ignoring case. Anagrams have distance 0, so `groupId` and `id-group` both match `group.id`.
 pub(crate) fn typo_distance(typed: &str, meant: &str) -> Option<usize> {
-    let (typed, meant) = (letters(typed), letters(meant));
+    let (typed, meant) = (lowercase_alphanumerics(typed), lowercase_alphanumerics(meant));
     if sorted(&typed) == sorted(&meant) {
         return Some(0);
     }
-    let allowed = (typed.len().max(meant.len()) / LETTERS_PER_EDIT).clamp(1, EDITS_MAX);
+    let allowed = (typed.len().max(meant.len()) / CHARS_PER_ALLOWED_EDIT).clamp(1, TYPO_EDIT_DISTANCE_MAX);
     Some(edit_distance(&typed, &meant)).filter(|count| *count <= allowed)
 }
 
-fn letters(name: &str) -> Vec<char> {
-    name.chars().filter(|char| char.is_alphanumeric()).take(LETTERS_MAX).flat_map(char::to_lowercase).collect()
+fn lowercase_alphanumerics(name: &str) -> Vec<char> {
+    name.chars().filter(|char| char.is_alphanumeric()).take(COMPARED_CHARS_MAX).flat_map(char::to_lowercase).collect()
 }
 
 fn sorted(letters: &[char]) -> Vec<char> {
@@ -58,7 +58,11 @@ mod tests {
         for (from, to, count) in
             [("", "", 0), ("abc", "", 3), ("", "abc", 3), ("kitten", "sitting", 3), ("flaw", "lawn", 2), ("é", "e", 1)]
         {
-            assert_eq!(edit_distance(&letters(from), &letters(to)), count, "{from} {to}");
+            assert_eq!(
+                edit_distance(&lowercase_alphanumerics(from), &lowercase_alphanumerics(to)),
+                count,
+                "{from} {to}"
+            );
         }
     }
 

@@ -151,23 +151,23 @@ pub(super) fn is_positive_int_millis(time: &Duration) -> bool {
     !time.is_zero() && is_int_millis(time)
 }
 
-/// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check`].
-pub(super) fn read<'a, C>(
+/// Applies the `properties` of a topic or a broker to `config`. Ranges are checked later, by [`check_value_ranges`].
+pub(super) fn apply_properties<'a, C>(
     table: &'static [SettingKey<C>],
     others: &'static IgnoredKeys,
     config: &mut C,
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<()> {
     for (name, text) in normalize_properties(properties) {
-        if read_one(table, config, name, text)? {
+        if apply_property(table, config, name, text)? {
             continue;
         }
         let Some(key) = others.find(name) else {
-            let near = nearest(table.iter().map(|key| (key.name, key.typo_hint)), name);
-            return Err(invalid(name, text, near.unwrap_or_else(|| (others.unknown_key_hint)(name))));
+            let near = find_by_most_similar_key(table.iter().map(|key| (key.name, key.typo_hint)), name);
+            return Err(invalid_config_error(name, text, near.unwrap_or_else(|| (others.unknown_key_hint)(name))));
         };
         if !(key.accepts)(text) {
-            return Err(invalid(name, text, key.expected));
+            return Err(invalid_config_error(name, text, key.expected));
         }
         tracing::info!(key = name, "{name} has no effect: {}", key.reason);
     }
@@ -184,26 +184,31 @@ pub(super) fn normalize_properties<'a>(
 }
 
 /// Applies one property to `config`. Returns false if the table has no such key.
-pub(super) fn read_one<C>(table: &'static [SettingKey<C>], config: &mut C, name: &str, text: &str) -> Result<bool> {
+pub(super) fn apply_property<C>(
+    table: &'static [SettingKey<C>],
+    config: &mut C,
+    name: &str,
+    text: &str,
+) -> Result<bool> {
     let Some(key) = table.iter().find(|key| key.name == name) else { return Ok(false) };
-    if (key.set)(config, text) { Ok(true) } else { Err(invalid(name, text, key.range)) }
+    if (key.set)(config, text) { Ok(true) } else { Err(invalid_config_error(name, text, key.range)) }
 }
 
 /// Returns all keys that are set, with their values, in table order.
-pub(super) fn write<C>(table: &'static [SettingKey<C>], config: &C) -> Vec<(&'static str, String)> {
+pub(super) fn to_properties<C>(table: &'static [SettingKey<C>], config: &C) -> Vec<(&'static str, String)> {
     table.iter().filter_map(|key| Some((key.name, (key.get)(config)?))).collect()
 }
 
 /// Fails on the first value, in table order, that is out of range.
-pub(super) fn check<C>(table: &'static [SettingKey<C>], config: &C) -> Result<()> {
+pub(super) fn check_value_ranges<C>(table: &'static [SettingKey<C>], config: &C) -> Result<()> {
     match table.iter().find(|key| !(key.accepts)(config)) {
         None => Ok(()),
-        Some(key) => Err(invalid(key.name, &(key.get)(config).unwrap_or_default(), key.range)),
+        Some(key) => Err(invalid_config_error(key.name, &(key.get)(config).unwrap_or_default(), key.range)),
     }
 }
 
 /// Returns the value paired with the key that `name` is most likely a typo of. Ties go to the longest common prefix.
-pub(super) fn nearest<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
+pub(super) fn find_by_most_similar_key<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
     let common_prefix_len = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
     let near =
         keys.filter_map(|(key, value)| Some(((typo_distance(name, key)?, Reverse(common_prefix_len(key))), value)));
@@ -211,7 +216,7 @@ pub(super) fn nearest<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &s
 }
 
 #[cold]
-pub(super) fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
+pub(super) fn invalid_config_error(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }
 

@@ -5,7 +5,7 @@
 //! engine does not give is rejected, with the reason and the alternative. A broker-wide topic default is harmless if it
 //! agrees with the default of `TopicConfig`.
 
-use super::client::is_no_class;
+use super::client::is_empty_or_null_class_name;
 use crate::config::broker::settings::BROKER_KEYS;
 use crate::config::keys::{self, I32_MAX};
 use crate::config::topic::settings::{TOPIC_KEYS, TopicConfig};
@@ -42,12 +42,12 @@ const fn ignored_key(name: &'static str, expected: &'static str, accepts: fn(&st
     IgnoredKey { name, expected, accepts, reason: "there is only one broker, which is embedded in this process" }
 }
 
-const fn no_effect(name: &'static str) -> IgnoredKey {
+const fn key_without_effect(name: &'static str) -> IgnoredKey {
     ignored_key(name, "any text", |_| true)
 }
 
-const fn no_effect_because(name: &'static str, reason: &'static str) -> IgnoredKey {
-    IgnoredKey { reason, ..no_effect(name) }
+const fn key_without_effect_with_reason(name: &'static str, reason: &'static str) -> IgnoredKey {
+    IgnoredKey { reason, ..key_without_effect(name) }
 }
 
 /// Defines the row for one of Kafka's broker-wide topic defaults. The arguments are the key, a description of the
@@ -72,22 +72,22 @@ macro_rules! for_topics {
 /// The Kafka topic settings that this engine recognizes but does not implement.
 pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
     rows: &[
-        ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
+        ignored_key("min.insync.replicas", EXPECTED_ONE_REPLICA, is_one),
         ignored_key("unclean.leader.election.enable", "true or false", is_bool),
         IgnoredKey {
-            reason: KAFKA_INTERNALS,
+            reason: KAFKA_INTERNALS_IGNORED_REASON,
             ..ignored_key("segment.index.bytes", "4 to 2147483647 bytes", |text| {
                 is_integer_in_range(text, 4, I32_MAX as i64)
             })
         },
         IgnoredKey {
-            reason: KAFKA_INTERNALS,
+            reason: KAFKA_INTERNALS_IGNORED_REASON,
             ..ignored_key("file.delete.delay.ms", "0 to 9223372036854775807 milliseconds", |text| {
                 is_integer_in_range(text, 0, i64::MAX)
             })
         },
-        no_effect("leader.replication.throttled.replicas"),
-        no_effect("follower.replication.throttled.replicas"),
+        key_without_effect("leader.replication.throttled.replicas"),
+        key_without_effect("follower.replication.throttled.replicas"),
         ignored_key(
             "remote.storage.enable",
             "this setting to be false, because tiered storage is not supported",
@@ -103,10 +103,10 @@ pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
         }),
         // Kafka removed these two keys in version 4.
         IgnoredKey {
-            reason: KAFKA_INTERNALS,
+            reason: KAFKA_INTERNALS_IGNORED_REASON,
             ..ignored_key("message.downconversion.enable", "true or false", is_bool)
         },
-        no_effect_because("message.format.version", KAFKA_INTERNALS),
+        key_without_effect_with_reason("message.format.version", KAFKA_INTERNALS_IGNORED_REASON),
     ],
     unknown_key_hint: |name| {
         if BROKER_KEYS.iter().any(|key| key.name == name) {
@@ -139,27 +139,30 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
         ignored_key(
             "authorizer.class.name",
             "this setting to be empty, because in-process clients are not subject to authorization",
-            is_no_class,
+            is_empty_or_null_class_name,
         ),
-        ignored_key("create.topic.policy.class.name", NO_POLICY, is_no_class),
-        ignored_key("alter.config.policy.class.name", NO_POLICY, is_no_class),
-        no_effect_because("log.dir", DIRECTORY),
-        no_effect_because("log.dirs", DIRECTORY),
-        no_effect_because("num.partitions", "the partition count is an argument of Broker::create_topic"),
+        ignored_key("create.topic.policy.class.name", EXPECTED_NO_POLICY_CLASS, is_empty_or_null_class_name),
+        ignored_key("alter.config.policy.class.name", EXPECTED_NO_POLICY_CLASS, is_empty_or_null_class_name),
+        key_without_effect_with_reason("log.dir", LOG_DIR_IGNORED_REASON),
+        key_without_effect_with_reason("log.dirs", LOG_DIR_IGNORED_REASON),
+        key_without_effect_with_reason("num.partitions", "the partition count is an argument of Broker::create_topic"),
         // Replication settings. Partitions have exactly one replica.
-        ignored_key("default.replication.factor", NOT_REPLICATED, is_one),
-        ignored_key("offsets.topic.replication.factor", NOT_REPLICATED, is_one),
-        ignored_key("min.insync.replicas", NOT_REPLICATED, is_one),
+        ignored_key("default.replication.factor", EXPECTED_ONE_REPLICA, is_one),
+        ignored_key("offsets.topic.replication.factor", EXPECTED_ONE_REPLICA, is_one),
+        ignored_key("min.insync.replicas", EXPECTED_ONE_REPLICA, is_one),
         ignored_key(
             "remote.log.storage.system.enable",
             "this setting to be false, because tiered storage is not supported",
             is_false,
         ),
         // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
-        for_topics!("log.retention.ms", "604800000", "retention", |text| is_default("retention.ms", text)),
+        for_topics!("log.retention.ms", "604800000", "retention", |text| is_topic_default_value("retention.ms", text)),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_integer_in_range(text, 10_080, 10_080)),
         for_topics!("log.retention.hours", "168", "retention", |text| is_integer_in_range(text, 168, 168)),
-        for_topics!("log.retention.bytes", "-1", "retention_bytes", |text| is_default("retention.bytes", text)),
+        for_topics!("log.retention.bytes", "-1", "retention_bytes", |text| is_topic_default_value(
+            "retention.bytes",
+            text
+        )),
         for_topics!("log.segment.bytes", "134217728 or more", "segment_bytes", |text| {
             is_integer_in_range(text, 134_217_728, I32_MAX as i64)
         }),
@@ -173,130 +176,145 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
             168,
             I32_MAX as i64
         )),
-        for_topics!("log.cleanup.policy", "delete", "cleanup_policy", |text| is_default("cleanup.policy", text)),
-        for_topics!("message.max.bytes", "1048588", "max_message_bytes", |text| is_default("max.message.bytes", text)),
+        for_topics!("log.cleanup.policy", "delete", "cleanup_policy", |text| is_topic_default_value(
+            "cleanup.policy",
+            text
+        )),
+        for_topics!("message.max.bytes", "1048588", "max_message_bytes", |text| is_topic_default_value(
+            "max.message.bytes",
+            text
+        )),
         for_topics!("log.message.timestamp.type", "CreateTime", "message_timestamp_type", |text| {
-            is_default("message.timestamp.type", text)
+            is_topic_default_value("message.timestamp.type", text)
         }),
         for_topics!(
             "log.message.timestamp.before.max.ms",
             "9223372036854775807",
             "message_timestamp_before_max",
-            |text| { is_default("message.timestamp.before.max.ms", text) }
+            |text| { is_topic_default_value("message.timestamp.before.max.ms", text) }
         ),
         for_topics!("log.message.timestamp.after.max.ms", "3600000", "message_timestamp_after_max", |text| {
-            is_default("message.timestamp.after.max.ms", text)
+            is_topic_default_value("message.timestamp.after.max.ms", text)
         }),
         for_topics!("log.cleaner.min.cleanable.ratio", "0.5", "min_cleanable_dirty_ratio", |text| {
-            is_default("min.cleanable.dirty.ratio", text)
+            is_topic_default_value("min.cleanable.dirty.ratio", text)
         }),
         for_topics!("log.cleaner.min.compaction.lag.ms", "0", "min_compaction_lag", |text| {
-            is_default("min.compaction.lag.ms", text)
+            is_topic_default_value("min.compaction.lag.ms", text)
         }),
         for_topics!("log.cleaner.max.compaction.lag.ms", "9223372036854775807", "max_compaction_lag", |text| {
-            is_default("max.compaction.lag.ms", text)
+            is_topic_default_value("max.compaction.lag.ms", text)
         }),
         for_topics!("log.cleaner.delete.retention.ms", "86400000", "delete_retention", |text| {
-            is_default("delete.retention.ms", text)
+            is_topic_default_value("delete.retention.ms", text)
         }),
-        for_topics!("compression.type", "producer", "compression_type", |text| is_default("compression.type", text)),
-        no_effect_because("compression.*", "each topic has its own TopicConfig::compression_type"),
-        no_effect_because(
+        for_topics!("compression.type", "producer", "compression_type", |text| is_topic_default_value(
+            "compression.type",
+            text
+        )),
+        key_without_effect_with_reason("compression.*", "each topic has its own TopicConfig::compression_type"),
+        key_without_effect_with_reason(
             "log.flush.interval.*",
             "each topic has its own TopicConfig::durability, which by default syncs before each acknowledgement",
         ),
-        no_effect_because("log.index.interval.bytes", "each topic has its own TopicConfig::index_interval_bytes"),
-        no_effect_because("log.preallocate", "each topic has its own TopicConfig::preallocate"),
-        no_effect_because("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
+        key_without_effect_with_reason(
+            "log.index.interval.bytes",
+            "each topic has its own TopicConfig::index_interval_bytes",
+        ),
+        key_without_effect_with_reason("log.preallocate", "each topic has its own TopicConfig::preallocate"),
+        key_without_effect_with_reason("log.roll.jitter.*", "each topic has its own TopicConfig::segment_jitter"),
         // Tuning of Kafka's internals.
-        no_effect_because("background.threads", KAFKA_INTERNALS),
-        no_effect_because("config.providers", KAFKA_INTERNALS),
-        no_effect_because("delete.records.purgatory.*", KAFKA_INTERNALS),
-        no_effect_because("fetch.purgatory.*", KAFKA_INTERNALS),
-        no_effect_because("group.coordinator.*", KAFKA_INTERNALS),
-        no_effect_because("internal.metadata.*", KAFKA_INTERNALS),
-        no_effect_because("log.cleaner.io.buffer.size", KAFKA_INTERNALS),
-        no_effect_because("log.cleaner.threads", KAFKA_INTERNALS),
-        no_effect_because("log.dir.failure.timeout.ms", KAFKA_INTERNALS),
-        no_effect_because("log.flush.scheduler.interval.ms", KAFKA_INTERNALS),
-        no_effect_because("log.flush.start.offset.checkpoint.interval.ms", KAFKA_INTERNALS),
-        no_effect_because("log.index.size.max.bytes", KAFKA_INTERNALS),
-        no_effect_because("log.initial.task.delay.ms", KAFKA_INTERNALS),
-        no_effect_because("log.segment.delete.delay.ms", KAFKA_INTERNALS),
-        no_effect_because("num.recovery.threads.per.data.dir", KAFKA_INTERNALS),
-        no_effect_because("offsets.load.buffer.size", KAFKA_INTERNALS),
-        no_effect_because("offsets.topic.compression.codec", KAFKA_INTERNALS),
-        no_effect_because("offsets.topic.segment.bytes", KAFKA_INTERNALS),
-        no_effect_because("producer.id.expiration.check.interval.ms", KAFKA_INTERNALS),
-        no_effect_because("producer.purgatory.*", KAFKA_INTERNALS),
-        no_effect_because("server.max.startup.time.ms", KAFKA_INTERNALS),
-        no_effect_because("unstable.*", KAFKA_INTERNALS),
-        no_effect_because("log.message.downconversion.enable", KAFKA_INTERNALS), // Kafka removed this key and the next in version 4
-        no_effect_because("log.message.format.version", KAFKA_INTERNALS),
-        no_effect_because("offsets.commit.required.acks", KAFKA_INTERNALS),
+        key_without_effect_with_reason("background.threads", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("config.providers", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("delete.records.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("fetch.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("group.coordinator.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("internal.metadata.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.cleaner.io.buffer.size", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.cleaner.threads", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.dir.failure.timeout.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.flush.scheduler.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.flush.start.offset.checkpoint.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.index.size.max.bytes", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.initial.task.delay.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.segment.delete.delay.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("num.recovery.threads.per.data.dir", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("offsets.load.buffer.size", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("offsets.topic.compression.codec", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("offsets.topic.segment.bytes", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("producer.id.expiration.check.interval.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("producer.purgatory.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("server.max.startup.time.ms", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("unstable.*", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("log.message.downconversion.enable", KAFKA_INTERNALS_IGNORED_REASON), // Kafka removed this key and the next in version 4
+        key_without_effect_with_reason("log.message.format.version", KAFKA_INTERNALS_IGNORED_REASON),
+        key_without_effect_with_reason("offsets.commit.required.acks", KAFKA_INTERNALS_IGNORED_REASON),
         // Network and cluster settings, which do not apply to an embedded broker.
-        no_effect("advertised.*"),
-        no_effect("allow.everyone.if.no.acl.found"),
-        no_effect("alter.log.dirs.*"),
-        no_effect("auto.leader.rebalance.enable"),
-        no_effect("bootstrap.servers"),
-        no_effect("broker.*"),
-        no_effect("client.quota.callback.class"),
-        no_effect("connection.failed.authentication.delay.ms"),
-        no_effect("connections.max.*"),
-        no_effect("control.plane.*"),
-        no_effect("controlled.shutdown.*"),
-        no_effect("controller.*"),
-        no_effect("delegation.token.*"),
-        no_effect("early.start.listeners"),
-        no_effect("follower.replication.*"),
-        no_effect("host.name"),
-        no_effect("initial.broker.registration.timeout.ms"),
-        no_effect("inter.broker.*"),
-        no_effect("kafka.metrics.*"),
-        no_effect("leader.*"),
-        no_effect("listener.*"),
-        no_effect("listeners"),
-        no_effect("log.local.retention.*"),
-        no_effect("max.connection*"),
-        no_effect("max.incremental.*"),
-        no_effect("max.request.*"),
-        no_effect("metadata.*"),
-        no_effect("metric.reporters"),
-        no_effect("metrics.*"),
-        no_effect("node.id"),
-        no_effect("num.io.threads"),
-        no_effect("num.network.threads"),
-        no_effect("num.replica.*"),
-        no_effect("password.encoder.*"),
-        no_effect("port"),
-        no_effect("principal.builder.class"),
-        no_effect("process.roles"),
-        no_effect("queued.max.*"),
-        no_effect("quota.*"),
-        no_effect("remote.*"),
-        no_effect("replica.*"),
-        no_effect("replication.quota.*"),
-        no_effect("request.timeout.ms"),
-        no_effect("reserved.broker.max.id"),
-        no_effect("sasl.*"),
-        no_effect("security.*"),
-        no_effect("socket.*"),
-        no_effect("ssl.*"),
-        no_effect("super.users"),
-        no_effect("telemetry.*"),
-        no_effect("unclean.leader.election.*"),
-        no_effect("zookeeper.*"),
+        key_without_effect("advertised.*"),
+        key_without_effect("allow.everyone.if.no.acl.found"),
+        key_without_effect("alter.log.dirs.*"),
+        key_without_effect("auto.leader.rebalance.enable"),
+        key_without_effect("bootstrap.servers"),
+        key_without_effect("broker.*"),
+        key_without_effect("client.quota.callback.class"),
+        key_without_effect("connection.failed.authentication.delay.ms"),
+        key_without_effect("connections.max.*"),
+        key_without_effect("control.plane.*"),
+        key_without_effect("controlled.shutdown.*"),
+        key_without_effect("controller.*"),
+        key_without_effect("delegation.token.*"),
+        key_without_effect("early.start.listeners"),
+        key_without_effect("follower.replication.*"),
+        key_without_effect("host.name"),
+        key_without_effect("initial.broker.registration.timeout.ms"),
+        key_without_effect("inter.broker.*"),
+        key_without_effect("kafka.metrics.*"),
+        key_without_effect("leader.*"),
+        key_without_effect("listener.*"),
+        key_without_effect("listeners"),
+        key_without_effect("log.local.retention.*"),
+        key_without_effect("max.connection*"),
+        key_without_effect("max.incremental.*"),
+        key_without_effect("max.request.*"),
+        key_without_effect("metadata.*"),
+        key_without_effect("metric.reporters"),
+        key_without_effect("metrics.*"),
+        key_without_effect("node.id"),
+        key_without_effect("num.io.threads"),
+        key_without_effect("num.network.threads"),
+        key_without_effect("num.replica.*"),
+        key_without_effect("password.encoder.*"),
+        key_without_effect("port"),
+        key_without_effect("principal.builder.class"),
+        key_without_effect("process.roles"),
+        key_without_effect("queued.max.*"),
+        key_without_effect("quota.*"),
+        key_without_effect("remote.*"),
+        key_without_effect("replica.*"),
+        key_without_effect("replication.quota.*"),
+        key_without_effect("request.timeout.ms"),
+        key_without_effect("reserved.broker.max.id"),
+        key_without_effect("sasl.*"),
+        key_without_effect("security.*"),
+        key_without_effect("socket.*"),
+        key_without_effect("ssl.*"),
+        key_without_effect("super.users"),
+        key_without_effect("telemetry.*"),
+        key_without_effect("unclean.leader.election.*"),
+        key_without_effect("zookeeper.*"),
         // Features that work differently here or are not supported.
-        no_effect_because("add.partitions.to.txn.*", OWN_COORDINATOR),
-        no_effect_because("transaction.*", OWN_COORDINATOR),
-        no_effect_because("errors.deadletterqueue.*", "the application chooses the topics for its dead letters"),
-        no_effect_because(
+        key_without_effect_with_reason("add.partitions.to.txn.*", TXN_COORDINATOR_IGNORED_REASON),
+        key_without_effect_with_reason("transaction.*", TXN_COORDINATOR_IGNORED_REASON),
+        key_without_effect_with_reason(
+            "errors.deadletterqueue.*",
+            "the application chooses the topics for its dead letters",
+        ),
+        key_without_effect_with_reason(
             "group.share.*",
             "share group settings are set for each group in ShareConsumerConfig, not on the broker",
         ),
-        no_effect_because("share.*", "the state of share groups is in this process and is not replicated"),
-        no_effect_because("group.streams.*", "this version does not support Kafka Streams groups"),
+        key_without_effect_with_reason("share.*", "the state of share groups is in this process and is not replicated"),
+        key_without_effect_with_reason("group.streams.*", "this version does not support Kafka Streams groups"),
     ],
     unknown_key_hint: |name| {
         if TOPIC_KEYS.iter().any(|key| key.name == name) {
@@ -307,16 +325,16 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
     },
 };
 
-const NOT_REPLICATED: &str = "this setting to be 1, because partitions are not replicated";
-const NO_POLICY: &str = "this setting to be empty, because topic policy classes are not supported";
-const DIRECTORY: &str = "the directory is an argument of Broker::open";
-const KAFKA_INTERNALS: &str = "the setting tunes Kafka internals that this engine does not have";
-const OWN_COORDINATOR: &str = "the transaction coordinator is in this process and needs no tuning";
+const EXPECTED_ONE_REPLICA: &str = "this setting to be 1, because partitions are not replicated";
+const EXPECTED_NO_POLICY_CLASS: &str = "this setting to be empty, because topic policy classes are not supported";
+const LOG_DIR_IGNORED_REASON: &str = "the directory is an argument of Broker::open";
+const KAFKA_INTERNALS_IGNORED_REASON: &str = "the setting tunes Kafka internals that this engine does not have";
+const TXN_COORDINATOR_IGNORED_REASON: &str = "the transaction coordinator is in this process and needs no tuning";
 
 /// Returns whether `text` is the default value of the topic key `key`.
-fn is_default(key: &str, text: &str) -> bool {
+fn is_topic_default_value(key: &str, text: &str) -> bool {
     let mut config = TopicConfig::new();
-    matches!(keys::read_one(TOPIC_KEYS, &mut config, key, text), Ok(true)) && config == TopicConfig::new()
+    matches!(keys::apply_property(TOPIC_KEYS, &mut config, key, text), Ok(true)) && config == TopicConfig::new()
 }
 
 pub(in crate::config) fn is_integer_in_range(text: &str, low: i64, high: i64) -> bool {

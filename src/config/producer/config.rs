@@ -7,7 +7,7 @@ use super::other_keys;
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client::{Partitioner, ProducerInterceptor};
 use crate::config::keys::client::UnknownKey;
-use crate::config::keys::{self, invalid, whole_millis};
+use crate::config::keys::{self, invalid_config_error, whole_millis};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::types::Compression;
@@ -46,7 +46,7 @@ impl ProducerConfig {
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ProducerConfig::new();
         for (name, text) in keys::normalize_properties(properties) {
-            other_keys::read_one(&mut config, name, text)?;
+            other_keys::apply_property(&mut config, name, text)?;
         }
         config.validate()?;
         Ok(config)
@@ -61,7 +61,7 @@ impl ProducerConfig {
     /// assert!(properties.contains(&("batch.size", "16384".to_owned())));
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        other_keys::write(self)
+        other_keys::to_properties(self)
     }
 
     /// Returns the keys given to [`from_properties`](Self::from_properties) that are not producer settings, each with
@@ -90,7 +90,7 @@ impl ProducerConfig {
     /// Follows Kafka's `ProducerConfig.postProcessAndValidateIdempotenceConfigs` and
     /// `KafkaProducer.configureDeliveryTimeout`.
     fn validate(&self) -> Result<()> {
-        keys::check(PRODUCER_KEYS, self)?;
+        keys::check_value_ranges(PRODUCER_KEYS, self)?;
         self.check_delivery_timeout()?;
         self.check_idempotence()?;
         self.check_transactions()
@@ -101,7 +101,7 @@ impl ProducerConfig {
             return Ok(());
         };
         let expected = "at least the sum of linger.ms and request.timeout.ms";
-        Err(invalid("delivery.timeout.ms", &whole_millis(time).to_string(), expected))
+        Err(invalid_config_error("delivery.timeout.ms", &whole_millis(time).to_string(), expected))
     }
 
     /// Checks the settings that idempotence restricts. As in Kafka, the limit on in-flight requests applies even if
@@ -112,14 +112,22 @@ impl ProducerConfig {
         }
         let is_explicit = self.enable_idempotence == Some(true);
         if is_explicit && self.retries == 0 {
-            return Err(invalid("retries", "0", "retries to be at least 1, because enable.idempotence is true"));
+            return Err(invalid_config_error(
+                "retries",
+                "0",
+                "retries to be at least 1, because enable.idempotence is true",
+            ));
         }
         if is_explicit && self.acks != Acks::All {
-            return Err(invalid("acks", self.acks.name(), "all, because enable.idempotence is true"));
+            return Err(invalid_config_error("acks", self.acks.name(), "all, because enable.idempotence is true"));
         }
         if self.max_in_flight > IN_FLIGHT_MAX_WITH_IDEMPOTENCE {
             let expected = "a value from 1 to 5 while idempotence is enabled; for more, set enable.idempotence=false";
-            return Err(invalid("max.in.flight.requests.per.connection", &self.max_in_flight.to_string(), expected));
+            return Err(invalid_config_error(
+                "max.in.flight.requests.per.connection",
+                &self.max_in_flight.to_string(),
+                expected,
+            ));
         }
         Ok(())
     }
@@ -129,11 +137,11 @@ impl ProducerConfig {
             && let Some(time) = self.transaction_timeout
         {
             let expected = "this setting to be unset, because transaction.two.phase.commit.enable is true";
-            return Err(invalid("transaction.timeout.ms", &whole_millis(time).to_string(), expected));
+            return Err(invalid_config_error("transaction.timeout.ms", &whole_millis(time).to_string(), expected));
         }
         let Some(id) = &self.transactional_id else { return Ok(()) };
         if !self.get_enable_idempotence() {
-            return Err(invalid(
+            return Err(invalid_config_error(
                 "transactional.id",
                 id,
                 "this setting to be unset, because idempotence is off and transactions require it",
@@ -155,7 +163,7 @@ impl ProducerConfig {
 
     /// Returns the sum of `linger.ms` and `request.timeout.ms`, which is how long a batch can take without any retry.
     fn min_delivery_timeout(&self) -> Duration {
-        self.get_linger().saturating_add(self.request_timeout).min(INT_MAX)
+        self.get_linger().saturating_add(self.request_timeout).min(I32_MAX_MILLIS)
     }
 }
 
@@ -167,7 +175,7 @@ const IN_FLIGHT_MAX_WITH_IDEMPOTENCE: usize = 5;
 const DELIVERY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2 * 60);
 
 /// The cap that Kafka's producer applies to durations such as `linger.ms`: `i32::MAX` milliseconds.
-const INT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
+const I32_MAX_MILLIS: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// Setters.
 impl ProducerConfig {
@@ -215,7 +223,7 @@ impl ProducerConfig {
     /// Returns `linger.ms`, capped at `i32::MAX` milliseconds so that it can be added to any `Instant`. Follows Kafka's
     /// `KafkaProducer.lingerMs`.
     pub(crate) fn get_linger(&self) -> Duration {
-        self.linger.min(INT_MAX)
+        self.linger.min(I32_MAX_MILLIS)
     }
 
     /// Returns the configured compression level of `codec`, or `None` if the codec has no levels.
@@ -239,7 +247,7 @@ impl ProducerConfig {
     }
 
     /// Returns the initial and the maximum retry backoff.
-    pub(crate) fn get_retry_backoff(&self) -> (Duration, Duration) {
+    pub(crate) fn initial_and_max_retry_backoff(&self) -> (Duration, Duration) {
         (self.retry_backoff.min(self.retry_backoff_max), self.retry_backoff_max)
     }
 

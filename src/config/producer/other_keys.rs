@@ -2,8 +2,8 @@
 
 use super::settings::{PRODUCER_KEYS, ProducerConfig};
 use crate::client::RoundRobinPartitioner;
-use crate::config::keys::client::{ClientKeys, is_no_class};
-use crate::config::keys::{self, invalid};
+use crate::config::keys::client::{ClientKeys, is_empty_or_null_class_name};
+use crate::config::keys::{self, invalid_config_error};
 use crate::error::Result;
 
 const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
@@ -28,16 +28,16 @@ const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
 const PARTITIONER_CLASS: &str = "partitioner.class";
 
 /// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
-pub(super) fn read_one(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
+pub(super) fn apply_property(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
     if name == PARTITIONER_CLASS {
-        return read_partitioner(config, text);
+        return apply_partitioner_class(config, text);
     }
-    PRODUCER_CLIENT_KEYS.read_one(config, name, text)
+    PRODUCER_CLIENT_KEYS.apply_property(config, name, text)
 }
 
 /// Returns all properties of `config`: first the keys that have a field, then the stored network keys.
-pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
-    let mut properties = keys::write(PRODUCER_KEYS, config);
+pub(super) fn to_properties(config: &ProducerConfig) -> Vec<(&'static str, String)> {
+    let mut properties = keys::to_properties(PRODUCER_KEYS, config);
     if config.round_robin_by_name {
         properties.push((PARTITIONER_CLASS, ROUND_ROBIN.to_owned()));
     }
@@ -46,20 +46,20 @@ pub(super) fn write(config: &ProducerConfig) -> Vec<(&'static str, String)> {
 }
 
 /// Applies `partitioner.class`. The only Kafka partitioner class that is supported is `RoundRobinPartitioner`.
-fn read_partitioner(config: &mut ProducerConfig, text: &str) -> Result<()> {
+fn apply_partitioner_class(config: &mut ProducerConfig, text: &str) -> Result<()> {
     const EXPECTED: &str = "no value or RoundRobinPartitioner; pass other partitioners to ProducerConfig::partitioner";
     let class = text.trim();
-    let is_round_robin = class.strip_prefix(PACKAGE).unwrap_or(class) == ROUND_ROBIN;
+    let is_round_robin = class.strip_prefix(JAVA_PRODUCER_PACKAGE).unwrap_or(class) == ROUND_ROBIN;
     if is_round_robin {
         config.set_partitioner(RoundRobinPartitioner::new());
-    } else if is_no_class(class) {
+    } else if is_empty_or_null_class_name(class) {
         config.partitioner = None;
     } else {
-        return Err(invalid(PARTITIONER_CLASS, text, EXPECTED));
+        return Err(invalid_config_error(PARTITIONER_CLASS, text, EXPECTED));
     }
     config.round_robin_by_name = is_round_robin;
     Ok(())
 }
 
 const ROUND_ROBIN: &str = "RoundRobinPartitioner";
-const PACKAGE: &str = "org.apache.kafka.clients.producer.";
+const JAVA_PRODUCER_PACKAGE: &str = "org.apache.kafka.clients.producer.";

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::acks::Acks;
 use crate::client::{Partitioner, ProducerInterceptor};
-use crate::config::keys::client::{OtherProperties, is_valid_client_name};
+use crate::config::keys::client::{PropertiesWithoutField, is_valid_client_name};
 use crate::config::keys::{I32_MAX, SettingKey, SettingValue, accepts, is_count, is_int_millis, satisfies, settings};
 use crate::config::topic::config::in_whole_millis;
 #[cfg(doc)]
@@ -231,6 +231,6 @@ settings! {
         /// Whether `partitioner` was set through the property `partitioner.class`.
         round_robin_by_name: bool = false;
         interceptors: Vec<Arc<dyn ProducerInterceptor>> = Vec::new();
-        others: OtherProperties = OtherProperties::default();
+        others: PropertiesWithoutField = PropertiesWithoutField::default();
     }
 }

@@ -127,8 +127,8 @@ fn properties_and_setters_set_the_same_fields() {
     let levels = Compression::ALL.map(|codec| set.get_compression_level(codec));
     assert_eq!(levels, [None, Some(9), None, Some(1), Some(-5)]);
     assert!(set.get_partitioner_ignore_keys() && !set.get_partitioner_adaptive());
-    assert_eq!(set.get_retry_backoff(), (10 * MS, 20 * MS));
-    assert_eq!(set.retry_backoff_max(5 * MS).get_retry_backoff(), (5 * MS, 5 * MS));
+    assert_eq!(set.initial_and_max_retry_backoff(), (10 * MS, 20 * MS));
+    assert_eq!(set.retry_backoff_max(5 * MS).initial_and_max_retry_backoff(), (5 * MS, 5 * MS));
 }
 
 #[test]

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::modes::{AcknowledgementMode, AcquireMode, ShareOrder, ShareTopicOrder};
 use crate::config::consumer::auto_offset_reset::AutoOffsetReset;
 use crate::config::consumer::isolation_level::IsolationLevel;
-use crate::config::keys::client::{ClientKeys, OtherProperties, UnknownKey, is_valid_client_name};
+use crate::config::keys::client::{ClientKeys, PropertiesWithoutField, UnknownKey, is_valid_client_name};
 use crate::config::keys::{
-    self, SettingKey, SettingValue, accepts, invalid, is_count, is_int_millis, is_positive_int_millis, satisfies,
-    settings,
+    self, SettingKey, SettingValue, accepts, invalid_config_error, is_count, is_int_millis, is_positive_int_millis,
+    satisfies, settings,
 };
 use crate::config::topic::config::in_whole_millis;
 use crate::error::{Error, ErrorKind, Result};
@@ -147,12 +147,12 @@ settings! {
         share_topic_order: ShareTopicOrder = ShareTopicOrder::Rotate;
         fn share_topic_order(order: ShareTopicOrder) = order, get_share_topic_order;
     } without keys {
-        others: OtherProperties = OtherProperties::default();
+        others: PropertiesWithoutField = PropertiesWithoutField::default();
     }
 }
 
 /// The keys that each member sets for itself. All other keys belong to the group and must be the same for all members.
-const MEMBER_KEYS: [&str; 6] = [
+const PER_MEMBER_CONFIG_KEYS: [&str; 6] = [
     "group.id",
     "client.id",
     "max.poll.records",
@@ -187,16 +187,16 @@ impl ShareConsumerConfig {
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = ShareConsumerConfig::new();
         for (name, text) in keys::normalize_properties(properties) {
-            SHARE_CONSUMER_CLIENT_KEYS.read_one(&mut config, name, text)?;
+            SHARE_CONSUMER_CLIENT_KEYS.apply_property(&mut config, name, text)?;
         }
-        keys::check(SHARE_CONSUMER_KEYS, &config)?;
+        keys::check_value_ranges(SHARE_CONSUMER_KEYS, &config)?;
         Ok(config)
     }
 
     /// Returns every key that has a value, in a fixed order and in the format that
     /// [`from_properties`](Self::from_properties) parses.
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        let mut properties = keys::write(SHARE_CONSUMER_KEYS, self);
+        let mut properties = keys::to_properties(SHARE_CONSUMER_KEYS, self);
         properties.extend(self.others.network.0.iter().cloned());
         properties
     }
@@ -208,13 +208,13 @@ impl ShareConsumerConfig {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        keys::check(SHARE_CONSUMER_KEYS, self)?;
+        keys::check_value_ranges(SHARE_CONSUMER_KEYS, self)?;
         let group = self.get_group_id();
         if group.trim().is_empty() {
             return Err(Error::new(ErrorKind::InvalidGroupId));
         }
         if GROUP_ID_LEN_MAX < group.len() {
-            return Err(invalid("group.id", group, "at most 32767 bytes"));
+            return Err(invalid_config_error("group.id", group, "at most 32767 bytes"));
         }
         Ok(())
     }
@@ -234,15 +234,18 @@ impl ShareConsumerConfig {
     }
 
     /// Returns the settings that are stored with a queue: those of the group, and the time limit of a job.
-    pub(crate) fn queue_properties(&self) -> Vec<(&'static str, String)> {
-        let properties = keys::write(SHARE_CONSUMER_KEYS, self);
-        properties.into_iter().filter(|(key, _)| !MEMBER_KEYS.contains(key) || *key == "max.poll.interval.ms").collect()
+    pub(crate) fn properties_stored_with_job_queue(&self) -> Vec<(&'static str, String)> {
+        let properties = keys::to_properties(SHARE_CONSUMER_KEYS, self);
+        properties
+            .into_iter()
+            .filter(|(key, _)| !PER_MEMBER_CONFIG_KEYS.contains(key) || *key == "max.poll.interval.ms")
+            .collect()
     }
 
     /// Returns the group-level settings, on which all members must agree.
     pub(crate) fn group_properties(&self) -> Vec<(&'static str, String)> {
-        let properties = keys::write(SHARE_CONSUMER_KEYS, self);
-        properties.into_iter().filter(|(key, _)| !MEMBER_KEYS.contains(key)).collect()
+        let properties = keys::to_properties(SHARE_CONSUMER_KEYS, self);
+        properties.into_iter().filter(|(key, _)| !PER_MEMBER_CONFIG_KEYS.contains(key)).collect()
     }
 }
 

@@ -40,10 +40,10 @@ impl TopicCompression {
         codecs.chain([TopicCompression::Producer]).find(|compression| compression.name() == name)
     }
 
-    /// Returns the codec to store a batch with, given the codec `source` that its producer chose.
-    pub(crate) fn target(self, source: Compression) -> Compression {
+    /// Returns the codec to store a batch with, given the codec `producer_codec` that its producer chose.
+    pub(crate) fn codec_to_store(self, producer_codec: Compression) -> Compression {
         match self {
-            TopicCompression::Producer => source,
+            TopicCompression::Producer => producer_codec,
             TopicCompression::Codec(codec) => codec,
         }
     }
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn topic_codec_overrides_producer_codec_unless_compression_type_is_producer() {
         for source in Compression::ALL {
-            assert_eq!(TopicCompression::Producer.target(source), source);
-            assert_eq!(TopicCompression::from(Compression::Lz4).target(source), Compression::Lz4);
+            assert_eq!(TopicCompression::Producer.codec_to_store(source), source);
+            assert_eq!(TopicCompression::from(Compression::Lz4).codec_to_store(source), Compression::Lz4);
         }
     }
 

@@ -38,7 +38,7 @@ impl TopicConfig {
     /// requests an unsupported feature, such as `min.insync.replicas=2`, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut config = TopicConfig::new();
-        keys::read(TOPIC_KEYS, &IGNORED_TOPIC_KEYS, &mut config, properties)?;
+        keys::apply_properties(TOPIC_KEYS, &IGNORED_TOPIC_KEYS, &mut config, properties)?;
         config.check()?;
         Ok(config)
     }
@@ -52,14 +52,14 @@ impl TopicConfig {
     /// assert!(properties.contains(&("durability", "fsync".to_owned())));
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
-        keys::write(TOPIC_KEYS, self)
+        keys::to_properties(TOPIC_KEYS, self)
     }
 
     /// Fails with [`ErrorKind::InvalidConfig`] if a value is out of range or values conflict.
     pub(crate) fn check(&self) -> Result<()> {
-        keys::check(TOPIC_KEYS, self)?;
+        keys::check_value_ranges(TOPIC_KEYS, self)?;
         self.check_compaction_lags()?;
-        self.check_interval_has_a_bound()
+        self.check_interval_durability_has_flush_limit()
     }
 
     /// Fails if `min.compaction.lag.ms` exceeds `max.compaction.lag.ms`. Follows Kafka's `LogConfig.validateValues`.
@@ -76,7 +76,7 @@ impl TopicConfig {
 
     /// Fails if `durability` is `interval` but neither `flush.ms` nor `flush.messages` has a limit, since neither would
     /// ever trigger a sync.
-    fn check_interval_has_a_bound(&self) -> Result<()> {
+    fn check_interval_durability_has_flush_limit(&self) -> Result<()> {
         let unbounded = self.flush_interval == NO_LIMIT && self.flush_messages == i64::MAX as u64;
         if self.durability == Durability::Interval && unbounded {
             return Err(Error::new(ErrorKind::InvalidConfig {

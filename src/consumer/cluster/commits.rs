@@ -2,30 +2,30 @@
 
 use std::time::Duration;
 
-use super::{AssignedPartition, COMMIT_WAIT_MAX, ClusterConsumer, FetchPosition, now};
+use super::{AssignedPartition, ClusterConsumer, FetchPosition, REBALANCE_COMMIT_WAIT_MAX, now};
 use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit};
 use crate::consumer::group_errors::CommitFailureCause;
-use crate::consumer::notify::NotifyApplication;
+use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Ordering};
 use crate::types::TopicPartition;
 use crate::wait::{Completion, OneShot};
 
 /// The pending result of a sent commit, or `None` if there were no offsets to send.
-type SentCommit = Result<Option<Arc<OneShot<Result<()>>>>>;
+type CommitSendResult = Result<Option<Arc<OneShot<Result<()>>>>>;
 
 impl ClusterConsumer {
     pub(in crate::consumer) fn commit_token(&self) -> (Option<i32>, u64) {
-        (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.count())
+        (i32::try_from(self.generation.load(Ordering::Relaxed)).ok(), self.commits.total_sent())
     }
 
     /// Returns the current positions as offsets to commit, after resolving pending seeks to the beginning or end.
-    pub(super) fn consumed(&mut self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
+    pub(super) fn consumed_offsets(&mut self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
         let is_sought =
             |(_, state): &(&TopicPartition, &AssignedPartition)| matches!(state.position, FetchPosition::Reset(_));
         let sought: Vec<_> = self.partitions.iter().filter(is_sought).map(|(name, _)| name.clone()).collect();
-        let _ = self.resolve(&sought); // unresolved partitions are skipped, and the next poll reports why
+        let _ = self.resolve_positions(&sought); // unresolved partitions are skipped, and the next poll reports why
         let with_offset =
             |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?.into()));
         self.partitions.iter().filter_map(with_offset).collect()
@@ -37,11 +37,11 @@ impl ClusterConsumer {
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
         self.check_lookup_allowed()?;
         self.group()?;
-        Ok(partitions.iter().cloned().zip(self.reader.committed(partitions)?).collect())
+        Ok(partitions.iter().cloned().zip(self.transport.committed(partitions)?).collect())
     }
 
     pub(in crate::consumer) fn commit_sync(&mut self) -> Result<()> {
-        let consumed = self.consumed();
+        let consumed = self.consumed_offsets();
         self.commit_interruptibly(&consumed)
     }
 
@@ -53,12 +53,12 @@ impl ClusterConsumer {
     }
 
     pub(in crate::consumer) fn commit_uninterruptibly(&mut self) -> Result<()> {
-        let consumed = self.consumed();
+        let consumed = self.consumed_offsets();
         self.commit_and_wait(&consumed, self.config.get_default_api_timeout(), false)
     }
 
     pub(in crate::consumer) fn commit_async(&mut self) -> CommitAck {
-        let consumed = self.consumed();
+        let consumed = self.consumed_offsets();
         self.start_commit(consumed)
     }
 
@@ -90,7 +90,7 @@ impl ClusterConsumer {
         timeout: Duration,
         is_interruptible: bool,
     ) -> Result<()> {
-        let Some(outcome) = self.send(offsets)? else {
+        let Some(outcome) = self.send_commit(offsets)? else {
             self.await_commits();
             return Ok(());
         };
@@ -117,27 +117,27 @@ impl ClusterConsumer {
         };
         outcome.unregister(&self.waiter);
         self.waiter.wake(); // the wait may have consumed a wake-up for new records
-        self.report_commits();
+        self.run_completed_commit_callbacks();
         committed?;
         self.interceptors.on_commit(offsets);
         Ok(())
     }
 
     pub(super) fn start_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>) -> CommitAck {
-        self.report_commits();
-        let sent = self.send(&offsets);
+        self.run_completed_commit_callbacks();
+        let sent = self.send_commit(&offsets);
         self.track_commit(offsets, sent)
     }
 
-    fn track_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>, sent: SentCommit) -> CommitAck {
+    fn track_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>, sent: CommitSendResult) -> CommitAck {
         let sent = sent.map(|sent| sent.map_or(InFlightCommit::Nothing, InFlightCommit::Cluster));
         let commit = AsyncCommit::new(offsets, sent, &self.is_closing);
         self.commits.push(&commit);
         CommitAck::new(commit)
     }
 
-    fn send(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> SentCommit {
-        self.reader.check_open()?;
+    fn send_commit(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> CommitSendResult {
+        self.transport.check_open()?;
         self.errors.check_fatal()?;
         self.group()?;
         if let Some((partition, offset)) = offsets.iter().find(|(_, offset)| offset.offset() < 0) {
@@ -147,47 +147,47 @@ impl ClusterConsumer {
         if offsets.is_empty() {
             return Ok(None);
         }
-        self.commits.record_sent();
+        self.commits.count_sent_commit();
         let (sent_generation, generation) = (self.generation.load(Ordering::Acquire), Arc::clone(&self.generation));
         let sent =
-            self.reader.commit(offsets, Box::new(move || generation.load(Ordering::Acquire) == sent_generation))?;
-        self.last_commit = Some(Arc::clone(&sent));
+            self.transport.commit(offsets, Box::new(move || generation.load(Ordering::Acquire) == sent_generation))?;
+        self.last_commit_result = Some(Arc::clone(&sent));
         Ok(Some(sent))
     }
 
     pub(super) fn auto_commit_if_due(&mut self) {
         let Some(interval) = self.auto_commit.interval() else { return };
-        if let Some(committed) = self.last_auto_commit.as_ref().and_then(|commit| commit.try_get()) {
-            self.last_auto_commit = None;
+        if let Some(committed) = self.last_auto_commit_result.as_ref().and_then(|commit| commit.try_get()) {
+            self.last_auto_commit_result = None;
             if committed.is_err() {
-                self.auto_commit.mark_moved(); // otherwise the retry would wait for the next record
+                self.auto_commit.mark_position_changed(); // otherwise the retry would wait for the next record
             }
         }
         let now = now();
-        if self.auto_commit.next_due().is_none_or(|due| now < due) {
+        if self.auto_commit.next_commit_deadline().is_none_or(|due| now < due) {
             return;
         }
         self.start_auto_commit();
-        self.auto_commit.set_due(now + interval);
+        self.auto_commit.set_next_commit_at(now + interval);
     }
 
     pub(super) fn start_auto_commit(&mut self) {
-        let offsets = self.consumed();
+        let offsets = self.consumed_offsets();
         self.auto_commit.on_commit_result(false);
         if !offsets.is_empty() {
-            self.report_commits();
-            let sent = self.send(&offsets);
+            self.run_completed_commit_callbacks();
+            let sent = self.send_commit(&offsets);
             self.auto_commit.on_commit_result(sent.is_err());
-            self.last_auto_commit = sent.clone().ok().flatten();
+            self.last_auto_commit_result = sent.clone().ok().flatten();
             drop(self.track_commit(offsets, sent)); // a failure is logged
         }
     }
 
-    /// Returns whether a rebalance must keep waiting for in-flight commits, which it does for at most [`COMMIT_WAIT_MAX`].
+    /// Returns whether a rebalance must keep waiting for in-flight commits, which it does for at most [`REBALANCE_COMMIT_WAIT_MAX`].
     /// Registers the consumer's waiter to be woken when they complete.
-    pub(super) fn waits_for_commits(&mut self) -> bool {
-        let Some(last) = &self.last_commit else { return false }; // commits complete in order
-        let until = *self.commit_wait_deadline.get_or_insert_with(|| now() + COMMIT_WAIT_MAX);
+    pub(super) fn must_keep_waiting_for_commits(&mut self) -> bool {
+        let Some(last) = &self.last_commit_result else { return false }; // commits complete in order
+        let until = *self.commit_wait_deadline.get_or_insert_with(|| now() + REBALANCE_COMMIT_WAIT_MAX);
         last.unregister(&self.waiter); // registered by the previous attempt
         last.register(&self.waiter);
         let waits = last.try_get().is_none() && now() < until;
@@ -195,11 +195,11 @@ impl ClusterConsumer {
         waits
     }
 
-    /// Waits up to `time` for in-flight commits, then increments the consumer's assignment generation. Commits that are
+    /// Waits up to `timeout` for in-flight commits, then increments the consumer's assignment generation. Commits that are
     /// still unsent then fail, because their partitions may now belong to another member.
-    pub(super) fn end_generation(&mut self, time: Duration) {
-        if let Some(last) = &self.last_commit {
-            last.wait_until(Some(now() + time)); // commits complete in order
+    pub(super) fn await_commits_and_bump_generation(&mut self, timeout: Duration) {
+        if let Some(last) = &self.last_commit_result {
+            last.wait_until(Some(now() + timeout)); // commits complete in order
         }
         self.commit_wait_deadline = None;
         self.generation.fetch_add(1, Ordering::AcqRel);

@@ -1,6 +1,6 @@
 //! Lookups of topics, offsets and metrics for the cluster consumer.
 
-use super::reader::{BEGINNING, END};
+use super::reader::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use super::{AssignedPartition, ClusterConsumer, now};
 use crate::client::ConsumerGroupMetadata;
 use crate::consumer::lookups::OffsetAndTimestamp;
@@ -15,10 +15,10 @@ impl ClusterConsumer {
         times: &[(TopicPartition, Timestamp)],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndTimestamp>)>> {
         self.check_lookup_allowed()?;
-        let found = self.reader.list_offsets(times)?;
+        let found = self.transport.list_offsets(times)?;
         let to_result = |((name, _), offset): (&(TopicPartition, Timestamp), Option<Offset>)| {
             let found = offset.map(|offset| {
-                let timestamp = self.reader.timestamp(name, offset)?;
+                let timestamp = self.transport.record_timestamp_at(name, offset)?;
                 Ok(OffsetAndTimestamp::new(offset, timestamp, None))
             });
             Ok((name.clone(), found.transpose()?))
@@ -30,32 +30,36 @@ impl ClusterConsumer {
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.list_offsets(partitions, BEGINNING)
+        self.list_offsets(partitions, EARLIEST_TIMESTAMP)
     }
 
     pub(in crate::consumer) fn end_offsets(
         &self,
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.list_offsets(partitions, END)
+        self.list_offsets(partitions, LATEST_TIMESTAMP)
     }
 
-    fn list_offsets(&self, partitions: &[TopicPartition], which: Timestamp) -> Result<Vec<(TopicPartition, Offset)>> {
+    fn list_offsets(
+        &self,
+        partitions: &[TopicPartition],
+        target_timestamp: Timestamp,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
         self.check_lookup_allowed()?;
-        let times: Vec<_> = partitions.iter().map(|name| (name.clone(), which)).collect();
-        let found = self.reader.list_offsets(&times)?.into_iter().map(|offset| offset.unwrap_or(0));
+        let times: Vec<_> = partitions.iter().map(|name| (name.clone(), target_timestamp)).collect();
+        let found = self.transport.list_offsets(&times)?.into_iter().map(|offset| offset.unwrap_or(0));
         Ok(partitions.iter().cloned().zip(found).collect())
     }
 
     pub(in crate::consumer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         self.check_lookup_allowed()?;
-        let count = self.reader.partitions(topic)?.unwrap_or(0);
+        let count = self.transport.partition_count(topic)?.unwrap_or(0);
         Ok((0..count).map(|number| TopicPartition::new(topic, number)).collect())
     }
 
     pub(in crate::consumer) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
         self.check_lookup_allowed()?;
-        self.reader.topics()
+        self.transport.topics()
     }
 
     pub(super) fn check_lookup_allowed(&self) -> Result<()> {
@@ -73,14 +77,14 @@ impl ClusterConsumer {
             generation_id: None,
             member_id: None,
             group_instance_id,
-            cluster_metadata: self.reader.group_metadata(),
+            cluster_metadata: self.transport.group_metadata(),
         })
     }
 
     pub(in crate::consumer) fn metrics(&self) -> ConsumerMetrics {
         let partition = |(name, state): (&TopicPartition, &AssignedPartition)| PartitionMetrics {
             partition: name.clone(),
-            records_consumed_total: state.records,
+            records_consumed_total: state.records_consumed,
             records_lag: None,
             records_lead: None,
         };

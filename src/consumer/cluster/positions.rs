@@ -1,6 +1,6 @@
 //! Positions of the cluster consumer: resolving, seeking and pausing.
 
-use super::reader::{BEGINNING, END};
+use super::reader::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use super::{AssignedPartition, ClusterConsumer, FetchPosition, ignore_retriable};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
@@ -14,25 +14,25 @@ impl ClusterConsumer {
     pub(super) fn update_fetch_positions(&mut self) -> Result<()> {
         let unresolved: Vec<_> =
             self.partitions.iter().filter(|(_, state)| !state.is_fetching).map(|(name, _)| name.clone()).collect();
-        if unresolved.is_empty() && !self.must_send_assignment {
+        if unresolved.is_empty() && !self.must_pass_assignment_to_transport {
             return Ok(());
         }
         // A partition whose position cannot be resolved does not block the others.
-        if let Err(error) = ignore_retriable(self.resolve(&unresolved)) {
+        if let Err(error) = ignore_retriable(self.resolve_positions(&unresolved)) {
             self.errors.defer(error);
         }
         let with_offset = |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?));
         let all: Vec<_> = self.partitions.iter().filter_map(with_offset).collect();
         let new: Vec<_> =
             self.partitions.iter().filter(|(_, state)| !state.is_fetching).filter_map(with_offset).collect();
-        if new.is_empty() && !self.must_send_assignment {
+        if new.is_empty() && !self.must_pass_assignment_to_transport {
             return Ok(()); // no new position could be resolved
         }
         let is_by_group = !matches!(self.mode, SubscriptionMode::Assigned);
-        if ignore_retriable(self.reader.fetch_from(&all, &new, is_by_group))?.is_none() {
+        if ignore_retriable(self.transport.assign_and_fetch_from(&all, &new, is_by_group))?.is_none() {
             return Ok(());
         }
-        self.must_send_assignment = false;
+        self.must_pass_assignment_to_transport = false;
         for state in self.partitions.values_mut().filter(|state| state.offset().is_some()) {
             state.is_fetching = true;
         }
@@ -42,8 +42,8 @@ impl ClusterConsumer {
             .into_iter()
             .map(|(name, _)| name)
             .partition(|name| self.partitions.get(name).is_some_and(|state| state.is_paused));
-        let result = if paused.is_empty() { Ok(()) } else { self.reader.pause(&paused, true) };
-        if resumed.is_empty() { result } else { result.and(self.reader.pause(&resumed, false)) }
+        let result = if paused.is_empty() { Ok(()) } else { self.transport.pause(&paused, true) };
+        if resumed.is_empty() { result } else { result.and(self.transport.pause(&resumed, false)) }
     }
 
     /// Applies the reset policy to the partitions whose positions are out of range.
@@ -56,9 +56,10 @@ impl ClusterConsumer {
         let all: Vec<_> = self.partitions.iter().filter_map(with_offset).collect();
         let ends = |which| {
             let times: Vec<_> = all.iter().map(|(name, _)| (name.clone(), which)).collect();
-            self.reader.list_offsets(&times)
+            self.transport.list_offsets(&times)
         };
-        let Some((starts, ends)) = ignore_retriable(ends(BEGINNING).and_then(|starts| Ok((starts, ends(END)?))))?
+        let Some((starts, ends)) =
+            ignore_retriable(ends(EARLIEST_TIMESTAMP).and_then(|starts| Ok((starts, ends(LATEST_TIMESTAMP)?))))?
         else {
             return Ok(());
         };
@@ -83,18 +84,20 @@ impl ClusterConsumer {
     /// Handles a batch that cannot be read by restarting every partition's fetch at its current position. The error
     /// therefore repeats until the application seeks past the batch or pauses its partition.
     ///
-    /// Returns an error that names the batch's partition and offset, or the original error `unlocated` if the batch
+    /// Returns an error that names the batch's partition and offset, or the original error `fallback_error` if the batch
     /// cannot be found.
-    pub(super) fn rewind_to_unreadable(&mut self, unlocated: Error) -> Error {
+    pub(super) fn refetch_and_locate_unreadable_batch(&mut self, fallback_error: Error) -> Error {
         for state in self.partitions.values_mut() {
             state.is_fetching = false;
         }
         let mut positions = self.partitions.iter().filter(|(_, state)| !state.is_paused);
-        positions.find_map(|(name, state)| self.reader.check_readable(name, state.offset()?).ok()?).unwrap_or(unlocated)
+        positions
+            .find_map(|(name, state)| self.transport.check_readable(name, state.offset()?).ok()?)
+            .unwrap_or(fallback_error)
     }
 
     /// Resolves the positions of these partitions, from their committed offsets or else from the reset policy.
-    pub(super) fn resolve(&mut self, partitions: &[TopicPartition]) -> Result<()> {
+    pub(super) fn resolve_positions(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         let is_unresolved = |name: &&TopicPartition| {
             self.partitions.get(*name).is_some_and(|state| !matches!(state.position, FetchPosition::At(_)))
         };
@@ -103,7 +106,7 @@ impl ClusterConsumer {
             return Ok(());
         }
         let committed = match self.config.get_group_id() {
-            Some(_) => self.reader.committed(&unresolved)?,
+            Some(_) => self.transport.committed(&unresolved)?,
             None => vec![None; unresolved.len()],
         };
         let (mut times, mut without_offset) = (Vec::new(), Vec::new());
@@ -119,8 +122,8 @@ impl ClusterConsumer {
                 (FetchPosition::Reset(policy), _) => policy,
             };
             match policy {
-                AutoOffsetReset::Earliest => times.push((name, BEGINNING)),
-                AutoOffsetReset::Latest => times.push((name, END)),
+                AutoOffsetReset::Earliest => times.push((name, EARLIEST_TIMESTAMP)),
+                AutoOffsetReset::Latest => times.push((name, LATEST_TIMESTAMP)),
                 AutoOffsetReset::ByDuration(time) => {
                     let ago = Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX);
                     times.push((name, SystemClock.now().saturating_sub(ago).max(0)));
@@ -129,11 +132,11 @@ impl ClusterConsumer {
             }
         }
         if !times.is_empty() {
-            self.auto_commit.mark_moved();
-            let found = self.reader.list_offsets(&times)?;
+            self.auto_commit.mark_position_changed();
+            let found = self.transport.list_offsets(&times)?;
             let ends = times.iter().zip(&found).filter(|(_, found)| found.is_none());
-            let ends: Vec<_> = ends.map(|((name, _), _)| (name.clone(), END)).collect();
-            let mut ends = if ends.is_empty() { Vec::new() } else { self.reader.list_offsets(&ends)? }.into_iter();
+            let ends: Vec<_> = ends.map(|((name, _), _)| (name.clone(), LATEST_TIMESTAMP)).collect();
+            let mut ends = if ends.is_empty() { Vec::new() } else { self.transport.list_offsets(&ends)? }.into_iter();
             for ((name, _), found) in times.iter().zip(found) {
                 let offset = found.or_else(|| ends.next().flatten());
                 if let Some((state, offset)) = self.partitions.get_mut(name).zip(offset) {
@@ -153,7 +156,7 @@ impl ClusterConsumer {
             return Ok(offset);
         }
         self.check_wakeup()?;
-        self.resolve(std::slice::from_ref(partition))?;
+        self.resolve_positions(std::slice::from_ref(partition))?;
         let found = self.assigned_partition(partition)?.offset();
         found.ok_or_else(|| Error::new(ErrorKind::NoOffsetForPartition { partitions: vec![partition.clone()] }))
     }
@@ -165,14 +168,14 @@ impl ClusterConsumer {
     }
 
     pub(in crate::consumer) fn seek_to_beginning(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset(partitions, AutoOffsetReset::Earliest)
+        self.request_offset_reset(partitions, AutoOffsetReset::Earliest)
     }
 
     pub(in crate::consumer) fn seek_to_end(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.reset(partitions, AutoOffsetReset::Latest)
+        self.request_offset_reset(partitions, AutoOffsetReset::Latest)
     }
 
-    fn reset(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
+    fn request_offset_reset(&mut self, partitions: &[TopicPartition], to: AutoOffsetReset) -> Result<()> {
         let all = if partitions.is_empty() { self.assignment() } else { partitions.to_vec() };
         self.update_partitions(&all, |state| (state.position, state.is_fetching) = (FetchPosition::Reset(to), false))
     }
@@ -180,14 +183,14 @@ impl ClusterConsumer {
     fn update_partitions(
         &mut self,
         partitions: &[TopicPartition],
-        update_partitions: impl Fn(&mut AssignedPartition),
+        update: impl Fn(&mut AssignedPartition),
     ) -> Result<()> {
         self.check_open()?;
         partitions.iter().try_for_each(|name| self.assigned_partition(name).map(drop))?;
         for (_, state) in self.partitions.iter_mut().filter(|(name, _)| partitions.contains(name)) {
-            update_partitions(state);
+            update(state);
         }
-        self.auto_commit.mark_moved();
+        self.auto_commit.mark_position_changed();
         Ok(())
     }
 
@@ -197,7 +200,7 @@ impl ClusterConsumer {
 
     pub(in crate::consumer) fn pause(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.update_partitions(partitions, |state| state.is_paused = true)?;
-        self.reader.pause(partitions, true)
+        self.transport.pause(partitions, true)
     }
 
     /// Resumes partitions. Their fetches restart at the position, because records that arrived during the pause were
@@ -207,7 +210,7 @@ impl ClusterConsumer {
             state.is_fetching &= !state.is_paused;
             state.is_paused = false;
         })?;
-        self.reader.pause(partitions, false)
+        self.transport.pause(partitions, false)
     }
 
     pub(in crate::consumer) fn paused(&self) -> Vec<TopicPartition> {
@@ -218,7 +221,7 @@ impl ClusterConsumer {
     pub(in crate::consumer) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
         self.check_open()?;
         let Some(offset) = self.assigned_partition(partition)?.offset() else { return Ok(None) };
-        let end = self.reader.list_offsets(&[(partition.clone(), END)])?;
+        let end = self.transport.list_offsets(&[(partition.clone(), LATEST_TIMESTAMP)])?;
         Ok(end.into_iter().next().flatten().map(|end| (end - offset).max(0).unsigned_abs()))
     }
 }

@@ -20,13 +20,13 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     /// Shuts the consumer down, even if other references to it remain.
     fn shut_down(&self);
 
-    /// Fetches `all` partitions from the given offsets. `new` is the subset that was just assigned or repositioned. If
-    /// `is_by_group` is set, the call also acknowledges the group's assignment.
-    fn fetch_from(
+    /// Fetches `all_positions` partitions from the given offsets. `changed_positions` is the subset that was just assigned or repositioned. If
+    /// `is_group_assignment` is set, the call also acknowledges the group's assignment.
+    fn assign_and_fetch_from(
         &self,
-        all: &[(TopicPartition, Offset)],
-        new: &[(TopicPartition, Offset)],
-        is_by_group: bool,
+        all_positions: &[(TopicPartition, Offset)],
+        changed_positions: &[(TopicPartition, Offset)],
+        is_group_assignment: bool,
     ) -> Result<()>;
 
     /// Acknowledges that the group has revoked these partitions.
@@ -36,11 +36,11 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     fn pending_rebalance(&self) -> Option<ClientEvent>;
 
     /// Pauses or resumes partitions.
-    fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()>;
+    fn pause(&self, partitions: &[TopicPartition], is_paused: bool) -> Result<()>;
 
-    /// Takes the next record or event from the client library without blocking. A record is passed to the `record`
+    /// Takes the next record or event from the client library without blocking. A record is passed to the `on_record`
     /// callback instead of being returned.
-    fn take(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent;
+    fn poll_record_or_event(&self, on_record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent;
 
     /// Returns the client library's current group metadata.
     fn group_metadata(&self) -> ClusterGroupMetadata;
@@ -60,18 +60,18 @@ pub(crate) trait ConsumerTransport: Send + Sync {
         is_valid: CommitValidityCheck,
     ) -> Result<Arc<OneShot<Result<()>>>>;
 
-    /// Returns, for each partition, the offset of the first record at or after the timestamp. [`BEGINNING`] and [`END`]
+    /// Returns, for each partition, the offset of the first record at or after the timestamp. [`EARLIEST_TIMESTAMP`] and [`LATEST_TIMESTAMP`]
     /// are special timestamps.
     fn list_offsets(&self, times: &[(TopicPartition, Timestamp)]) -> Result<Vec<Option<Offset>>>;
 
     /// Returns the timestamp of the first record at or after `offset`.
-    fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
+    fn record_timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp>;
 
     /// Reads the batch at an offset, and returns its error if it is corrupt.
     fn check_readable(&self, partition: &TopicPartition, offset: Offset) -> Result<Option<Error>>;
 
     /// Returns a topic's partition count, or `None` if the topic does not exist.
-    fn partitions(&self, topic: &str) -> Result<Option<i32>>;
+    fn partition_count(&self, topic: &str) -> Result<Option<i32>>;
 
     fn topic_names(&self) -> Result<Vec<Arc<str>>>;
 
@@ -103,11 +103,11 @@ pub(crate) struct ReceivedRecord<'a> {
 /// The name and value of a received header.
 pub(crate) type ReceivedHeader<'a> = (&'a str, Option<&'a [u8]>);
 
-/// The result of [polling](ConsumerTransport::take) the client library.
+/// The result of [polling](ConsumerTransport::poll_record_or_event) the client library.
 pub(crate) enum ClientEvent {
     Nothing,
     Record,
-    /// The group assigned these partitions. The consumer must acknowledge that by [fetching](ConsumerTransport::fetch_from) them.
+    /// The group assigned these partitions. The consumer must acknowledge that by [fetching](ConsumerTransport::assign_and_fetch_from) them.
     Assigned(Vec<TopicPartition>),
     /// The group is revoking these partitions. The flag is set if they are already lost.
     Revoked(Vec<TopicPartition>, bool),
@@ -125,5 +125,5 @@ pub(crate) enum ClientEvent {
 }
 
 /// The special timestamps that make [`ConsumerTransport::list_offsets`] return the log start and the log end.
-pub(super) const BEGINNING: Timestamp = -2;
-pub(super) const END: Timestamp = -1;
+pub(super) const EARLIEST_TIMESTAMP: Timestamp = -2;
+pub(super) const LATEST_TIMESTAMP: Timestamp = -1;

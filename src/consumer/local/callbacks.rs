@@ -42,7 +42,7 @@ impl ConsumerCallbacks {
     }
 
     /// Leaks the interceptors without calling them.
-    pub(super) fn abandon(&mut self) {
-        self.interceptors.abandon();
+    pub(super) fn leak_without_closing(&mut self) {
+        self.interceptors.leak_without_closing();
     }
 }

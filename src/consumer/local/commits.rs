@@ -20,24 +20,24 @@ use crate::wait::Completion;
 
 /// A consumer's automatic commit schedule and its asynchronous commits.
 pub(super) struct CommitState {
-    auto: AutoCommit,
+    auto_commit: AutoCommit,
     sent: PendingCommits,
     /// Whether the consumer is closing or closed. Shared with pending commits, whose errors then must not suggest
     /// polling again.
     is_closing: Arc<AtomicBool>,
     /// A token that lets the broker count the open consumers with automatic commits.
-    _committer: Option<Arc<()>>,
+    _auto_commit_count_guard: Option<Arc<()>>,
 }
 
 /// Collecting offsets and tracking sent commits.
 impl CommitState {
     pub(super) fn new(context: &ConsumerContext) -> Self {
-        let (engine, interval) = (context.engine(), context.config().get_auto_commit());
+        let (engine, interval) = (context.engine(), context.config().auto_commit_interval_if_enabled());
         CommitState {
-            auto: AutoCommit::new(interval, engine.config.get_offsets_retention(), context.now()),
+            auto_commit: AutoCommit::new(interval, engine.config.get_offsets_retention(), context.now()),
             sent: PendingCommits::default(),
             is_closing: Arc::default(),
-            _committer: interval.map(|_| Arc::clone(&engine.auto_commit_consumers)),
+            _auto_commit_count_guard: interval.map(|_| Arc::clone(&engine.auto_commit_consumer_refcount)),
         }
     }
 
@@ -46,15 +46,17 @@ impl CommitState {
     /// For a group member, partitions of deleted topics are omitted, so that they cannot fail the commit before the
     /// group revokes them. Partitions of a recreated topic are included, so that commits report an error for them until
     /// the next poll.
-    pub(super) fn consumed(
+    pub(super) fn consumed_offsets(
         &self,
         context: &ConsumerContext,
         subscription: &Subscription,
         positions: &mut Positions,
     ) -> CommitOffsets {
-        let consumed =
-            CommitOffsets::consumed(positions.consumed(context.config().get_auto_offset_reset()), self.is_closing());
-        if !subscription.is_by_group() {
+        let consumed = CommitOffsets::from_consumed_positions(
+            positions.consumed_offsets(context.config().get_auto_offset_reset()),
+            self.is_closing(),
+        );
+        if !subscription.is_group_managed() {
             return consumed;
         }
         consumed
@@ -62,22 +64,26 @@ impl CommitState {
     }
 
     /// Tracks an asynchronous commit until its result has been reported, and returns its acknowledgement.
-    pub(super) fn track(&mut self, offsets: CommitOffsets, sent: Result<Option<PendingWrite>>) -> CommitAck {
+    pub(super) fn track_async_commit(
+        &mut self,
+        offsets: CommitOffsets,
+        sent: Result<Option<PendingWrite>>,
+    ) -> CommitAck {
         let sent = sent.map(Into::into).map_err(retriable_commit_failed);
-        let left_out = offsets.check_complete().err().map(retriable_commit_failed);
-        let commit = AsyncCommit::partial(offsets.into_list(), sent, left_out, &self.is_closing);
+        let left_out = offsets.check_no_offsets_omitted().err().map(retriable_commit_failed);
+        let commit = AsyncCommit::with_deleted_topic_error(offsets.into_list(), sent, left_out, &self.is_closing);
         self.sent.push(&commit);
         CommitAck::new(commit)
     }
 
     /// Counts a commit that was sent to the coordinator.
-    pub(super) fn record_sent(&mut self) {
-        self.sent.record_sent();
+    pub(super) fn count_sent_commit(&mut self) {
+        self.sent.count_sent_commit();
     }
 
     /// Returns the number of commits sent so far.
-    pub(super) fn count(&self) -> u64 {
-        self.sent.count()
+    pub(super) fn sent_commit_count(&self) -> u64 {
+        self.sent.total_sent()
     }
 
     /// Returns an acknowledgement for the newest commit in flight.
@@ -85,7 +91,7 @@ impl CommitState {
         self.sent.newest_incomplete().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
-    /// Returns the asynchronous commits, for [`NotifyApplication`](crate::consumer::notify::NotifyApplication) to report.
+    /// Returns the asynchronous commits, for [`ApplicationCallbackRunner`](crate::consumer::notify::ApplicationCallbackRunner) to report.
     pub(super) fn sent(&mut self) -> &mut PendingCommits {
         &mut self.sent
     }
@@ -115,53 +121,54 @@ impl CommitState {
     /// Returns whether an automatic commit should be attempted. Once the broker is closed, every commit fails, so one
     /// is attempted only if positions are uncommitted and the application should see that error.
     pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
-        self.auto.interval().is_some() && (self.auto.has_moved() || context.engine().check_open().is_ok())
+        self.auto_commit.interval().is_some()
+            && (self.auto_commit.has_uncommitted_positions() || context.engine().check_open().is_ok())
     }
 
     /// Returns when the next automatic commit is due.
-    pub(super) fn next_due(&self) -> Option<Instant> {
-        self.auto.next_due()
+    pub(super) fn next_auto_commit_at(&self) -> Option<Instant> {
+        self.auto_commit.next_commit_deadline()
     }
 
     /// Returns the current time if an automatic commit is due.
-    pub(super) fn due_now(&self, context: &ConsumerContext) -> Option<Instant> {
-        let (due, now) = (self.auto.next_due()?, context.now());
+    pub(super) fn now_if_auto_commit_due(&self, context: &ConsumerContext) -> Option<Instant> {
+        let (due, now) = (self.auto_commit.next_commit_deadline()?, context.now());
         (due <= now).then_some(now)
     }
 
     /// Schedules the next automatic commit after an attempt at `now`: a full interval later, or after the retry backoff
     /// if it failed.
     pub(super) fn on_auto_commit_attempt(&mut self, context: &ConsumerContext, now: Instant, has_failed: bool) {
-        self.auto.on_commit_result(has_failed);
+        self.auto_commit.on_commit_result(has_failed);
         if has_failed {
-            self.auto.set_due(now + context.config().get_retry_backoff().0);
+            self.auto_commit.set_next_commit_at(now + context.config().initial_and_max_retry_backoff().0);
         } else {
-            self.auto.restart(now);
+            self.auto_commit.restart_interval(now);
         }
     }
 
     /// Makes the next automatic commit due immediately.
-    pub(super) fn make_due(&mut self, now: Instant) {
-        self.auto.set_due(now);
+    pub(super) fn make_auto_commit_due(&mut self, now: Instant) {
+        self.auto_commit.set_next_commit_at(now);
     }
 
     /// Schedules the next automatic commit a full interval after `now`.
-    pub(super) fn restart(&mut self, now: Instant) {
-        self.auto.restart(now);
+    pub(super) fn restart_auto_commit_interval(&mut self, now: Instant) {
+        self.auto_commit.restart_interval(now);
     }
 
     /// Records that a position has changed.
-    pub(super) fn mark_moved(&mut self) {
-        self.auto.mark_moved();
+    pub(super) fn mark_position_changed(&mut self) {
+        self.auto_commit.mark_position_changed();
     }
 
     /// Returns whether a position has changed since all positions were last committed.
-    pub(super) fn has_moved(&self) -> bool {
-        self.auto.has_moved()
+    pub(super) fn has_uncommitted_positions(&self) -> bool {
+        self.auto_commit.has_uncommitted_positions()
     }
 
     /// Records the result of committing all positions.
     pub(super) fn on_commit_result(&mut self, has_failed: bool) {
-        self.auto.on_commit_result(has_failed);
+        self.auto_commit.on_commit_result(has_failed);
     }
 }

@@ -26,7 +26,7 @@ use crate::consumer::consumer::{Consumer, ConsumerBackend, compile_pattern};
 use crate::consumer::interceptors::Interceptors;
 use crate::consumer::metrics::{ConsumerCounters, ConsumerMetrics};
 use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
-use crate::consumer::notify::NotifyApplication;
+use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::consumer::pending_commits::PendingCommits;
 use crate::consumer::rebalance::RebalanceListener;
 use crate::error::{Error, Result};
@@ -43,7 +43,7 @@ pub(crate) struct LocalConsumer {
     membership: Membership,
     commits: CommitState,
     callbacks: ConsumerCallbacks,
-    waiting: PollWaitState,
+    poll_wait: PollWaitState,
     counters: ConsumerCounters,
     is_closed: bool,
 }
@@ -52,10 +52,10 @@ pub(crate) struct LocalConsumer {
 impl LocalConsumer {
     /// Creates a consumer. `config` must already be validated.
     pub(crate) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
-        LocalConsumer::with(ConsumerContext::new(engine, config))
+        LocalConsumer::from_context(ConsumerContext::new(engine, config))
     }
 
-    fn with(context: ConsumerContext) -> Self {
+    fn from_context(context: ConsumerContext) -> Self {
         LocalConsumer {
             subscription: Subscription::default(),
             positions: Positions::new(context.config()),
@@ -63,7 +63,7 @@ impl LocalConsumer {
             membership: Membership::default(),
             commits: CommitState::new(&context),
             callbacks: ConsumerCallbacks::new(context.config()),
-            waiting: PollWaitState::default(),
+            poll_wait: PollWaitState::default(),
             counters: ConsumerCounters::default(),
             is_closed: false,
             context,
@@ -79,12 +79,12 @@ impl LocalConsumer {
     }
 
     pub(crate) fn assignment(&self) -> Vec<TopicPartition> {
-        self.positions.names()
+        self.positions.topic_partitions()
     }
 
     pub(crate) fn metrics(&self) -> ConsumerMetrics {
         let (now, partitions) = (self.context.now(), self.positions.metrics());
-        let (heartbeats, last_heartbeat) = self.membership.heartbeats();
+        let (heartbeats, last_heartbeat) = self.membership.heartbeat_count_and_last_time();
         let group = self.counters.group.snapshot(now, partitions.len(), heartbeats, last_heartbeat);
         self.counters.snapshot(now, partitions, group)
     }
@@ -99,7 +99,7 @@ impl LocalConsumer {
 impl LocalConsumer {
     pub(crate) fn subscribe(&mut self, topics: Vec<Arc<str>>, listener: Box<dyn RebalanceListener>) -> Result<()> {
         if topics != self.subscription.topics() {
-            self.context.engine().topics.warn_about_missing(&topics);
+            self.context.engine().topics.warn_about_missing_topics(&topics);
         }
         self.set_subscription(SubscriptionMode::Topics, topics, listener)
     }
@@ -137,16 +137,16 @@ impl LocalConsumer {
         if self.context.config().get_partition_assignment_strategy().is_empty() {
             return Err(Error::illegal_state("cannot subscribe: partition.assignment.strategy is empty"));
         }
-        self.subscription.subscribe(mode, topics, self.context.engine().topics.version())?;
-        self.waiting.clear_watch();
+        self.subscription.subscribe(mode, topics, self.context.engine().topics.topic_map_version())?;
+        self.poll_wait.clear_wakeups();
         self.callbacks.set_listener(listener);
-        self.positions.drop_fetched();
+        self.positions.discard_buffered_records();
         Ok(())
     }
 
     pub(crate) fn assign(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.context.engine().check_open()?;
-        if self.subscription.is_by_group() {
+        if self.subscription.is_group_managed() {
             return Err(mode_conflict_error());
         }
         if partitions.is_empty() {
@@ -157,7 +157,7 @@ impl LocalConsumer {
         names.dedup();
         let found = names.iter().map(|name| self.context.engine().topics.partition(name)).collect::<Result<_>>()?;
         self.commit_before_assign();
-        self.waiting.clear_watch();
+        self.poll_wait.clear_wakeups();
         self.subscription.set_manual();
         self.positions.set_partitions(found);
         self.refresh_topics();
@@ -168,9 +168,9 @@ impl LocalConsumer {
     /// of recreated topics.
     fn refresh_topics(&mut self) -> bool {
         let topics = &self.context.engine().topics;
-        let has_changed = self.subscription.update_version(topics.version()); // read first, so that no change is missed
+        let has_changed = self.subscription.update_topic_list_version(topics.topic_map_version()); // read first, so that no change is missed
         if has_changed {
-            self.positions.replace_recreated(topics);
+            self.positions.replace_partitions_of_recreated_topics(topics);
         }
         has_changed
     }
@@ -179,23 +179,23 @@ impl LocalConsumer {
 /// Unsubscribing and closing.
 impl LocalConsumer {
     pub(crate) fn unsubscribe(&mut self) -> Result<()> {
-        self.context.engine().check_process()?;
-        self.leave(GroupMembershipOperation::Default)
+        self.context.engine().check_not_forked()?;
+        self.notify_listener_and_leave_group(GroupMembershipOperation::Default)
     }
 
     pub(crate) fn close_now(&mut self, options: CloseOptions) -> Result<()> {
-        self.context.engine().check_process()?;
+        self.context.engine().check_not_forked()?;
         self.commits.begin_closing();
         if std::mem::replace(&mut self.is_closed, true) {
             return Ok(());
         }
         let committed = if options.timeout.is_zero() {
-            self.commits.make_due(self.context.now());
+            self.commits.make_auto_commit_due(self.context.now());
             self.auto_commit_if_due();
-            self.report_commits();
+            self.run_completed_commit_callbacks();
             Ok(())
         } else {
-            let committed = self.commit_all(options.timeout);
+            let committed = self.auto_commit_sync(options.timeout);
             self.await_commits();
             committed
         };
@@ -212,7 +212,7 @@ impl LocalConsumer {
                 Err(error) => Err(error),
             };
             match committed {
-                Err(error) if retries.wait_async(self.context.engine(), &error).await => {}
+                Err(error) if retries.wait_before_retry_async(self.context.engine(), &error).await => {}
                 committed => break committed,
             }
         };
@@ -225,17 +225,17 @@ impl LocalConsumer {
     /// Completes a close after the final commit: leaves the group, reports commit results and closes the interceptors.
     fn finish_close(&mut self, membership: GroupMembershipOperation) -> Result<()> {
         self.is_closed = true;
-        self.report_commits(); // while the partitions are still assigned
-        let left = self.leave(membership);
-        self.report_commits(); // commits that the listener made
+        self.run_completed_commit_callbacks(); // while the partitions are still assigned
+        let left = self.notify_listener_and_leave_group(membership);
+        self.run_completed_commit_callbacks(); // commits that the listener made
         self.commits.close();
         self.callbacks.close();
         left
     }
 
-    fn leave(&mut self, operation: GroupMembershipOperation) -> Result<()> {
-        self.waiting.clear_watch();
-        let notified = self.notify_leaving();
+    fn notify_listener_and_leave_group(&mut self, operation: GroupMembershipOperation) -> Result<()> {
+        self.poll_wait.clear_wakeups();
+        let notified = self.notify_listener_before_leaving();
         self.leave_group(operation);
         self.fetcher.take_error();
         self.commits.on_commit_result(false);
@@ -250,11 +250,11 @@ impl LocalConsumer {
     }
 
     fn leave_group(&mut self, operation: GroupMembershipOperation) {
-        let stays = match operation {
+        let remains_in_group = match operation {
             GroupMembershipOperation::Default => self.context.config().get_group_instance_id().is_some(),
             operation => matches!(operation, GroupMembershipOperation::RemainInGroup),
         };
-        self.membership.leave(stays, &mut self.counters.group);
+        self.membership.leave(remains_in_group, &mut self.counters.group);
     }
 }
 
@@ -263,24 +263,24 @@ impl Drop for LocalConsumer {
     /// thread does not commit, because it may not have processed its records, and does not call the listener. In a
     /// forked child process, it does nothing.
     fn drop(&mut self) {
-        if self.context.engine().check_process().is_err() {
+        if self.context.engine().check_not_forked().is_err() {
             // In a forked child, leak the group membership, the wake-up registrations and the interceptors. They belong
             // to the parent process, and their destructors would act on its behalf.
-            self.membership.leak();
-            std::mem::forget(self.waiting.take_watch());
-            self.callbacks.abandon();
+            self.membership.leak_without_leaving_group();
+            std::mem::forget(self.poll_wait.take_wakeups());
+            self.callbacks.leak_without_closing();
         } else if thread::panicking() {
             self.commits.begin_closing();
             self.leave_group(GroupMembershipOperation::Default);
         } else if let Err(error) = self.close_now(CloseOptions::new().timeout(Duration::ZERO)) {
-            log_failure(&error);
+            log_close_failure(&error);
         }
     }
 }
 
-impl NotifyApplication for LocalConsumer {
+impl ApplicationCallbackRunner for LocalConsumer {
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T> {
-        let mut placeholder = LocalConsumer::with(self.context.placeholder());
+        let mut placeholder = LocalConsumer::from_context(self.context.for_placeholder_consumer());
         placeholder.is_closed = true;
         let mut consumer = Consumer { backend: ConsumerBackend::Local(std::mem::replace(self, placeholder)) };
         let outcome = catch_unwind(AssertUnwindSafe(|| call(&mut consumer)));
@@ -315,6 +315,6 @@ impl fmt::Debug for LocalConsumer {
 }
 
 #[cold]
-fn log_failure(error: &Error) {
+fn log_close_failure(error: &Error) {
     tracing::warn!("closing a dropped consumer failed: {error}");
 }

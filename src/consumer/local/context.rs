@@ -12,21 +12,21 @@ pub(super) struct ConsumerContext {
     engine: Arc<Engine>,
     config: ConsumerConfig,
     /// A number that is unique within the broker, for the default `client.id`.
-    number: u64,
+    consumer_number: u64,
 }
 
 impl ConsumerContext {
     /// Creates the context. `config` must already be validated.
     pub(super) fn new(engine: Arc<Engine>, config: ConsumerConfig) -> Self {
         let number = engine.consumers_created.fetch_add(1, Ordering::Relaxed) + 1;
-        ConsumerContext { engine, config, number }
+        ConsumerContext { engine, config, consumer_number: number }
     }
 
     /// Returns a context for a placeholder consumer, which temporarily replaces the real consumer while that is moved
     /// into an application callback.
-    pub(super) fn placeholder(&self) -> Self {
+    pub(super) fn for_placeholder_consumer(&self) -> Self {
         let config = ConsumerConfig::new().enable_auto_commit(false);
-        ConsumerContext { engine: Arc::clone(&self.engine), config, number: self.number }
+        ConsumerContext { engine: Arc::clone(&self.engine), config, consumer_number: self.consumer_number }
     }
 
     pub(super) fn engine(&self) -> &Arc<Engine> {
@@ -42,7 +42,7 @@ impl ConsumerContext {
     }
 
     pub(super) fn client_id(&self) -> String {
-        self.config.get_client_id(self.number)
+        self.config.get_client_id(self.consumer_number)
     }
 
     /// Returns `group.id`, or `InvalidGroupId` if it is not set.
@@ -51,7 +51,7 @@ impl ConsumerContext {
     }
 
     /// Returns `group.id`, for callers that know it is set, such as after subscribing. Otherwise it is empty.
-    pub(super) fn group_name(&self) -> &str {
+    pub(super) fn group_id_or_empty(&self) -> &str {
         self.config.get_group_id().unwrap_or_default()
     }
 }

@@ -8,7 +8,7 @@ use crate::config::ConsumerConfig;
 use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, FetchPass};
+use crate::topic::{FetchAttempt, FetchOptions};
 use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
@@ -19,17 +19,17 @@ use crate::wait::Waiter;
 #[derive(Debug, Default)]
 pub(super) struct FetchCollector {
     /// When `fetch.max.wait.ms` expires, after which a fetch returns less than `fetch.min.bytes`.
-    wait_deadline: Option<Instant>,
+    fetch_wait_deadline: Option<Instant>,
     deferred_error: Option<Error>,
 }
 
 /// The result of a fetch that found too little data to return.
-pub(super) struct InsufficientFetch {
+pub(super) struct FetchBelowMinBytes {
     /// The data found per partition. Idle partitions that were parked are not listed, because they have their own
     /// wake-up registrations.
-    pub(super) found: FetchResults,
+    pub(super) fetch_results: FetchResults,
     /// The number of additional bytes to wait for.
-    pub(super) missing: usize,
+    pub(super) missing_bytes: usize,
 }
 
 /// Fetching and draining.
@@ -37,8 +37,8 @@ impl FetchCollector {
     /// Returns whether a fetch is needed because no records are buffered. Buffers are drained first, which bounds
     /// memory to one fetch.
     pub(super) fn needs_fetch(partitions: &mut AssignedPartitions) -> bool {
-        partitions.activate_woken();
-        !partitions.active().any(PartitionState::is_ready)
+        partitions.unpark_woken_partitions();
+        !partitions.active().any(PartitionState::has_returnable_records)
     }
 
     /// Fetches from every fetchable partition in fetch order, and moves those that fail to the end of the order.
@@ -51,15 +51,15 @@ impl FetchCollector {
         config: &ConsumerConfig,
         partitions: &mut AssignedPartitions,
         waiter: &Arc<Waiter>,
-        is_by_group: bool,
+        is_group_assignment: bool,
         is_wait_over: bool,
-    ) -> Result<usize, InsufficientFetch> {
-        let options = options(config, partitions.active().map(PartitionState::fetched_bytes).sum());
+    ) -> Result<usize, FetchBelowMinBytes> {
+        let options = fetch_options(config, partitions.active().map(PartitionState::fetched_bytes).sum());
         let Some(front) = partitions.active().next() else {
-            return Err(InsufficientFetch { found: Vec::new(), missing: 1 });
+            return Err(FetchBelowMinBytes { fetch_results: Vec::new(), missing_bytes: 1 });
         };
-        let mut pass = FetchPass::new(&options, front.partition().fetch_limits());
-        let mut found = FetchResults::new();
+        let mut pass = FetchAttempt::new(&options, front.partition().fetch_limits());
+        let mut fetch_results = FetchResults::new();
         // Whether a partition was reset or failed, so that the poll should continue without waiting.
         let mut has_moved = false;
         let mut failed = Vec::new();
@@ -70,12 +70,12 @@ impl FetchCollector {
                     if fetched.is_empty() {
                         state.skip_empty_fetch(&fetched);
                     }
-                    found.push((number, Arc::clone(state.partition()), fetched));
+                    fetch_results.push((number, Arc::clone(state.partition()), fetched));
                 }
-                Err(_) if is_by_group && state.is_deleted() => {}
+                Err(_) if is_group_assignment && state.is_deleted() => {}
                 Err(error) => {
                     has_moved = true;
-                    if let Err(error) = state.reset_after(error, config.get_auto_offset_reset()) {
+                    if let Err(error) = state.reset_if_out_of_range(error, config.get_auto_offset_reset()) {
                         self.defer_error(error);
                         failed.push(number);
                     }
@@ -83,17 +83,17 @@ impl FetchCollector {
             }
         });
         // If there is no data at all, wait for the first byte even when `fetch.min.bytes` does not apply.
-        let is_nothing = !has_moved && found.iter().all(|(.., fetched)| fetched.is_empty());
-        let missing = pass.missing().filter(|_| !is_wait_over).or(is_nothing.then_some(1));
+        let is_nothing = !has_moved && fetch_results.iter().all(|(.., fetched)| fetched.is_empty());
+        let missing = pass.bytes_short_of_min().filter(|_| !is_wait_over).or(is_nothing.then_some(1));
         if config.get_fetch_min_bytes() <= 1 {
-            partitions.park_idle(&mut found, waiter); // a larger minimum must sum the bytes of all partitions
+            partitions.park_partitions_without_data(&mut fetch_results, waiter); // a larger minimum must sum the bytes of all partitions
         }
         if let Some(missing) = missing {
-            return Err(InsufficientFetch { found, missing });
+            return Err(FetchBelowMinBytes { fetch_results, missing_bytes: missing });
         }
-        let bytes = fill(partitions, found, config.get_check_crcs());
+        let bytes = buffer_fetched_data(partitions, fetch_results, config.get_check_crcs());
         for number in failed {
-            partitions.move_to_end(number);
+            partitions.move_to_end_of_fetch_order(number);
         }
         Ok(bytes)
     }
@@ -105,20 +105,20 @@ impl FetchCollector {
     pub(super) fn drain(&mut self, config: &ConsumerConfig, partitions: &mut AssignedPartitions) -> ConsumerRecords {
         let (mut taken, mut left) = (ConsumerRecords::default(), config.get_max_poll_records());
         while 0 < left
-            && let Some((number, state)) = partitions.next_ready()
+            && let Some((number, state)) = partitions.next_with_returnable_records()
         {
-            match state.take(left) {
+            match state.take_buffered_records(left) {
                 Ok(Some((records, origin))) => {
                     left -= records.len();
                     taken.push(records, origin);
-                    if state.is_ready() {
+                    if state.has_returnable_records() {
                         break; // the record limit or the memory limit was reached
                     }
                 }
                 Ok(None) => {}
                 Err(error) => self.defer_error(error),
             }
-            partitions.move_to_end(number);
+            partitions.move_to_end_of_fetch_order(number);
         }
         taken
     }
@@ -127,27 +127,27 @@ impl FetchCollector {
 /// The wait for `fetch.min.bytes`.
 impl FetchCollector {
     /// Returns when the wait for `fetch.min.bytes` ends, if one is in progress.
-    pub(super) fn wait_deadline(&self) -> Option<Instant> {
-        self.wait_deadline
+    pub(super) fn fetch_wait_deadline(&self) -> Option<Instant> {
+        self.fetch_wait_deadline
     }
 
     /// Returns whether `fetch.max.wait.ms` has expired at `now`.
-    pub(super) fn is_wait_over(&self, now: Instant) -> bool {
-        self.wait_deadline.is_some_and(|wait_deadline| wait_deadline <= now)
+    pub(super) fn is_fetch_wait_over(&self, now: Instant) -> bool {
+        self.fetch_wait_deadline.is_some_and(|wait_deadline| wait_deadline <= now)
     }
 
     /// Stops the `fetch.max.wait.ms` timer. It restarts with the next fetch that finds too little.
-    pub(super) fn end_wait(&mut self) {
-        self.wait_deadline = None;
+    pub(super) fn stop_fetch_wait_timer(&mut self) {
+        self.fetch_wait_deadline = None;
     }
 
     /// Starts the `fetch.max.wait.ms` timer unless it is running. If it has expired without any data (`is_over`), stops
     /// it instead.
-    pub(super) fn update_wait_timer(&mut self, context: &ConsumerContext, is_over: bool) {
+    pub(super) fn update_fetch_wait_timer(&mut self, context: &ConsumerContext, is_over: bool) {
         if is_over {
-            self.end_wait();
-        } else if context.config().get_fetch_min_bytes() > 1 && self.wait_deadline.is_none() {
-            self.wait_deadline = context.now().checked_add(context.config().get_fetch_max_wait());
+            self.stop_fetch_wait_timer();
+        } else if context.config().get_fetch_min_bytes() > 1 && self.fetch_wait_deadline.is_none() {
+            self.fetch_wait_deadline = context.now().checked_add(context.config().get_fetch_max_wait());
         }
     }
 }
@@ -168,9 +168,8 @@ impl FetchCollector {
     /// Takes the deferred error, but discards it if all the partitions that it affects have been unassigned.
     pub(super) fn take_error_if_assigned(&mut self, positions: &Positions) -> Option<Error> {
         self.deferred_error.take().filter(|error| {
-            let affected_partitions = affected_partitions(error);
-            affected_partitions.is_empty()
-                || affected_partitions.iter().any(|partition| positions.get(partition).is_ok())
+            let affected = affected_partitions(error);
+            affected.is_empty() || affected.iter().any(|partition| positions.get(partition).is_ok())
         })
     }
 
@@ -183,9 +182,9 @@ impl FetchCollector {
 }
 
 /// Moves fetched data into the partitions' buffers. Returns the number of bytes.
-fn fill(partitions: &mut AssignedPartitions, found: FetchResults, checks_crcs: bool) -> usize {
-    let bytes = found.iter().map(|(.., fetched)| fetched.len()).sum();
-    for (number, _, fetched) in found.into_iter().filter(|(.., fetched)| !fetched.is_empty()) {
+fn buffer_fetched_data(partitions: &mut AssignedPartitions, fetch_results: FetchResults, checks_crcs: bool) -> usize {
+    let bytes = fetch_results.iter().map(|(.., fetched)| fetched.len()).sum();
+    for (number, _, fetched) in fetch_results.into_iter().filter(|(.., fetched)| !fetched.is_empty()) {
         if let Some(state) = partitions.get_by_key(number) {
             state.set_buffer(fetched, checks_crcs);
         }
@@ -204,11 +203,11 @@ fn affected_partitions(error: &Error) -> Vec<TopicPartition> {
     }
 }
 
-/// Returns the fetch options, with `fetch.max.bytes` reduced by the `held` bytes that paused partitions still buffer.
-fn options(config: &ConsumerConfig, held: usize) -> FetchOptions {
+/// Returns the fetch options, with `fetch.max.bytes` reduced by the `buffered_bytes` bytes that paused partitions still buffer.
+fn fetch_options(config: &ConsumerConfig, buffered_bytes: usize) -> FetchOptions {
     FetchOptions::new()
         .min_bytes(config.get_fetch_min_bytes())
-        .max_bytes(config.get_fetch_max_bytes().saturating_sub(held))
+        .max_bytes(config.get_fetch_max_bytes().saturating_sub(buffered_bytes))
         .max_partition_bytes(config.get_max_partition_fetch_bytes())
         .isolation_level(config.get_isolation_level())
 }

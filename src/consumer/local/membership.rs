@@ -23,7 +23,7 @@ use crate::client::{ClusterGroupMetadata, ConsumerGroupMetadata, OffsetAndMetada
 use crate::config::GroupProtocol;
 use crate::consumer::group_metrics::GroupCounters;
 use crate::error::{Error, Result};
-use crate::group::{GroupError, LocalMember, MemberSettings};
+use crate::group::{GroupError, InProcessMember, MemberSettings};
 use crate::sync::Arc;
 use crate::topic::PendingWrite;
 use crate::types::TopicPartition;
@@ -33,19 +33,19 @@ use crate::wait::Waiter;
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     /// Present from the first poll after subscribing until the consumer leaves.
-    protocol: Option<ProtocolMember>,
+    protocol: Option<MembershipByProtocol>,
     /// Set when a newer consumer has taken over the `group.instance.id`. Every later poll and commit returns this
     /// error.
-    fenced: Option<Error>,
+    fenced_error: Option<Error>,
 }
 
 /// The protocol-specific state of a member, according to `group.protocol`.
 #[derive(Debug)]
-enum ProtocolMember {
+enum MembershipByProtocol {
     /// The classic protocol, in which the group leader assigns the partitions.
     Classic(ClassicMembership),
     /// The consumer protocol (KIP-848), in which the coordinator assigns the partitions.
-    Modern(Reconciliation),
+    ConsumerProtocol(Reconciliation),
 }
 
 /// The parts of the consumer that the membership needs to advance a rebalance.
@@ -63,10 +63,10 @@ pub(super) enum RebalanceAction {
     Wait,
     /// Commit, and revoke the partitions that cannot be kept while joining a classic group. It is not repeated if the
     /// listener fails.
-    PrepareJoin { is_first: bool, protocol: RebalanceProtocol },
+    PrepareJoin { is_first_join: bool, protocol: RebalanceProtocol },
     /// Apply the assignment of a classic group, which ends the rebalance.
     ApplyAssignment(AssignmentChange),
-    /// Commit, and reconcile the assignment with the coordinator's [`target`](Membership::target).
+    /// Commit, and reconcile the assignment with the coordinator's [`target_assignment`](Membership::target_assignment).
     Reconcile,
     /// Drop all partitions as lost, because the member was removed from its group.
     LosePartitions,
@@ -74,7 +74,7 @@ pub(super) enum RebalanceAction {
 
 /// Joining, rebalancing, committing and leaving.
 impl Membership {
-    /// Creates the member, which joins the group in [`advance`](Membership::advance). `waiter` is woken when the
+    /// Creates the member, which joins the group in [`advance_rebalance`](Membership::advance_rebalance). `waiter` is woken when the
     /// group's state changes.
     pub(super) fn start(&mut self, context: &ConsumerContext, waiter: &Arc<Waiter>) -> Result<()> {
         let config = context.config();
@@ -90,8 +90,8 @@ impl Membership {
         };
         let member = context.engine().coordinator.new_member(settings, waiter)?;
         self.protocol = Some(match config.get_group_protocol() {
-            GroupProtocol::Classic => ProtocolMember::Classic(ClassicMembership::new(member, config)),
-            GroupProtocol::Consumer => ProtocolMember::Modern(Reconciliation::new(member)),
+            GroupProtocol::Classic => MembershipByProtocol::Classic(ClassicMembership::new(member, config)),
+            GroupProtocol::Consumer => MembershipByProtocol::ConsumerProtocol(Reconciliation::new(member)),
         });
         Ok(())
     }
@@ -104,33 +104,37 @@ impl Membership {
     }
 
     /// Advances the rebalance until it has to wait for other members or needs the consumer to act.
-    pub(super) fn advance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
+    pub(super) fn advance_rebalance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
         let step = match &mut self.protocol {
             None => Ok(RebalanceAction::Wait),
-            Some(ProtocolMember::Classic(classic)) => classic.advance(rebalance),
-            Some(ProtocolMember::Modern(reconciliation)) => reconciliation.advance(rebalance),
+            Some(MembershipByProtocol::Classic(classic)) => classic.advance_rebalance(rebalance),
+            Some(MembershipByProtocol::ConsumerProtocol(reconciliation)) => reconciliation.advance_rebalance(rebalance),
         };
         step.inspect_err(|error| self.record_if_fenced(error))
     }
 
     /// Returns the coordinator's target assignment, or `None` unless the consumer protocol is in use.
-    pub(super) fn target(&self, context: &ConsumerContext, subscription: &Subscription) -> Option<TargetAssignment> {
-        let Some(ProtocolMember::Modern(reconciliation)) = &self.protocol else { return None };
+    pub(super) fn target_assignment(
+        &self,
+        context: &ConsumerContext,
+        subscription: &Subscription,
+    ) -> Option<TargetAssignment> {
+        let Some(MembershipByProtocol::ConsumerProtocol(reconciliation)) = &self.protocol else { return None };
         Some(reconciliation.target(&context.engine().topics, subscription))
     }
 
     /// Records that the consumer now owns `target`. Returns `false` if it is no longer a member, because a callback
     /// unsubscribed.
     pub(super) fn mark_reconciled(&mut self, target: TargetAssignment) -> bool {
-        let Some(ProtocolMember::Modern(reconciliation)) = &mut self.protocol else { return false };
+        let Some(MembershipByProtocol::ConsumerProtocol(reconciliation)) = &mut self.protocol else { return false };
         reconciliation.mark_reconciled(target);
         true
     }
 
     pub(super) fn enforce_rebalance(&mut self, reason: &str) {
         match &mut self.protocol {
-            Some(ProtocolMember::Classic(classic)) => classic.enforce_rebalance(reason),
-            Some(ProtocolMember::Modern(_)) => {
+            Some(MembershipByProtocol::Classic(classic)) => classic.enforce_rebalance(reason),
+            Some(MembershipByProtocol::ConsumerProtocol(_)) => {
                 tracing::warn!(reason, "enforce_rebalance has no effect with group.protocol=consumer")
             }
             None => {} // the next poll joins anyway
@@ -153,9 +157,9 @@ impl Membership {
             Some(member) => {
                 member.commit(with_topic_ids, offsets.partitions(), is_awaited, offsets.is_allowed_in_rebalance())
             }
-            None if subscription.is_by_group() => Err(GroupError::UnknownMemberId),
+            None if subscription.is_group_managed() => Err(GroupError::UnknownMemberId),
             None => context.engine().coordinator.commit(
-                context.group_name(),
+                context.group_id_or_empty(),
                 None,
                 with_topic_ids,
                 offsets.partitions(),
@@ -165,19 +169,19 @@ impl Membership {
         }
     }
 
-    /// Ends the membership on the consumer's side. If `stays` is set, the member is not removed from the group, which
+    /// Ends the membership on the consumer's side. If `remains_in_group` is set, the member is not removed from the group, which
     /// keeps its partitions assigned to it until its session expires.
-    pub(super) fn leave(&mut self, stays: bool, counters: &mut GroupCounters) {
+    pub(super) fn leave(&mut self, remains_in_group: bool, counters: &mut GroupCounters) {
         let Some(member) = self.member() else { return };
-        counters.leave(member.heartbeats().0);
-        if stays {
+        counters.record_membership_end(member.heartbeat_count_and_last_time().0);
+        if remains_in_group {
             member.leave_temporarily();
         }
         self.protocol = None; // dropping the member leaves the group
     }
 
     /// Leaks the member without running its destructor, so that it does not leave the group.
-    pub(super) fn leak(&mut self) {
+    pub(super) fn leak_without_leaving_group(&mut self) {
         std::mem::forget(self.protocol.take());
     }
 
@@ -198,29 +202,31 @@ impl Membership {
 
     /// Returns whether the member is in the join or sync phase of a classic rebalance.
     pub(super) fn is_joining(&self) -> bool {
-        matches!(&self.protocol, Some(ProtocolMember::Classic(classic)) if classic.is_joining())
+        matches!(&self.protocol, Some(MembershipByProtocol::Classic(classic)) if classic.is_joining())
     }
 
     /// Returns whether the consumer is known not to be in the group's current generation.
-    pub(super) fn is_lost(&self) -> bool {
-        self.member().and_then(LocalMember::identity).is_none_or(|identity| identity.generation < 0)
+    pub(super) fn is_out_of_current_generation(&self) -> bool {
+        self.member().and_then(InProcessMember::identity).is_none_or(|identity| identity.generation < 0)
     }
 
     /// Returns the generation or member epoch of the current assignment, or `None` without a group.
     pub(super) fn generation(&self) -> Option<i32> {
         match self.protocol.as_ref()? {
-            ProtocolMember::Classic(classic) => classic.generation(),
-            ProtocolMember::Modern(reconciliation) => Some(reconciliation.member().identity()?.generation),
+            MembershipByProtocol::Classic(classic) => classic.generation(),
+            MembershipByProtocol::ConsumerProtocol(reconciliation) => {
+                Some(reconciliation.member().identity()?.generation)
+            }
         }
     }
 
     /// Returns the number of heartbeats so far, and the time of the last one.
-    pub(super) fn heartbeats(&self) -> (u64, Option<Instant>) {
-        self.member().map_or((0, None), LocalMember::heartbeats)
+    pub(super) fn heartbeat_count_and_last_time(&self) -> (u64, Option<Instant>) {
+        self.member().map_or((0, None), InProcessMember::heartbeat_count_and_last_time)
     }
 
     pub(super) fn metadata(&self, context: &ConsumerContext) -> Result<ConsumerGroupMetadata> {
-        let identity = self.member().and_then(LocalMember::identity);
+        let identity = self.member().and_then(InProcessMember::identity);
         let identity = identity.filter(|identity| 0 <= identity.generation); // a member with a negative generation is about to rejoin
         let (generation_id, member_id) = identity.map(|identity| (identity.generation, identity.member_id)).unzip();
         let group_instance_id = context.config().get_group_instance_id().map(str::to_owned);
@@ -233,10 +239,10 @@ impl Membership {
         })
     }
 
-    fn member(&self) -> Option<&LocalMember> {
+    fn member(&self) -> Option<&InProcessMember> {
         Some(match self.protocol.as_ref()? {
-            ProtocolMember::Classic(classic) => classic.member(),
-            ProtocolMember::Modern(reconciliation) => reconciliation.member(),
+            MembershipByProtocol::Classic(classic) => classic.member(),
+            MembershipByProtocol::ConsumerProtocol(reconciliation) => reconciliation.member(),
         })
     }
 }

@@ -14,12 +14,12 @@ mod resolution;
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use self::former::FormerPositions;
+use self::former::UnassignedPartitionPositions;
 pub(super) use self::partition_state::PartitionState;
 pub(super) use self::partitions::{AssignedPartitions, FetchResults};
 pub(super) use self::position::Position;
 pub(super) use self::recreated_topics::is_recreated;
-pub(super) use self::resolution::{UNSTABLE_RECHECK_INTERVAL, wait_until_stable};
+pub(super) use self::resolution::{PENDING_TXN_OFFSETS_RECHECK_INTERVAL, wait_for_pending_txn_offsets};
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;
@@ -34,10 +34,10 @@ use crate::types::TopicPartition;
 pub(super) struct Positions {
     /// The consumer's `group.id`, if it has one.
     group: Option<Arc<str>>,
-    level: IsolationLevel,
+    isolation_level: IsolationLevel,
     partitions: AssignedPartitions,
     /// The last positions of partitions that are no longer assigned.
-    former: FormerPositions,
+    former_positions: UnassignedPartitionPositions,
     /// Partitions that were paused when they were revoked. They stay paused if the same rebalance assigns them again.
     paused: Vec<Arc<Partition>>,
 }
@@ -47,7 +47,7 @@ impl Positions {
     /// Creates an empty assignment.
     pub(super) fn new(config: &ConsumerConfig) -> Self {
         let group = config.get_group_id().map(Into::into);
-        Positions { group, level: config.get_isolation_level(), ..Positions::default() }
+        Positions { group, isolation_level: config.get_isolation_level(), ..Positions::default() }
     }
 
     /// Replaces the assignment. Partitions that remain keep their position, buffer, fetch order and pause state. Those
@@ -59,8 +59,9 @@ impl Positions {
         let new = partitions.into_iter().filter(|partition| !kept.contains(&Arc::as_ptr(partition)));
         let paused: HashSet<_> = self.paused.drain(..).map(|partition| Arc::as_ptr(&partition)).collect();
         self.partitions.extend(new.map(|partition| {
-            let (position, is_paused) = (self.former.take(&partition), paused.contains(&Arc::as_ptr(&partition)));
-            PartitionState::new(partition, self.group.as_ref(), self.level, position, is_paused)
+            let (position, is_paused) =
+                (self.former_positions.take(&partition), paused.contains(&Arc::as_ptr(&partition)));
+            PartitionState::new(partition, self.group.as_ref(), self.isolation_level, position, is_paused)
         }));
     }
 
@@ -84,24 +85,24 @@ impl Positions {
         self.partitions.retain(|state| {
             let stays = predicate(state);
             if !stays {
-                self.former.remember(state);
+                self.former_positions.remember(state);
             }
             stays
         });
     }
 
     /// Returns the assigned partitions, sorted.
-    pub(super) fn names(&self) -> Vec<TopicPartition> {
-        self.names_matching(|_| true)
+    pub(super) fn topic_partitions(&self) -> Vec<TopicPartition> {
+        self.topic_partitions_matching(|_| true)
     }
 
     /// Returns the paused partitions, sorted.
     pub(super) fn paused(&self) -> Vec<TopicPartition> {
-        self.names_matching(PartitionState::is_paused)
+        self.topic_partitions_matching(PartitionState::is_paused)
     }
 
     /// Returns the assigned partitions that match the predicate, sorted.
-    fn names_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
+    fn topic_partitions_matching(&self, predicate: impl Fn(&PartitionState) -> bool) -> Vec<TopicPartition> {
         let wanted = self.partitions.iter().filter(|state| predicate(state));
         let mut names: Vec<_> = wanted.map(|state| state.partition().name().clone()).collect();
         names.sort();
@@ -127,40 +128,42 @@ impl Positions {
 /// Methods that read and change the fetch positions.
 impl Positions {
     /// Sets the position of these partitions.
-    pub(super) fn move_to(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {
-        self.change(topics, partitions, |state| state.move_to(to))
+    pub(super) fn set_positions(&mut self, topics: &Topics, partitions: &[TopicPartition], to: Position) -> Result<()> {
+        self.update_partition_states(topics, partitions, |state| state.move_to(to))
     }
 
     /// Pauses or resumes these partitions.
     pub(super) fn pause(&mut self, topics: &Topics, partitions: &[TopicPartition], is_paused: bool) -> Result<()> {
-        self.change(topics, partitions, |state| state.pause(is_paused))
+        self.update_partition_states(topics, partitions, |state| state.pause(is_paused))
     }
 
     /// Applies `change` to these partitions. Fails without changing any if one is unassigned or its topic was
     /// recreated.
-    fn change(
+    fn update_partition_states(
         &mut self,
         topics: &Topics,
         partitions: &[TopicPartition],
         change: impl Fn(&mut PartitionState),
     ) -> Result<()> {
-        partitions.iter().try_for_each(|partition| self.check_same_topic(topics, partition))?;
+        partitions.iter().try_for_each(|partition| self.check_topic_not_recreated(topics, partition))?;
         partitions.iter().try_for_each(|partition| self.get_mut(partition).map(&change))
     }
 
     /// Discards the buffered records of all partitions.
-    pub(super) fn drop_fetched(&mut self) {
-        self.partitions.iter_mut().for_each(PartitionState::drop_fetched);
+    pub(super) fn discard_buffered_records(&mut self) {
+        self.partitions.iter_mut().for_each(PartitionState::discard_buffered_records);
     }
 
     /// Returns the positions of all partitions that have one, after resolving pending seeks.
     ///
     /// Follows Kafka's `SubscriptionState.allConsumed`.
-    pub(super) fn consumed(&mut self, policy: AutoOffsetReset) -> Vec<(Arc<Partition>, OffsetAndMetadata)> {
+    pub(super) fn consumed_offsets(&mut self, policy: AutoOffsetReset) -> Vec<(Arc<Partition>, OffsetAndMetadata)> {
         self.resolve_seeks(policy);
         let position = |state: &PartitionState| {
-            let consumed =
-                state.position().consumed()?.with_origin(state.partition().name(), state.partition().topic_id());
+            let consumed = state
+                .position()
+                .to_commit_offset()?
+                .with_source_topic_id(state.partition().name(), state.partition().topic_id());
             Some((Arc::clone(state.partition()), consumed))
         };
         self.partitions.iter().filter_map(position).collect()
@@ -172,12 +175,12 @@ impl Positions {
         &self,
         offsets: &'o [(TopicPartition, OffsetAndMetadata)],
     ) -> Cow<'o, [(TopicPartition, OffsetAndMetadata)]> {
-        if offsets.iter().all(|(_, offset)| offset.has_origin()) {
+        if offsets.iter().all(|(_, offset)| offset.has_source_topic_id()) {
             return Cow::Borrowed(offsets);
         }
         let in_topic = |(name, offset): &(TopicPartition, OffsetAndMetadata)| match self.get(name) {
-            Ok(state) if !offset.has_origin() => {
-                (name.clone(), offset.clone().with_origin(name, state.partition().topic_id()))
+            Ok(state) if !offset.has_source_topic_id() => {
+                (name.clone(), offset.clone().with_source_topic_id(name, state.partition().topic_id()))
             }
             _ => (name.clone(), offset.clone()),
         };
@@ -189,7 +192,7 @@ impl Positions {
             partition: state.partition().name().clone(),
             records_consumed_total: state.records_consumed(),
             records_lag: state.lag(),
-            records_lead: state.lead(),
+            records_lead: state.distance_from_log_start(),
         };
         self.partitions.iter().map(metrics).collect()
     }

@@ -20,28 +20,33 @@ pub(super) struct Subscription {
     /// When each topic or pattern was first subscribed to.
     start_times: SubscriptionStartTimes,
     /// Whether `start_times` has been merged with the times at which other members of the group subscribed.
-    is_merged_with_group: bool,
+    are_start_times_merged_with_group: bool,
     /// The change counter of the broker's topic list when the subscription was last refreshed, or `None` if it never
     /// was.
-    checked_version: Option<u64>,
+    checked_topic_list_version: Option<u64>,
 }
 
 impl Subscription {
-    /// Replaces the subscription. `version` is the current version of the broker's topic list.
+    /// Replaces the subscription. `topic_list_version` is the current version of the broker's topic list.
     ///
     /// # Errors
     ///
     /// `IllegalState` if the consumer currently uses another subscription mode.
-    pub(super) fn subscribe(&mut self, mode: SubscriptionMode, topics: Vec<Arc<str>>, version: u64) -> Result<()> {
+    pub(super) fn subscribe(
+        &mut self,
+        mode: SubscriptionMode,
+        topics: Vec<Arc<str>>,
+        topic_list_version: u64,
+    ) -> Result<()> {
         if !matches!(self.mode, SubscriptionMode::None) && discriminant(&self.mode) != discriminant(&mode) {
             return Err(mode_conflict_error());
         }
         *self = Subscription {
-            start_times: SubscriptionStartTimes::new(&mode, &topics, version),
+            start_times: SubscriptionStartTimes::new(&mode, &topics, topic_list_version),
             mode,
             topics,
-            is_merged_with_group: false,
-            checked_version: None,
+            are_start_times_merged_with_group: false,
+            checked_topic_list_version: None,
         };
         Ok(())
     }
@@ -67,7 +72,7 @@ impl Subscription {
     }
 
     /// Returns whether a group assigns the partitions.
-    pub(super) fn is_by_group(&self) -> bool {
+    pub(super) fn is_group_managed(&self) -> bool {
         matches!(self.mode, SubscriptionMode::Topics | SubscriptionMode::Pattern(_) | SubscriptionMode::GroupPattern(_))
     }
 
@@ -77,26 +82,29 @@ impl Subscription {
     }
 
     /// Returns whether the subscription was made before `partition` was created.
-    pub(super) fn is_older_than(&self, partition: &Partition) -> bool {
-        self.start_times.is_before(partition)
+    pub(super) fn predates_partition(&self, partition: &Partition) -> bool {
+        self.start_times.predates_partition(partition)
     }
 
     /// Returns whether the broker's topic list has changed since the last refresh.
-    pub(super) fn is_outdated(&self, version: u64) -> bool {
-        self.checked_version != Some(version)
+    pub(super) fn is_outdated(&self, topic_list_version: u64) -> bool {
+        self.checked_topic_list_version != Some(topic_list_version)
     }
 
-    /// Stores `version`, the current change counter of the broker's topic list. Returns whether topics have changed
+    /// Stores `topic_list_version`, the current change counter of the broker's topic list. Returns whether topics have changed
     /// since the last call.
-    pub(super) fn update_version(&mut self, version: u64) -> bool {
-        self.checked_version.replace(version) != Some(version)
+    pub(super) fn update_topic_list_version(&mut self, topic_list_version: u64) -> bool {
+        self.checked_topic_list_version.replace(topic_list_version) != Some(topic_list_version)
     }
 
     /// Merges the times at which this member subscribed to its topics with those of its group, keeping the earliest.
     /// Runs only once per subscription.
-    pub(super) fn merge_start_times(&mut self, context: &ConsumerContext) {
-        if !std::mem::replace(&mut self.is_merged_with_group, true) {
-            context.engine().coordinator.merge_subscriptions(context.group_name(), self.start_times.entries_mut());
+    pub(super) fn merge_start_times_with_group(&mut self, context: &ConsumerContext) {
+        if !std::mem::replace(&mut self.are_start_times_merged_with_group, true) {
+            context.engine().coordinator.merge_member_and_group_subscriptions(
+                context.group_id_or_empty(),
+                self.start_times.topic_list_versions_mut(),
+            );
         }
     }
 

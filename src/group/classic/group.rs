@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::effects::GroupEffects;
 use super::member::ClassicGroupMember;
 use super::members::ClassicGroupMembers;
-use super::phase::{ClassicPhase, ClassicState};
-use super::replacement::StaticReplacement;
+use super::phase::{ClassicState, ClassicStateWithTimer};
+use super::replacement::StaticMemberReplacement;
 use crate::group::event::{EventTime, GroupError, LeavingMember, MemberIdentity};
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -32,7 +32,7 @@ pub(in crate::group) struct ClassicConfig {
 #[derive(Clone, Debug)]
 pub(in crate::group) struct ClassicGroup {
     pub(super) config: Arc<ClassicConfig>,
-    pub(super) phase: ClassicPhase,
+    pub(super) phase: ClassicStateWithTimer,
     /// The time at which the group entered its current state, if known.
     pub(super) state_timestamp: Option<Timestamp>,
     /// The protocol type of the members, which is `consumer` for consumers. Empty until the first member joins.
@@ -47,7 +47,7 @@ pub(in crate::group) struct ClassicGroup {
     /// Member ids that were issued with `MemberIdRequired` but have not joined yet, each with its expiry time.
     pub(super) pending_members: BTreeMap<String, Instant>,
     /// The replacement of a static member, while its new member id is being written to the log.
-    pub(super) replacement: Option<StaticReplacement>,
+    pub(super) replacement: Option<StaticMemberReplacement>,
     /// A lower bound on the earliest timer deadline.
     pub(super) next_deadline: Option<Instant>,
 }
@@ -57,7 +57,7 @@ impl ClassicGroup {
     pub(in crate::group) fn new(config: &Arc<ClassicConfig>) -> Self {
         ClassicGroup {
             config: Arc::clone(config),
-            phase: ClassicPhase::Empty,
+            phase: ClassicStateWithTimer::Empty,
             state_timestamp: None,
             protocol_type: String::new(),
             generation: 0,
@@ -78,9 +78,9 @@ impl ClassicGroup {
     /// restarted. Other errors mean that the member is not in the group, or is in an old generation.
     pub(in crate::group) fn heartbeat(&mut self, member: &MemberIdentity, now: EventTime) -> Result<(), GroupError> {
         let session_end = self.validate_member(member)?.restart_session(now.instant);
-        self.arm(session_end);
+        self.lower_next_deadline_to(session_end);
         match self.phase {
-            ClassicPhase::PreparingRebalance { .. } => Err(GroupError::RebalanceInProgress),
+            ClassicStateWithTimer::PreparingRebalance { .. } => Err(GroupError::RebalanceInProgress),
             _ => Ok(()),
         }
     }
@@ -89,23 +89,23 @@ impl ClassicGroup {
     /// commit from outside the group.
     ///
     /// Follows Kafka's `ClassicGroup.validateOffsetCommit`.
-    pub(in crate::group) fn commit(
+    pub(in crate::group) fn validate_offset_commit(
         &mut self,
         member: Option<&MemberIdentity>,
         now: EventTime,
     ) -> Result<(), GroupError> {
         let has_generation = member.is_some_and(|member| 0 <= member.generation);
         match (self.phase, member) {
-            (ClassicPhase::Dead, _) => Err(GroupError::CoordinatorNotAvailable),
-            (ClassicPhase::Empty, _) if !has_generation => Ok(()),
+            (ClassicStateWithTimer::Dead, _) => Err(GroupError::CoordinatorNotAvailable),
+            (ClassicStateWithTimer::Empty, _) if !has_generation => Ok(()),
             (_, None) => Err(GroupError::UnknownMemberId),
             (phase, Some(member)) => {
                 let member = self.validate_member(member)?;
-                if let ClassicPhase::CompletingRebalance { .. } = phase {
+                if let ClassicStateWithTimer::CompletingRebalance { .. } = phase {
                     return Err(GroupError::RebalanceInProgress);
                 }
                 let session_end = member.restart_session(now.instant);
-                self.arm(session_end);
+                self.lower_next_deadline_to(session_end);
                 Ok(())
             }
         }
@@ -131,13 +131,13 @@ impl ClassicGroup {
         let instance_id = leaving.instance_id.as_deref();
         let id = match (&leaving.member_id, instance_id) {
             (Some(id), _) if self.pending_members.remove(id).is_some() => return Ok(()),
-            (Some(id), _) => self.members.check(id, instance_id).map(|()| id.clone())?,
+            (Some(id), _) => self.members.validate_member(id, instance_id).map(|()| id.clone())?,
             (None, Some(instance_id)) => {
-                self.members.static_id(instance_id).ok_or(GroupError::UnknownMemberId)?.to_owned()
+                self.members.static_member_id(instance_id).ok_or(GroupError::UnknownMemberId)?.to_owned()
             }
             (None, None) => return Err(GroupError::UnknownMemberId),
         };
-        self.remove(&id, effects);
+        self.remove_member(&id, effects);
         Ok(())
     }
 
@@ -145,8 +145,8 @@ impl ClassicGroup {
     /// is deleted.
     pub(in crate::group) fn close(&mut self) -> GroupEffects {
         let mut effects = GroupEffects::default();
-        self.phase = ClassicPhase::Dead;
-        for (_, request_id) in self.members.take_joins() {
+        self.phase = ClassicStateWithTimer::Dead;
+        for (_, request_id) in self.members.take_awaiting_joins() {
             effects.respond_to_join(request_id, Err(GroupError::CoordinatorNotAvailable));
         }
         for request_id in self.members.iter_mut().filter_map(|member| member.awaiting_sync.take()) {
@@ -183,14 +183,14 @@ impl ClassicGroup {
 
     /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
-    pub(in crate::group) fn member_data_len(&self) -> usize {
-        self.members.iter().map(ClassicGroupMember::data_len).sum()
+    pub(in crate::group) fn member_data_bytes(&self) -> usize {
+        self.members.iter().map(ClassicGroupMember::client_data_bytes).sum()
     }
 
     /// Returns whether a static member has this instance id.
     #[cfg(feature = "server")]
-    pub(in crate::group) fn has_instance(&self, instance_id: &str) -> bool {
-        self.members.static_id(instance_id).is_some()
+    pub(in crate::group) fn has_static_member(&self, instance_id: &str) -> bool {
+        self.members.static_member_id(instance_id).is_some()
     }
 
     /// Returns each member's metadata for this generation's assignor. For consumers, that is the encoded subscription.
@@ -207,10 +207,10 @@ impl ClassicGroup {
     /// Returns the requesting member if it belongs to the current generation. The checks are in Kafka's order, which
     /// determines the error that the member gets.
     pub(super) fn validate_member(&mut self, identity: &MemberIdentity) -> Result<&mut ClassicGroupMember, GroupError> {
-        if let ClassicPhase::Dead = self.phase {
+        if let ClassicStateWithTimer::Dead = self.phase {
             return Err(GroupError::CoordinatorNotAvailable);
         }
-        self.members.check(&identity.member_id, identity.instance_id.as_deref())?;
+        self.members.validate_member(&identity.member_id, identity.instance_id.as_deref())?;
         if identity.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
@@ -218,7 +218,7 @@ impl ClassicGroup {
     }
 
     /// Removes a member and fails its waiting requests. The caller is responsible for starting a rebalance.
-    pub(super) fn remove(&mut self, id: &str, effects: &mut GroupEffects) {
+    pub(super) fn remove_member(&mut self, id: &str, effects: &mut GroupEffects) {
         let Some(member) = self.members.remove(id) else { return };
         if let Some(request_id) = member.awaiting_join {
             effects.respond_to_join(request_id, Err(GroupError::UnknownMemberId));

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
-use super::members::subscription_len;
-use super::phase::{ClassicPhase, ClassicState};
+use super::members::max_subscription_bytes;
+use super::phase::{ClassicState, ClassicStateWithTimer};
 use super::timers::deadline_after;
 use crate::group::event::{EventTime, GroupError, JoinGroup, Protocol, RequestId};
 
@@ -44,7 +44,7 @@ impl ClassicGroup {
             Ok(JoinKind::NeedsMemberId) => {
                 let deadline = deadline_after(now.instant, request.session_timeout);
                 self.pending_members.insert(request.new_member_id.clone(), deadline);
-                self.arm(deadline);
+                self.lower_next_deadline_to(deadline);
                 effects.respond_to_join(
                     request_id,
                     Err(GroupError::MemberIdRequired { member_id: request.new_member_id }),
@@ -71,27 +71,27 @@ impl ClassicGroup {
         if !(self.config.session_timeout_min..=self.config.session_timeout_max).contains(&request.session_timeout) {
             return Err(GroupError::InvalidSessionTimeout);
         }
-        let holder = instance_id.and_then(|instance_id| self.members.static_id(instance_id));
-        if !self.has_capacity_for(request.member_id.as_deref().or(holder)) {
+        let holder = instance_id.and_then(|instance_id| self.members.static_member_id(instance_id));
+        if !self.has_capacity_for_member(request.member_id.as_deref().or(holder)) {
             return Err(GroupError::GroupMaxSizeReached { limit: self.config.size_max });
         }
         if !self.supports_protocols(request) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
-        self.check_subscriptions(request.member_id.as_deref().or(holder), request)?;
+        self.check_subscription_size(request.member_id.as_deref().or(holder), request)?;
         match (&request.member_id, instance_id, holder) {
             (None, Some(_), Some(holder)) => Ok(JoinKind::StaticReplacement(holder.to_owned())),
             (None, None, _) if request.requires_known_member_id => Ok(JoinKind::NeedsMemberId),
             (None, ..) => Ok(JoinKind::New(request.new_member_id.clone())),
             // Only dynamic members can be pending: static members are never asked to rejoin with an id.
             (Some(id), None, _) if self.pending_members.contains_key(id) => Ok(JoinKind::New(id.clone())),
-            (Some(id), ..) => self.members.check(id, instance_id).map(|()| JoinKind::Existing(id.clone())),
+            (Some(id), ..) => self.members.validate_member(id, instance_id).map(|()| JoinKind::Existing(id.clone())),
         }
     }
 
     /// Returns whether `group.max.size` admits the member `id`, or a new member if `id` is `None`. During
     /// `PreparingRebalance`, only members that have joined count, so an oversized group keeps those that join first.
-    fn has_capacity_for(&self, id: Option<&str>) -> bool {
+    fn has_capacity_for_member(&self, id: Option<&str>) -> bool {
         let (member, size_max) = (id.and_then(|id| self.members.get(id)), self.config.size_max);
         match self.state() {
             ClassicState::Empty | ClassicState::Dead => true,
@@ -108,10 +108,11 @@ impl ClassicGroup {
     /// Fails if the group's metadata record would be too large with the subscription in `request`. `id` is the joining
     /// member, or `None` if it is new. Kafka detects this only after the assignment, and then no member gets any
     /// partitions.
-    fn check_subscriptions(&self, id: Option<&str>, request: &JoinGroup) -> Result<(), GroupError> {
-        let former = id.and_then(|id| self.members.get(id)).map_or(0, |member| subscription_len(&member.protocols));
-        let own = subscription_len(&request.protocols);
-        let (len, limit) = (self.members.subscriptions_len() - former + own, self.config.subscriptions_len_max);
+    fn check_subscription_size(&self, id: Option<&str>, request: &JoinGroup) -> Result<(), GroupError> {
+        let former =
+            id.and_then(|id| self.members.get(id)).map_or(0, |member| max_subscription_bytes(&member.protocols));
+        let own = max_subscription_bytes(&request.protocols);
+        let (len, limit) = (self.members.total_subscription_bytes() - former + own, self.config.subscriptions_len_max);
         if own <= former || len <= limit { Ok(()) } else { Err(GroupError::SubscriptionsTooLarge { len, limit }) }
     }
 
@@ -121,7 +122,7 @@ impl ClassicGroup {
         if self.state() == ClassicState::Empty {
             return !request.protocol_type.is_empty() && !request.protocols.is_empty();
         }
-        request.protocol_type == self.protocol_type && self.members.all_support_any(&request.protocols)
+        request.protocol_type == self.protocol_type && self.members.all_members_support_any(&request.protocols)
     }
 
     fn add_member(
@@ -136,14 +137,14 @@ impl ClassicGroup {
             self.protocol_type.clone_from(&request.protocol_type);
             self.leader = Some(id.clone());
         }
-        if let ClassicPhase::PreparingRebalance { initial_delay: Some(initial_wait), .. } = &mut self.phase {
-            initial_wait.has_grown = true;
+        if let ClassicStateWithTimer::PreparingRebalance { initial_delay: Some(initial_wait), .. } = &mut self.phase {
+            initial_wait.has_new_member_joined = true;
         }
         self.pending_members.remove(&id);
         let member = ClassicGroupMember::new(id.clone(), request, now.instant);
-        self.arm(member.session_end);
+        self.lower_next_deadline_to(member.session_deadline);
         self.members.insert(member);
-        self.members.park_join(&id, request_id);
+        self.members.store_awaiting_join(&id, request_id);
         self.rebalance(now, effects);
     }
 
@@ -168,11 +169,11 @@ impl ClassicGroup {
             self.members.get_mut(id).filter(|member| can_resend_response && member.protocols == request.protocols);
         if let Some(member) = member {
             let session_end = member.restart_session(now.instant);
-            self.arm(session_end);
+            self.lower_next_deadline_to(session_end);
             return effects.respond_to_join(request_id, Ok(self.join_response(id.to_owned())));
         }
         self.members.update(id, request);
-        if let Some(superseded) = self.members.park_join(id, request_id) {
+        if let Some(superseded) = self.members.store_awaiting_join(id, request_id) {
             // The new request supersedes the member's earlier one.
             effects.respond_to_join(superseded, Err(GroupError::RebalanceInProgress));
         }
@@ -184,7 +185,7 @@ impl ClassicGroup {
     fn remove_rejected_member(&mut self, id: &str, now: EventTime, effects: &mut GroupEffects) {
         self.pending_members.remove(id);
         let size = self.members.len();
-        self.remove(id, effects);
+        self.remove_member(id, effects);
         self.rebalance_after_removal(size, now, effects);
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct ClassicGroupMember {
     pub(super) has_synced: bool,
     /// The time at which the member's session expires. Ignored while one of its requests is waiting, unless the member
     /// is new.
-    pub(super) session_end: Instant,
+    pub(super) session_deadline: Instant,
 }
 
 impl ClassicGroupMember {
@@ -52,14 +52,14 @@ impl ClassicGroupMember {
             awaiting_sync: None,
             is_new: true,
             has_synced: false,
-            session_end: now + NEW_MEMBER_JOIN_TIMEOUT,
+            session_deadline: now + NEW_MEMBER_JOIN_TIMEOUT,
         };
         member.set_timeouts(request.session_timeout, request.rebalance_timeout);
         member
     }
 
     /// Creates the member that replaces the static member `predecessor` under a new id, and inherits its assignment.
-    pub(super) fn replacing(predecessor: &ClassicGroupMember, request: JoinGroup, now: Instant) -> Self {
+    pub(super) fn new_static_replacement(predecessor: &ClassicGroupMember, request: JoinGroup, now: Instant) -> Self {
         let mut member = ClassicGroupMember::new(request.new_member_id.clone(), request, now);
         member.assignment.clone_from(&predecessor.assignment);
         member.has_synced = predecessor.has_synced;
@@ -69,26 +69,26 @@ impl ClassicGroupMember {
     }
 
     /// Restores a member from a group metadata record. The record has only the assignor that the group chose.
-    pub(super) fn from_record(to_record: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
+    pub(super) fn from_record(stored: &MemberMetadata, protocol: Option<&str>, now: Instant) -> Self {
         let millis = |millis: i32| Duration::from_millis(u64::try_from(millis).unwrap_or(0));
         let name = protocol.unwrap_or_default().to_owned();
         let mut member = ClassicGroupMember {
-            id: to_record.member_id.clone(),
-            instance_id: to_record.instance_id.clone(),
-            client_id: to_record.client_id.clone(),
-            client_host: to_record.client_host.clone(),
+            id: stored.member_id.clone(),
+            instance_id: stored.instance_id.clone(),
+            client_id: stored.client_id.clone(),
+            client_host: stored.client_host.clone(),
             session_timeout: Duration::ZERO,
             rebalance_timeout: Duration::ZERO,
-            protocols: vec![Protocol { name, metadata: to_record.subscription.clone() }],
-            assignment: to_record.assignment.clone(),
+            protocols: vec![Protocol { name, metadata: stored.subscription.clone() }],
+            assignment: stored.assignment.clone(),
             awaiting_join: None,
             awaiting_sync: None,
             is_new: false,
             has_synced: true,
-            session_end: now,
+            session_deadline: now,
         };
-        let session_timeout = to_record.session_timeout_ms;
-        member.set_timeouts(millis(session_timeout), millis(to_record.rebalance_timeout_ms.unwrap_or(session_timeout)));
+        let session_timeout = stored.session_timeout_ms;
+        member.set_timeouts(millis(session_timeout), millis(stored.rebalance_timeout_ms.unwrap_or(session_timeout)));
         member.restart_session(now);
         member
     }
@@ -103,15 +103,15 @@ impl ClassicGroupMember {
 
     /// Restarts the session timer and returns its new deadline.
     pub(super) fn restart_session(&mut self, now: Instant) -> Instant {
-        self.session_end = now + self.session_timeout;
-        self.session_end
+        self.session_deadline = now + self.session_timeout;
+        self.session_deadline
     }
 
     /// Returns the deadline of the member's session. `None` while an established member is waiting for a response,
     /// since its silence is then expected.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(super) fn active_session_deadline(&self) -> Option<Instant> {
         let is_waiting = self.awaiting_join.is_some() || self.awaiting_sync.is_some();
-        (self.is_new || !is_waiting).then_some(self.session_end)
+        (self.is_new || !is_waiting).then_some(self.session_deadline)
     }
 
     /// Returns the member's metadata for the assignor `protocol`, or an empty slice if it does not support that
@@ -124,7 +124,7 @@ impl ClassicGroupMember {
     /// Returns the bytes of client-supplied data held for the member: its ids, its assignor metadata and its
     /// assignment.
     #[cfg(feature = "server")]
-    pub(super) fn data_len(&self) -> usize {
+    pub(super) fn client_data_bytes(&self) -> usize {
         let offers = self.protocols.iter().map(|offer| size_of::<Protocol>() + offer.name.len() + offer.metadata.len());
         offers.chain(self.instance_id.as_ref().map(String::len)).sum::<usize>()
             + self.client_id.len()

@@ -13,8 +13,8 @@ pub(super) struct ClassicGroupMembers {
     /// A sorted map, so that the same events always produce the same result.
     by_id: BTreeMap<String, ClassicGroupMember>,
     /// The member id of each static member, by instance id.
-    static_ids: HashMap<String, String>,
-    supported: SupportedProtocols,
+    member_id_by_instance_id: HashMap<String, String>,
+    supported_protocols: SupportedProtocols,
     /// The number of members that are waiting for a `JoinGroup` response.
     awaiting_join_count: usize,
 }
@@ -29,8 +29,8 @@ impl ClassicGroupMembers {
     }
 
     /// Returns the total size of the members' subscriptions, in bytes.
-    pub(super) fn subscriptions_len(&self) -> usize {
-        self.supported.subscriptions_len
+    pub(super) fn total_subscription_bytes(&self) -> usize {
+        self.supported_protocols.total_subscription_bytes
     }
 
     /// Returns the number of members that are waiting for a `JoinGroup` response.
@@ -53,8 +53,8 @@ impl ClassicGroupMembers {
     }
 
     /// Returns the member id of the static member with this instance id.
-    pub(super) fn static_id(&self, instance_id: &str) -> Option<&str> {
-        self.static_ids.get(instance_id).map(String::as_str)
+    pub(super) fn static_member_id(&self, instance_id: &str) -> Option<&str> {
+        self.member_id_by_instance_id.get(instance_id).map(String::as_str)
     }
 
     /// Returns a member for modification. The caller must not change its ids, assignors or waiting join, which this set
@@ -65,8 +65,8 @@ impl ClassicGroupMembers {
 
     /// Checks that the member exists and, if it gives an instance id, is not fenced. Follows Kafka's
     /// `ClassicGroup.validateMember`.
-    pub(super) fn check(&self, id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
-        match instance_id.map(|instance_id| self.static_id(instance_id)) {
+    pub(super) fn validate_member(&self, id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
+        match instance_id.map(|instance_id| self.static_member_id(instance_id)) {
             Some(Some(holder)) if holder != id => Err(GroupError::FencedInstanceId),
             Some(None) => Err(GroupError::UnknownMemberId),
             _ if self.by_id.contains_key(id) => Ok(()),
@@ -78,22 +78,22 @@ impl ClassicGroupMembers {
     pub(super) fn insert(&mut self, member: ClassicGroupMember) {
         self.remove(&member.id);
         if let Some(instance_id) = &member.instance_id {
-            self.static_ids.insert(instance_id.clone(), member.id.clone());
+            self.member_id_by_instance_id.insert(instance_id.clone(), member.id.clone());
         }
         self.awaiting_join_count += usize::from(member.awaiting_join.is_some());
-        self.supported.add(&member.protocols);
+        self.supported_protocols.add(&member.protocols);
         self.by_id.insert(member.id.clone(), member);
     }
 
     pub(super) fn remove(&mut self, id: &str) -> Option<ClassicGroupMember> {
         let member = self.by_id.remove(id)?;
         if let Some(instance_id) = &member.instance_id
-            && self.static_id(instance_id) == Some(id)
+            && self.static_member_id(instance_id) == Some(id)
         {
-            self.static_ids.remove(instance_id);
+            self.member_id_by_instance_id.remove(instance_id);
         }
         self.awaiting_join_count -= usize::from(member.awaiting_join.is_some());
-        self.supported.remove(&member.protocols);
+        self.supported_protocols.remove(&member.protocols);
         Some(member)
     }
 
@@ -101,13 +101,13 @@ impl ClassicGroupMembers {
     pub(super) fn update(&mut self, id: &str, request: JoinGroup) {
         let Some(member) = self.by_id.get_mut(id) else { return };
         member.set_timeouts(request.session_timeout, request.rebalance_timeout);
-        self.supported.remove(&member.protocols);
-        self.supported.add(&request.protocols);
+        self.supported_protocols.remove(&member.protocols);
+        self.supported_protocols.add(&request.protocols);
         member.protocols = request.protocols;
     }
 
     /// Applies a member's entry in a group metadata record. For an existing member, only the assignment is updated.
-    pub(super) fn apply(&mut self, recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) {
+    pub(super) fn apply_member_record(&mut self, recorded: &MemberMetadata, protocol: Option<&str>, now: Instant) {
         match self.by_id.get_mut(&recorded.member_id) {
             Some(member) => member.assignment.clone_from(&recorded.assignment),
             None => self.insert(ClassicGroupMember::from_record(recorded, protocol, now)),
@@ -115,26 +115,26 @@ impl ClassicGroupMembers {
     }
 
     /// Stores a member's waiting `JoinGroup` request. Returns the request that it supersedes, if any.
-    pub(super) fn park_join(&mut self, id: &str, request_id: RequestId) -> Option<RequestId> {
+    pub(super) fn store_awaiting_join(&mut self, id: &str, request_id: RequestId) -> Option<RequestId> {
         let before = self.by_id.get_mut(id)?.awaiting_join.replace(request_id);
         self.awaiting_join_count += usize::from(before.is_none());
         before
     }
 
     /// Removes and returns all waiting `JoinGroup` requests, each with its member id.
-    pub(super) fn take_joins(&mut self) -> Vec<(String, RequestId)> {
+    pub(super) fn take_awaiting_joins(&mut self) -> Vec<(String, RequestId)> {
         self.awaiting_join_count = 0;
         let joins = self.by_id.values_mut().filter_map(|member| Some((member.awaiting_join.take()?, &member.id)));
         joins.map(|(request_id, id)| (id.clone(), request_id)).collect()
     }
 
     /// Returns whether all members support at least one assignor among `protocols`.
-    pub(super) fn all_support_any(&self, protocols: &[Protocol]) -> bool {
-        protocols.iter().any(|protocol| self.all_support(&protocol.name))
+    pub(super) fn all_members_support_any(&self, protocols: &[Protocol]) -> bool {
+        protocols.iter().any(|protocol| self.all_members_support(&protocol.name))
     }
 
-    fn all_support(&self, protocol: &str) -> bool {
-        self.supported.count(protocol) == self.by_id.len()
+    fn all_members_support(&self, protocol: &str) -> bool {
+        self.supported_protocols.supporting_member_count(protocol) == self.by_id.len()
     }
 
     /// Chooses the assignor for the next generation. Each member votes for its most preferred assignor that all members
@@ -142,7 +142,7 @@ impl ClassicGroupMembers {
     pub(super) fn choose_protocol(&self, leader: &str) -> Option<String> {
         let mut votes: HashMap<&str, usize> = HashMap::new();
         for member in self.by_id.values() {
-            let vote = member.protocols.iter().find(|protocol| self.all_support(&protocol.name));
+            let vote = member.protocols.iter().find(|protocol| self.all_members_support(&protocol.name));
             *votes.entry(&vote?.name).or_default() += 1;
         }
         let offered = self.by_id.get(leader)?.protocols.iter().map(|protocol| protocol.name.as_str());
@@ -154,7 +154,7 @@ impl ClassicGroupMembers {
 
 /// Returns the maximum size of a member's subscription in the record. A join carries one subscription for each
 /// assignor, and only the chosen one is stored.
-pub(super) fn subscription_len(protocols: &[Protocol]) -> usize {
+pub(super) fn max_subscription_bytes(protocols: &[Protocol]) -> usize {
     protocols.iter().map(|protocol| protocol.metadata.len()).max().unwrap_or(0)
 }
 
@@ -162,31 +162,31 @@ pub(super) fn subscription_len(protocols: &[Protocol]) -> usize {
 #[derive(Clone, Debug, Default)]
 struct SupportedProtocols {
     /// The number of members that support each assignor, by name.
-    counts: HashMap<String, usize>,
-    subscriptions_len: usize,
+    member_count_by_protocol: HashMap<String, usize>,
+    total_subscription_bytes: usize,
 }
 
 impl SupportedProtocols {
-    fn count(&self, name: &str) -> usize {
-        self.counts.get(name).copied().unwrap_or(0)
+    fn supporting_member_count(&self, name: &str) -> usize {
+        self.member_count_by_protocol.get(name).copied().unwrap_or(0)
     }
 
     fn add(&mut self, protocols: &[Protocol]) {
-        self.subscriptions_len += subscription_len(protocols);
+        self.total_subscription_bytes += max_subscription_bytes(protocols);
         for Protocol { name, .. } in protocols {
-            match self.counts.get_mut(name) {
+            match self.member_count_by_protocol.get_mut(name) {
                 Some(count) => *count += 1,
-                None => _ = self.counts.insert(name.clone(), 1),
+                None => _ = self.member_count_by_protocol.insert(name.clone(), 1),
             }
         }
     }
 
     fn remove(&mut self, protocols: &[Protocol]) {
-        self.subscriptions_len -= subscription_len(protocols);
+        self.total_subscription_bytes -= max_subscription_bytes(protocols);
         for Protocol { name, .. } in protocols {
-            match self.counts.get_mut(name) {
+            match self.member_count_by_protocol.get_mut(name) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.counts.remove(name),
+                _ => _ = self.member_count_by_protocol.remove(name),
             }
         }
     }

@@ -32,7 +32,7 @@ impl fmt::Display for ClassicState {
 
 /// The state of a classic group, together with that state's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ClassicPhase {
+pub(super) enum ClassicStateWithTimer {
     Empty,
     PreparingRebalance {
         /// The time at which the rebalance continues without the members that have not joined.
@@ -55,29 +55,29 @@ pub(super) enum ClassicPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InitialRebalanceDelay {
     /// The latest time to which the delay can be extended.
-    pub(super) limit: Instant,
+    pub(super) latest_deadline: Instant,
     /// Whether a member has joined since the delay was last extended.
-    pub(super) has_grown: bool,
+    pub(super) has_new_member_joined: bool,
 }
 
-impl ClassicPhase {
+impl ClassicStateWithTimer {
     pub(super) fn state(&self) -> ClassicState {
         match self {
-            ClassicPhase::Empty => ClassicState::Empty,
-            ClassicPhase::PreparingRebalance { .. } => ClassicState::PreparingRebalance,
-            ClassicPhase::CompletingRebalance { .. } => ClassicState::CompletingRebalance,
-            ClassicPhase::Stable { .. } => ClassicState::Stable,
-            ClassicPhase::Dead => ClassicState::Dead,
+            ClassicStateWithTimer::Empty => ClassicState::Empty,
+            ClassicStateWithTimer::PreparingRebalance { .. } => ClassicState::PreparingRebalance,
+            ClassicStateWithTimer::CompletingRebalance { .. } => ClassicState::CompletingRebalance,
+            ClassicStateWithTimer::Stable { .. } => ClassicState::Stable,
+            ClassicStateWithTimer::Dead => ClassicState::Dead,
         }
     }
 
     /// Returns the deadline of this state's timer, if it has one.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match *self {
-            ClassicPhase::Empty | ClassicPhase::Dead => None,
-            ClassicPhase::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
-            ClassicPhase::CompletingRebalance { sync_deadline } => Some(sync_deadline),
-            ClassicPhase::Stable { sync_deadline } => sync_deadline,
+            ClassicStateWithTimer::Empty | ClassicStateWithTimer::Dead => None,
+            ClassicStateWithTimer::PreparingRebalance { join_deadline, .. } => Some(join_deadline),
+            ClassicStateWithTimer::CompletingRebalance { sync_deadline } => Some(sync_deadline),
+            ClassicStateWithTimer::Stable { sync_deadline } => sync_deadline,
         }
     }
 }

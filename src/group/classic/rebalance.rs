@@ -5,17 +5,22 @@ use std::time::Duration;
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
-use super::phase::{ClassicPhase, ClassicState, InitialRebalanceDelay};
+use super::phase::{ClassicState, ClassicStateWithTimer, InitialRebalanceDelay};
 use super::timers::deadline_after;
 use crate::group::event::{EventTime, GroupError, JoinGroupResponse, JoinedMember};
 
 impl ClassicGroup {
-    /// Starts or advances a rebalance after members or pending members were removed. `size` is the number of members
+    /// Starts or advances a rebalance after members or pending members were removed. `size_before_removal` is the number of members
     /// before the removal.
-    pub(super) fn rebalance_after_removal(&mut self, size: usize, now: EventTime, effects: &mut GroupEffects) {
+    pub(super) fn rebalance_after_removal(
+        &mut self,
+        size_before_removal: usize,
+        now: EventTime,
+        effects: &mut GroupEffects,
+    ) {
         match self.state() {
             ClassicState::PreparingRebalance => self.rebalance(now, effects),
-            ClassicState::CompletingRebalance | ClassicState::Stable if self.members.len() < size => {
+            ClassicState::CompletingRebalance | ClassicState::Stable if self.members.len() < size_before_removal => {
                 self.rebalance(now, effects);
             }
             _ => {}
@@ -38,30 +43,30 @@ impl ClassicGroup {
     /// Enters `PreparingRebalance`, so that all members must rejoin. Follows Kafka's
     /// `GroupMetadataManager.prepareRebalance`.
     pub(super) fn prepare_rebalance(&mut self, now: EventTime, effects: &mut GroupEffects) {
-        self.complete_syncs(now, effects, |_| Err(GroupError::RebalanceInProgress));
+        self.complete_awaiting_sync_requests(now, effects, |_| Err(GroupError::RebalanceInProgress));
         let absent = self.members.iter().filter(|member| member.awaiting_join.is_none());
         effects.notified.extend(absent.map(|member| member.id.clone()));
         let rebalance_timeout = self.rebalance_timeout();
         let (wait, initial_wait) = match self.phase {
-            ClassicPhase::Empty => {
+            ClassicStateWithTimer::Empty => {
                 let delay = self.config.initial_rebalance_delay;
                 let limit = deadline_after(now.instant, delay.max(rebalance_timeout));
-                (delay, Some(InitialRebalanceDelay { limit, has_grown: false }))
+                (delay, Some(InitialRebalanceDelay { latest_deadline: limit, has_new_member_joined: false }))
             }
             _ => (rebalance_timeout, None),
         };
-        self.phase = ClassicPhase::PreparingRebalance {
+        self.phase = ClassicStateWithTimer::PreparingRebalance {
             join_deadline: deadline_after(now.instant, wait),
             initial_delay: initial_wait,
         };
         self.state_timestamp = Some(now.timestamp);
-        self.rearm();
+        self.recompute_next_deadline();
     }
 
     /// Returns whether all members and pending members have joined. Always false during the initial rebalance delay,
     /// which waits for unknown members.
     fn have_all_members_joined(&self) -> bool {
-        let is_new = matches!(self.phase, ClassicPhase::PreparingRebalance { initial_delay: Some(_), .. });
+        let is_new = matches!(self.phase, ClassicStateWithTimer::PreparingRebalance { initial_delay: Some(_), .. });
         !is_new && self.members.awaiting_join_count() == self.members.len() && self.pending_members.is_empty()
     }
 
@@ -70,7 +75,7 @@ impl ClassicGroup {
     pub(super) fn complete_join(&mut self, now: EventTime, effects: &mut GroupEffects) {
         let late = self.members.iter().filter(|member| member.awaiting_join.is_none() && member.instance_id.is_none());
         for id in late.map(|member| member.id.clone()).collect::<Vec<_>>() {
-            self.remove(&id, effects);
+            self.remove_member(&id, effects);
         }
         if self.members.is_empty() {
             effects.record = Some(self.empty_group_record(now));
@@ -80,8 +85,8 @@ impl ClassicGroup {
             // Only static members are left, and none has joined. They stay until their sessions expire, so keep
             // waiting.
             let join_deadline = now.instant + self.rebalance_timeout();
-            self.phase = ClassicPhase::PreparingRebalance { join_deadline, initial_delay: None };
-            self.rearm();
+            self.phase = ClassicStateWithTimer::PreparingRebalance { join_deadline, initial_delay: None };
+            self.recompute_next_deadline();
         }
     }
 
@@ -96,7 +101,8 @@ impl ClassicGroup {
         self.generation = self.next_generation();
         self.protocol = self.members.choose_protocol(&leader);
         self.leader = Some(leader);
-        self.phase = ClassicPhase::CompletingRebalance { sync_deadline: now.instant + self.rebalance_timeout() };
+        self.phase =
+            ClassicStateWithTimer::CompletingRebalance { sync_deadline: now.instant + self.rebalance_timeout() };
         self.state_timestamp = Some(now.timestamp);
         for member in self.members.iter_mut() {
             member.assignment.clear();
@@ -104,10 +110,10 @@ impl ClassicGroup {
             member.is_new = false;
             member.restart_session(now.instant);
         }
-        for (id, request_id) in self.members.take_joins() {
+        for (id, request_id) in self.members.take_awaiting_joins() {
             effects.respond_to_join(request_id, Ok(self.join_response(id)));
         }
-        self.rearm();
+        self.recompute_next_deadline();
     }
 
     /// Builds a member's `JoinGroup` response for the current generation. Only the leader gets the member list.
@@ -136,7 +142,7 @@ impl ClassicGroup {
     }
 
     /// Completes every waiting `SyncGroup` request with the result of `respond`, and restarts those members' sessions.
-    pub(super) fn complete_syncs(
+    pub(super) fn complete_awaiting_sync_requests(
         &mut self,
         now: EventTime,
         effects: &mut GroupEffects,

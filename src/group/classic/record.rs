@@ -2,7 +2,7 @@
 
 use super::effects::GroupEffects;
 use super::group::{ClassicConfig, ClassicGroup};
-use super::phase::{ClassicPhase, ClassicState};
+use super::phase::{ClassicState, ClassicStateWithTimer};
 use crate::group::event::{EventTime, GroupError};
 use crate::group::record::{GroupMetadata, MemberMetadata};
 use crate::sync::Arc;
@@ -10,7 +10,7 @@ use crate::sync::Arc;
 impl ClassicGroup {
     /// Restores a group from its latest record, and starts a new session for each member.
     ///
-    /// The sessions of members for which `is_gone` returns true expire immediately. The next [`expire`](Self::expire)
+    /// The sessions of members for which `is_member_dead` returns true expire immediately. The next [`expire`](Self::expire)
     /// removes these members, and records the empty group if no others are left.
     ///
     /// Follows Kafka's `GroupMetadataManager.onLoaded`.
@@ -18,20 +18,20 @@ impl ClassicGroup {
         config: &Arc<ClassicConfig>,
         metadata: &GroupMetadata,
         now: EventTime,
-        is_gone: impl Fn(&MemberMetadata) -> bool,
+        is_member_dead: impl Fn(&MemberMetadata) -> bool,
     ) -> Self {
         let mut group = ClassicGroup::new(config);
         group.apply(metadata, now);
-        for recorded in metadata.members.iter().filter(|member| is_gone(member)) {
+        for recorded in metadata.members.iter().filter(|member| is_member_dead(member)) {
             if let Some(member) = group.members.get_mut(&recorded.member_id) {
-                member.session_end = now.instant;
+                member.session_deadline = now.instant;
             }
         }
         if config.size_max < group.members.len() {
             // `group.max.size` was lowered. The members that rejoin first can stay.
             group.prepare_rebalance(now, &mut GroupEffects::default());
         }
-        group.rearm();
+        group.recompute_next_deadline();
         group
     }
 
@@ -49,16 +49,18 @@ impl ClassicGroup {
             (ClassicState::PreparingRebalance, _) => self.apply(record, now),
             (ClassicState::CompletingRebalance, Ok(())) => {
                 self.apply(record, now);
-                self.complete_syncs(now, &mut effects, |member| Ok(member.assignment.clone()));
+                self.complete_awaiting_sync_requests(now, &mut effects, |member| Ok(member.assignment.clone()));
             }
             (ClassicState::CompletingRebalance, Err(error)) => {
-                self.complete_syncs(now, &mut effects, |_| Err(error.clone()));
+                self.complete_awaiting_sync_requests(now, &mut effects, |_| Err(error.clone()));
                 self.rebalance(now, &mut effects);
             }
-            (ClassicState::Stable, outcome) => self.complete_replacement(record, outcome, now, &mut effects),
+            (ClassicState::Stable, outcome) => {
+                self.complete_static_member_replacement(record, outcome, now, &mut effects)
+            }
             (ClassicState::Empty | ClassicState::Dead, _) => {}
         }
-        self.rearm();
+        self.recompute_next_deadline();
         effects
     }
 
@@ -70,10 +72,14 @@ impl ClassicGroup {
         self.leader.clone_from(&metadata.leader);
         self.state_timestamp = metadata.state_timestamp;
         for member in &metadata.members {
-            self.members.apply(member, metadata.protocol.as_deref(), now.instant);
+            self.members.apply_member_record(member, metadata.protocol.as_deref(), now.instant);
         }
         let sync_deadline = self.phase.deadline();
-        self.phase = if self.members.is_empty() { ClassicPhase::Empty } else { ClassicPhase::Stable { sync_deadline } };
+        self.phase = if self.members.is_empty() {
+            ClassicStateWithTimer::Empty
+        } else {
+            ClassicStateWithTimer::Stable { sync_deadline }
+        };
     }
 
     /// Builds the group metadata record. During a rebalance, parts of it describe the previous generation.

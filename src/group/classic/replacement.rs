@@ -11,15 +11,15 @@ use crate::sync::Arc;
 
 /// A static member that rejoined a stable group, while its new member id is being written to the log.
 #[derive(Clone, Debug)]
-pub(super) struct StaticReplacement {
+pub(super) struct StaticMemberReplacement {
     /// The member's waiting `JoinGroup` request.
     request_id: RequestId,
-    id: String,
+    new_member_id: String,
     supports_skip_assignment: bool,
     /// The member under its old id. It is restored if the new id cannot be written.
     predecessor: ClassicGroupMember,
     /// The leader's id before the replacement.
-    leader: Option<String>,
+    previous_leader_id: Option<String>,
 }
 
 impl ClassicGroup {
@@ -37,38 +37,43 @@ impl ClassicGroup {
         effects: &mut GroupEffects,
     ) {
         let Some(mut predecessor) = self.members.remove(old_id) else { return };
-        fence(&mut predecessor, effects);
+        fence_replaced_member(&mut predecessor, effects);
         let (id, leader) = (request.new_member_id.clone(), self.leader.clone());
         if leader.as_deref() == Some(old_id) {
             self.leader = Some(id.clone());
         }
         let supports_skip_assignment = request.supports_skip_assignment;
-        let member = ClassicGroupMember::replacing(&predecessor, request, now.instant);
-        self.arm(member.session_end);
-        let has_same_topics = self.topics(&member) == self.topics(&predecessor);
+        let member = ClassicGroupMember::new_static_replacement(&predecessor, request, now.instant);
+        self.lower_next_deadline_to(member.session_deadline);
+        let has_same_topics = self.subscribed_topics(&member) == self.subscribed_topics(&predecessor);
         self.members.insert(member);
-        if self.state() == ClassicState::Stable && has_same_topics && self.would_keep_protocol() {
+        if self.state() == ClassicState::Stable && has_same_topics && self.is_chosen_protocol_unchanged() {
             effects.record = Some(self.metadata());
-            self.replacement =
-                Some(StaticReplacement { request_id, id, supports_skip_assignment, predecessor, leader });
+            self.replacement = Some(StaticMemberReplacement {
+                request_id,
+                new_member_id: id,
+                supports_skip_assignment,
+                predecessor,
+                previous_leader_id: leader,
+            });
         } else {
-            self.members.park_join(&id, request_id);
+            self.members.store_awaiting_join(&id, request_id);
             self.rebalance(now, effects);
         }
     }
 
     /// Returns the topics that a member subscribes to, or `None` if its metadata is not a consumer subscription.
-    fn topics(&self, member: &ClassicGroupMember) -> Option<Vec<Arc<str>>> {
+    fn subscribed_topics(&self, member: &ClassicGroupMember) -> Option<Vec<Arc<str>>> {
         Some(Subscription::decode(member.metadata(self.protocol.as_deref())).ok()?.topics)
     }
 
-    fn would_keep_protocol(&self) -> bool {
+    fn is_chosen_protocol_unchanged(&self) -> bool {
         let chosen = self.leader.as_ref().and_then(|leader| self.members.choose_protocol(leader));
         chosen == self.protocol
     }
 
     /// Completes the replacement once its record is written, or rolls it back if the write failed.
-    pub(super) fn complete_replacement(
+    pub(super) fn complete_static_member_replacement(
         &mut self,
         record: &GroupMetadata,
         outcome: Result<(), GroupError>,
@@ -77,19 +82,19 @@ impl ClassicGroup {
     ) {
         let Some(replacement) = self.replacement.take() else { return };
         if let Err(error) = outcome {
-            self.members.remove(&replacement.id);
+            self.members.remove(&replacement.new_member_id);
             self.members.insert(replacement.predecessor);
-            self.leader = replacement.leader;
+            self.leader = replacement.previous_leader_id;
             return effects.respond_to_join(replacement.request_id, Err(error));
         }
         self.apply(record, now);
-        let mut joined = self.join_response(replacement.id);
+        let mut joined = self.join_response(replacement.new_member_id);
         if replacement.supports_skip_assignment {
             joined.skip_assignment = joined.leader == joined.member_id;
         } else {
             // The client predates KIP-814. Report the previous leader id, so that it does not act as the leader and
             // compute an assignment.
-            joined.leader = replacement.leader.unwrap_or_default();
+            joined.leader = replacement.previous_leader_id.unwrap_or_default();
             joined.members.clear();
         }
         effects.respond_to_join(replacement.request_id, Ok(joined));
@@ -97,7 +102,7 @@ impl ClassicGroup {
 }
 
 /// Fails the waiting requests of a member whose instance id was taken over.
-fn fence(member: &mut ClassicGroupMember, effects: &mut GroupEffects) {
+fn fence_replaced_member(member: &mut ClassicGroupMember, effects: &mut GroupEffects) {
     if let Some(request_id) = member.awaiting_join.take() {
         effects.respond_to_join(request_id, Err(GroupError::FencedInstanceId));
     }

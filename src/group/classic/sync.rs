@@ -42,7 +42,7 @@ impl ClassicGroup {
         if state == ClassicState::Stable {
             effects.respond_to_sync(request_id, Ok(member.assignment.clone()));
             let session_end = member.restart_session(now.instant);
-            self.arm(session_end);
+            self.lower_next_deadline_to(session_end);
             return Ok(());
         }
         if let Some(superseded) = member.awaiting_sync.replace(request_id) {

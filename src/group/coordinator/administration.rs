@@ -13,7 +13,7 @@ use crate::group::description::{GroupDescription, GroupListing, GroupOffset, Gro
 use crate::group::event::{GroupError, LeavingMember};
 use crate::group::group::{Group, GroupKind, offset_record};
 use crate::group::member::PROTOCOL_TYPE;
-use crate::group::modern::{ConsumerMemberDescription, ModernGroup};
+use crate::group::modern::{ConsumerMemberDescription, ConsumerProtocolGroup};
 use crate::group::protocol::Assignment;
 use crate::group::record::TopicIdPartition;
 use crate::sync::Arc;
@@ -24,28 +24,28 @@ impl GroupCoordinator {
     /// Returns all groups, sorted by name.
     pub(crate) fn list(&self) -> Vec<GroupListing> {
         let state = self.state();
-        let names = state.machine.names();
+        let names = state.machine.group_names();
         names.iter().filter_map(|name| Some(listing(name, state.machine.group(name)?))).collect()
     }
 
     /// Describes one group, with its members and offsets.
     pub(crate) fn describe(&self, name: &str) -> Result<GroupDescription> {
         self.log.existing_partition(name)?;
-        self.report_unread_deletions();
+        self.report_records_deleted_before_consumed();
         let names = LazyCell::new(|| self.topic_names());
         let mut description =
             describe(name, self.state().machine.group(name).ok_or_else(|| group_not_found(name))?, &names);
         description
             .offsets
             .iter_mut()
-            .for_each(|offset| fill_log_offsets(offset, self.topics.partition(&offset.partition)));
+            .for_each(|offset| fill_log_start_and_end_offsets(offset, self.topics.partition(&offset.partition)));
         Ok(description)
     }
 
     /// Describes all groups except share groups. The lock is taken separately for each group, so that describing
     /// thousands of groups does not block members.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
-        self.report_unread_deletions();
+        self.report_records_deleted_before_consumed();
         let names = LazyCell::new(|| self.topic_names());
         let mut groups = self.list();
         groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
@@ -54,7 +54,7 @@ impl GroupCoordinator {
             group
                 .offsets
                 .iter_mut()
-                .for_each(|offset| fill_log_offsets(offset, self.topics.partition(&offset.partition)));
+                .for_each(|offset| fill_log_start_and_end_offsets(offset, self.topics.partition(&offset.partition)));
             Some(group)
         });
         described.collect()
@@ -67,7 +67,7 @@ impl GroupCoordinator {
     /// Commits offsets on behalf of a group that has no members. Durable on return.
     pub(crate) fn alter_offsets(&self, name: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
         let offsets: Vec<_> =
-            offsets.iter().map(|(name, offset)| (name.clone(), offset.clone().without_origin())).collect();
+            offsets.iter().map(|(name, offset)| (name.clone(), offset.clone().without_source_topic_id())).collect();
         match self.commit(name, None, &offsets, &[], true, false) {
             Ok(pending_write) => pending_write.wait(),
             Err(GroupError::Unwritten(error)) => Err(error),
@@ -78,7 +78,7 @@ impl GroupCoordinator {
     /// Deletes a group's committed offsets for `partitions`. Durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
         self.log.existing_partition(name)?.ok_or_else(|| group_not_found(name))?; // do not create the partition just for this
-        let pending_write = self.write(name, true, |machine, _| {
+        let pending_write = self.build_and_append_records(name, true, |machine, _| {
             let group = machine.group(name).ok_or_else(|| group_not_found(name))?;
             let in_use = group.topics_in_use();
             let is_used = |topic: &str| in_use.as_ref().is_none_or(|topics| topics.contains(topic));
@@ -148,7 +148,7 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     let (generation, assignor, mut members) = match &group.kind {
         GroupKind::Simple | GroupKind::Share(_) => (0, None, Vec::new()),
         GroupKind::Classic(group) => describe_classic(group),
-        GroupKind::Modern(group) => describe_modern(group, names),
+        GroupKind::Modern(group) => describe_consumer_protocol_group(group, names),
     };
     members.sort_by(|a, b| a.member_id.cmp(&b.member_id));
     members.iter_mut().for_each(|member| member.assignment.sort());
@@ -156,7 +156,7 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     let partitions: BTreeSet<_> = group.offsets.keys().chain(assigned).cloned().collect();
     let offset = |partition: TopicPartition| GroupOffset {
         committed: group.committed(&partition),
-        deleted_unread: group.deleted_unread.get(&partition).copied().unwrap_or(0),
+        deleted_unread: group.records_deleted_before_consumed.get(&partition).copied().unwrap_or(0),
         partition,
         start: None,
         end: None,
@@ -167,18 +167,20 @@ pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
 
 /// Fills in the start and end offsets of the partition, if it exists. Drops a commit that belongs to an earlier topic
 /// with the same name.
-pub(in crate::group) fn fill_log_offsets(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
+pub(in crate::group) fn fill_log_start_and_end_offsets(offset: &mut GroupOffset, partition: Result<Arc<Partition>>) {
     let Ok(partition) = partition else { return };
-    offset.committed.take_if(|committed| committed.check_topic(&offset.partition, partition.topic_id()).is_err());
+    offset
+        .committed
+        .take_if(|committed| committed.check_topic_not_recreated(&offset.partition, partition.topic_id()).is_err());
     // If corruption hides the real end, report no end instead of one that is too small.
     let end = partition.check_end().and_then(|()| partition.high_watermark());
     (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
 }
 
 /// The generation, assignor and members of a group.
-type Membership = (i32, Option<String>, Vec<MemberDescription>);
+type GenerationAssignorAndMembers = (i32, Option<String>, Vec<MemberDescription>);
 
-fn describe_classic(group: &ClassicGroup) -> Membership {
+fn describe_classic(group: &ClassicGroup) -> GenerationAssignorAndMembers {
     let metadata = group.metadata();
     let members = metadata.members.into_iter().map(|member| MemberDescription {
         // The assignments of other protocol types than `consumer` have another format.
@@ -191,7 +193,10 @@ fn describe_classic(group: &ClassicGroup) -> Membership {
     (group.generation(), metadata.protocol, members.collect())
 }
 
-fn describe_modern<F: FnOnce() -> TopicNames>(group: &ModernGroup, names: &LazyCell<TopicNames, F>) -> Membership {
+fn describe_consumer_protocol_group<F: FnOnce() -> TopicNames>(
+    group: &ConsumerProtocolGroup,
+    names: &LazyCell<TopicNames, F>,
+) -> GenerationAssignorAndMembers {
     let group = group.describe();
     let describe = |member: ConsumerMemberDescription| {
         let name = |partition: &TopicIdPartition| {
@@ -200,9 +205,9 @@ fn describe_modern<F: FnOnce() -> TopicNames>(group: &ModernGroup, names: &LazyC
         MemberDescription {
             assignment: member.assigned.iter().filter_map(name).collect(),
             member_id: member.member_id,
-            instance_id: member.description.instance_id.clone(),
-            client_id: member.description.client_id.clone(),
-            client_host: member.description.client_host.clone(),
+            instance_id: member.metadata.instance_id.clone(),
+            client_id: member.metadata.client_id.clone(),
+            client_host: member.metadata.client_host.clone(),
         }
     };
     (group.epoch, Some(group.assignor), group.members.into_iter().map(describe).collect())

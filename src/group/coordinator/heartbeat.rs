@@ -5,12 +5,12 @@ use crate::group::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
 };
 use crate::group::machine::GroupStateMachine;
-use crate::group::modern::{BrokerTopics, ModernGroup, TopicsImage};
+use crate::group::modern::{BrokerTopics, ConsumerProtocolGroup, TopicsImage};
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 use crate::topic::PendingWrite;
 
 /// The result of an event in a KIP-848 group: the records to append, and the value for the caller.
-type EventResult<T> = Result<(Vec<CoordinatorRecord>, T), GroupError>;
+type RecordsAndResponse<T> = Result<(Vec<CoordinatorRecord>, T), GroupError>;
 
 impl GroupCoordinator {
     /// Handles a KIP-848 heartbeat, by which a member joins or stays in the group. The resulting records are durable on
@@ -21,43 +21,54 @@ impl GroupCoordinator {
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatResponse, GroupError> {
         if request.member_epoch == 0 {
-            self.clear_other_protocol(group, true)?;
+            self.delete_empty_group_of_other_protocol(group, true)?;
         }
         let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             machine.consumer_heartbeat(group, request, topics, now)
         };
-        let (response, pending_write) = self.change_modern(group, true, event)?;
+        let (response, pending_write) = self.update_consumer_protocol_group(group, true, event)?;
         pending_write.map_or(Ok(()), |pending_write| pending_write.wait()).map_err(GroupError::Unwritten)?;
         Ok(response)
     }
 
     /// Applies expired timers and topic changes to a KIP-848 group. If the records cannot be written, a later call
     /// retries.
-    pub(in crate::group) fn run_due_changes(&self, group: &str) {
+    pub(in crate::group) fn apply_timeouts_and_topic_changes(&self, group: &str) {
         let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
-            Ok((machine.change_modern(group, |group| group.due_records(topics, now)), ()))
+            Ok((
+                machine.update_consumer_protocol_group(group, |group| {
+                    group.records_for_timeouts_and_topic_changes(topics, now)
+                }),
+                (),
+            ))
         };
-        if let Err(GroupError::Unwritten(error)) = self.change_modern(group, false, due) {
+        if let Err(GroupError::Unwritten(error)) = self.update_consumer_protocol_group(group, false, due) {
             tracing::warn!(group, "cannot write a change of the group to __consumer_offsets, will retry: {error}");
         }
     }
 
     /// Prepares a group for a joining member: if the group is empty and has the other protocol, writes tombstones for
-    /// its membership records. `is_modern` is whether the member uses the consumer protocol.
-    pub(in crate::group) fn clear_other_protocol(&self, group: &str, is_modern: bool) -> Result<(), GroupError> {
-        let records = self.state().machine.other_protocol_tombstones(group, is_modern);
+    /// its membership records. `uses_consumer_protocol` is whether the member uses the consumer protocol.
+    pub(in crate::group) fn delete_empty_group_of_other_protocol(
+        &self,
+        group: &str,
+        uses_consumer_protocol: bool,
+    ) -> Result<(), GroupError> {
+        let records = self.state().machine.tombstones_for_protocol_switch(group, uses_consumer_protocol);
         if records.is_empty() {
             return Ok(());
         }
         // Compute the records again under the lock that covers the append, because a member may have joined meanwhile.
-        let written = self.write(group, false, |machine, _| Ok(machine.other_protocol_tombstones(group, is_modern)));
+        let written = self.build_and_append_records(group, false, |machine, _| {
+            Ok(machine.tombstones_for_protocol_switch(group, uses_consumer_protocol))
+        });
         written.map(drop).map_err(GroupError::Unwritten)
     }
 
     /// Removes an in-process member from its group. With `will_return`, a static member keeps its partitions until its
     /// session expires.
     pub(in crate::group) fn leave(&self, group: &str, member: &MemberIdentity, will_return: bool) {
-        self.local_members.lock().remove(&member.member_id);
+        self.in_process_members.lock().remove(&member.member_id);
         let MemberIdentity { member_id, instance_id, .. } = member.clone();
         let leaving = LeavingMember { member_id: Some(member_id), instance_id };
         // Errors are ignored: a member that is already gone need not leave. The classic protocol has no request for a
@@ -65,41 +76,41 @@ impl GroupCoordinator {
         if !will_return {
             self.leave_members(group, &[leaving]);
         } else {
-            let _ = self.leave_modern(group, &leaving, true);
+            let _ = self.leave_consumer_protocol_group(group, &leaving, true);
         }
     }
 
     /// Removes a member from a KIP-848 group. With `will_return`, a static member keeps its partitions until its
     /// session expires.
-    pub(crate) fn leave_modern(
+    pub(crate) fn leave_consumer_protocol_group(
         &self,
         group: &str,
         leaving: &LeavingMember,
         will_return: bool,
     ) -> Result<(), GroupError> {
-        if !self.state().machine.is_modern(group) {
+        if !self.state().machine.uses_consumer_protocol(group) {
             return Err(GroupError::GroupIdNotFound);
         }
         let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
-            let leave = |group: &mut ModernGroup| Some(group.leave(leaving, will_return, topics, now));
-            Ok((machine.change_modern(group, leave).transpose()?.unwrap_or_default(), ()))
+            let leave = |group: &mut ConsumerProtocolGroup| Some(group.leave(leaving, will_return, topics, now));
+            Ok((machine.update_consumer_protocol_group(group, leave).transpose()?.unwrap_or_default(), ()))
         };
-        self.change_modern(group, false, event).map(drop)
+        self.update_consumer_protocol_group(group, false, event).map(drop)
     }
 
     /// Removes members from a group of either protocol. Returns one result for each member, in order.
     pub(crate) fn leave_members(&self, group: &str, leaving: &[LeavingMember]) -> Vec<Result<(), GroupError>> {
-        if !self.state().machine.is_modern(group) {
-            return self.handle_event(group, |machine, now| machine.leave(group, leaving, now));
+        if !self.state().machine.uses_consumer_protocol(group) {
+            return self.handle_group_event(group, |machine, now| machine.leave(group, leaving, now));
         }
         let event = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
-            Ok(machine.change_modern(group, |group| {
+            Ok(machine.update_consumer_protocol_group(group, |group| {
                 let found: Vec<_> = leaving.iter().map(|leaving| group.find_member(leaving)).collect();
                 let member_ids: Vec<_> = found.iter().flatten().cloned().collect();
-                (group.remove(&member_ids, topics, now), found)
+                (group.member_removal_records(&member_ids, topics, now), found)
             }))
         };
-        match self.change_modern(group, false, event) {
+        match self.update_consumer_protocol_group(group, false, event) {
             Ok((found, _)) => found.into_iter().map(|found| found.map(drop)).collect(),
             Err(error) => leaving.iter().map(|_| Err(error.clone())).collect(),
         }
@@ -107,11 +118,11 @@ impl GroupCoordinator {
 
     /// Runs `event` on a KIP-848 group, appends its records and those of any immediate follow-up, such as a new target
     /// assignment, and wakes the members that must act. The caller must not hold a lock.
-    fn change_modern<T>(
+    fn update_consumer_protocol_group<T>(
         &self,
         group: &str,
         is_awaited: bool,
-        event: impl FnOnce(&mut GroupStateMachine, &dyn TopicsImage, EventTime) -> EventResult<T>,
+        event: impl FnOnce(&mut GroupStateMachine, &dyn TopicsImage, EventTime) -> RecordsAndResponse<T>,
     ) -> Result<(T, Option<PendingWrite>), GroupError> {
         let partition = self.log.partition(group).map_err(GroupError::Unwritten)?;
         let topics = BrokerTopics::new(&self.topics);
@@ -119,21 +130,27 @@ impl GroupCoordinator {
         let (mut records, response) = event(&mut state.machine, &topics, self.now())?;
         let (mut written, mut affected_members) = (Ok(None), Vec::new());
         while !records.is_empty() && written.is_ok() {
-            affected_members.extend(records.iter().filter_map(removed_member));
+            affected_members.extend(records.iter().filter_map(removed_member_id));
             written = self.append(&mut state, &partition, records, is_awaited).map(Some);
             // Read the clock again, so that `now` is not earlier than the time at which the records were applied.
             let now = self.now();
-            records = state.machine.change_modern(group, |group| group.due_records(&topics, now));
+            records = state.machine.update_consumer_protocol_group(group, |group| {
+                group.records_for_timeouts_and_topic_changes(&topics, now)
+            });
         }
         if let Ok(Some(_)) = written {
-            affected_members.extend(state.machine.change_modern(group, |group| group.members_to_notify(&topics)));
+            affected_members.extend(
+                state.machine.update_consumer_protocol_group(group, |group| {
+                    group.members_with_pending_assignment_change(&topics)
+                }),
+            );
         }
         let next = state.machine.next_deadline();
         drop(state);
         if let Some(next) = next {
             self.schedule_timer(next);
         }
-        self.notify(&affected_members);
+        self.wake_in_process_members(&affected_members);
         if !is_awaited && let Ok(Some(pending_write)) = &written {
             pending_write.partition().wake_waiters();
         }
@@ -141,7 +158,7 @@ impl GroupCoordinator {
     }
 }
 
-fn removed_member(record: &CoordinatorRecord) -> Option<String> {
+fn removed_member_id(record: &CoordinatorRecord) -> Option<String> {
     match record {
         CoordinatorRecord::ConsumerGroup {
             record: ConsumerGroupRecord::Member { member_id, member: None }, ..

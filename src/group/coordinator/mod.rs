@@ -34,15 +34,15 @@ use uuid::Uuid;
 
 use self::administration::group_not_found;
 use self::partition_creation::PartitionCreationRequest;
-use self::start_offsets::is_start_placeholder;
+use self::start_offsets::is_placeholder_for_new_partition;
 use super::classic::GroupEffects;
 use super::event::{EventTime, GroupError, GroupResponse, JoinGroup, MemberIdentity, RequestId, SyncGroup};
-use super::local_members::LocalMembers;
+use super::local_members::InProcessMembers;
 use super::machine::GroupStateMachine;
-use super::member::{LocalMember, MemberLink, MemberSettings, PendingResponse};
+use super::member::{InProcessMember, MemberSettings, MemberSharedWithCoordinator, PendingResponse};
 use super::modern::BrokerTopics;
 use super::offsets_log::OffsetsLog;
-use super::pending_commits::UnappliedCommits;
+use super::pending_commits::CommitsAwaitingDurability;
 use super::record::{CoordinatorRecord, GroupMetadata};
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
@@ -71,24 +71,24 @@ pub(crate) struct GroupCoordinator {
     pub(super) log: OffsetsLog,
     state: Mutex<CoordinatorState>,
     /// The in-process members.
-    pub(super) local_members: Mutex<LocalMembers>,
+    pub(super) in_process_members: Mutex<InProcessMembers>,
     /// Requests for the timer thread to create partitions of `__consumer_offsets`.
-    pub(super) creation_requests: Mutex<Vec<PartitionCreationRequest>>,
+    pub(super) partition_creation_requests: Mutex<Vec<PartitionCreationRequest>>,
 }
 
 #[derive(Debug)]
 pub(super) struct CoordinatorState {
     pub(super) machine: GroupStateMachine,
-    pub(super) pending_commits: UnappliedCommits,
+    pub(super) pending_commits: CommitsAwaitingDurability,
     /// The classic join and sync requests that are waiting for a response.
     waiting_requests: HashMap<RequestId, Arc<PendingResponse>>,
     next_request_id: u64,
 }
 
 impl GroupCoordinator {
-    /// Replays `__consumer_offsets`, if it exists. `resumed` has the ids of the producers whose transactions continue.
+    /// Replays `__consumer_offsets`, if it exists. `resumed_producer_ids` has the ids of the producers whose transactions continue.
     ///
-    /// If `may_have_lost` returns true for a partition, a committed offset past its log end refers to lost records and
+    /// If `may_have_lost_records` returns true for a partition, a committed offset past its log end refers to lost records and
     /// is clamped to the log end. In other partitions, such an offset was committed on purpose and is kept. The second
     /// return value is the number of clamped offsets.
     ///
@@ -101,15 +101,15 @@ impl GroupCoordinator {
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
-        resumed: &HashSet<i64>,
-        may_have_lost: impl Fn(&TopicPartition) -> bool,
+        resumed_producer_ids: &HashSet<i64>,
+        may_have_lost_records: impl Fn(&TopicPartition) -> bool,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = OffsetsLog::new(Arc::clone(topics), Arc::clone(clock), settings);
         let mut machine = GroupStateMachine::new(settings.clone());
         let instant = clock.instant();
-        let mut pending_commits = UnappliedCommits::default();
-        pending_commits.transactional = log.replay(resumed, |append_group_metadata, timestamp| {
-            machine.apply(append_group_metadata, EventTime { instant, timestamp })
+        let mut pending_commits = CommitsAwaitingDurability::default();
+        pending_commits.transactional = log.replay(resumed_producer_ids, |record, timestamp| {
+            machine.apply(record, EventTime { instant, timestamp })
         })?;
         let coordinator = Arc::new(GroupCoordinator {
             topics: Arc::clone(topics),
@@ -122,12 +122,12 @@ impl GroupCoordinator {
                 waiting_requests: HashMap::new(),
                 next_request_id: 0,
             }),
-            local_members: Mutex::default(),
-            creation_requests: Mutex::default(),
+            in_process_members: Mutex::default(),
+            partition_creation_requests: Mutex::default(),
         });
         let task: Weak<GroupCoordinator> = Arc::downgrade(&coordinator);
         timer.add(task);
-        let clamped = coordinator.clamp_offsets(may_have_lost)?;
+        let clamped = coordinator.clamp_offsets_to_log_end(may_have_lost_records)?;
         coordinator.log.reset_topic_config();
         let now = coordinator.now();
         coordinator.state.lock().machine.finish_replay(now);
@@ -136,60 +136,54 @@ impl GroupCoordinator {
         Ok((coordinator, clamped))
     }
 
-    fn clamp_offsets(&self, may_have_lost: impl Fn(&TopicPartition) -> bool) -> Result<usize> {
+    fn clamp_offsets_to_log_end(&self, may_have_lost_records: impl Fn(&TopicPartition) -> bool) -> Result<usize> {
         let log_end = |partition: &TopicPartition| {
-            may_have_lost(partition).then(|| self.topics.partition(partition).ok()?.log_end().ok())?
+            may_have_lost_records(partition).then(|| self.topics.partition(partition).ok()?.log_end().ok())?
         };
-        let records = self.state().machine.clamp_records(log_end, self.clock.now());
+        let records = self.state().machine.records_clamping_offsets_to_log_end(log_end, self.clock.now());
         let count = records.len();
         let written = records
             .into_iter()
-            .map(|(group, append_group_metadata)| self.write(&group, true, |_, _| Ok(vec![append_group_metadata])));
+            .map(|(group, record)| self.build_and_append_records(&group, true, |_, _| Ok(vec![record])));
         let written: Vec<_> = written.collect::<Result<_>>()?; // append all before waiting, so that each partition needs only one sync
         written.iter().try_for_each(|written| written.wait())?;
-        Ok(count + self.clamp_pending(log_end)?)
+        Ok(count + self.clamp_pending_offsets_to_log_end(log_end)?)
     }
 
     /// Creates an in-process member that has not joined yet. `waiter` is woken when the member must act or a response
     /// arrives.
-    pub(crate) fn new_member(self: &Arc<Self>, settings: MemberSettings, waiter: &Arc<Waiter>) -> Result<LocalMember> {
+    pub(crate) fn new_member(
+        self: &Arc<Self>,
+        settings: MemberSettings,
+        waiter: &Arc<Waiter>,
+    ) -> Result<InProcessMember> {
         self.log.partition(&settings.group)?; // create the partition now, with no lock held, instead of during the first commit
-        Ok(LocalMember::new(self, settings, waiter, self.clock.instant()))
+        Ok(InProcessMember::new(self, settings, waiter, self.clock.instant()))
     }
 
-    pub(super) fn join(
-        &self,
-        group: &str,
-        submit_request: Arc<PendingResponse>,
-        request: JoinGroup,
-    ) -> Arc<PendingResponse> {
-        if let Err(group_error) = self.clear_other_protocol(group, false) {
-            submit_request.complete(GroupResponse::Join(Err(group_error)));
-            return submit_request;
+    pub(super) fn join(&self, group: &str, pending: Arc<PendingResponse>, request: JoinGroup) -> Arc<PendingResponse> {
+        if let Err(group_error) = self.delete_empty_group_of_other_protocol(group, false) {
+            pending.complete(GroupResponse::Join(Err(group_error)));
+            return pending;
         }
-        self.submit_request(group, submit_request, |machine, id, now| machine.join(group, id, request, now))
+        self.submit_request(group, pending, |machine, id, now| machine.join(group, id, request, now))
     }
 
-    pub(super) fn sync(
-        &self,
-        group: &str,
-        submit_request: Arc<PendingResponse>,
-        request: SyncGroup,
-    ) -> Arc<PendingResponse> {
+    pub(super) fn sync(&self, group: &str, pending: Arc<PendingResponse>, request: SyncGroup) -> Arc<PendingResponse> {
         if !request.assignments.is_empty() {
             // This is the leader's request. All members go into one record, which may need a larger batch size limit.
-            let len = self.state().machine.record_len_max(group, &request.assignments);
-            if let Err(error) = self.log.ensure_record_fits(len) {
-                submit_request.complete(GroupResponse::Sync(Err(GroupError::Unwritten(error))));
-                return submit_request;
+            let len = self.state().machine.max_group_record_bytes(group, &request.assignments);
+            if let Err(error) = self.log.raise_size_limits_to_fit_record(len) {
+                pending.complete(GroupResponse::Sync(Err(GroupError::Unwritten(error))));
+                return pending;
             }
         }
-        self.submit_request(group, submit_request, |machine, id, now| machine.sync(group, id, request, now))
+        self.submit_request(group, pending, |machine, id, now| machine.sync(group, id, request, now))
     }
 
     /// Handles a heartbeat that only keeps the member's session alive. Works for both protocols.
-    pub(crate) fn heartbeat(&self, group: &str, new_member: &MemberIdentity) -> result::Result<(), GroupError> {
-        self.handle_event(group, |machine, now| (machine.heartbeat(group, new_member, now), GroupEffects::default()))
+    pub(crate) fn heartbeat(&self, group: &str, member: &MemberIdentity) -> result::Result<(), GroupError> {
+        self.handle_group_event(group, |machine, now| (machine.heartbeat(group, member, now), GroupEffects::default()))
     }
 
     /// Fails all requests that are waiting for a response, because nothing more will be written.
@@ -199,44 +193,46 @@ impl GroupCoordinator {
             let responses = state.machine.close();
             state.take_waiting_requests(responses)
         };
-        for (submit_request, respond) in responses {
-            submit_request.complete(respond);
+        for (pending, response) in responses {
+            pending.complete(response);
         }
     }
 
     /// Runs the timers of all groups that have a deadline at or before `now`.
     pub(super) fn expire_members(&self, now: Instant) {
-        let due = self.state.lock().machine.due_groups(now);
+        let due = self.state.lock().machine.groups_with_due_timers(now);
         for group in due {
             // Processing the previous group may have blocked on the disk for a long time. Send the overdue heartbeats
             // of in-process members first, so that this delay does not expire their sessions.
             let instant = self.clock.instant();
-            self.check_local_members(instant);
-            self.handle_event(&group, |machine, now| ((), machine.expire(&group, EventTime { instant, ..now })));
-            self.run_due_changes(&group);
+            self.check_liveness_of_local_members(instant);
+            self.handle_group_event(&group, |machine, now| {
+                ((), machine.run_due_timers(&group, EventTime { instant, ..now }))
+            });
+            self.apply_timeouts_and_topic_changes(&group);
         }
     }
 
     fn submit_request(
         &self,
         group: &str,
-        submit_request: Arc<PendingResponse>,
+        pending: Arc<PendingResponse>,
         event: impl FnOnce(&mut GroupStateMachine, RequestId, EventTime) -> GroupEffects,
     ) -> Arc<PendingResponse> {
         let id = {
             let mut state = self.state.lock();
             let id = RequestId(state.next_request_id);
             state.next_request_id += 1;
-            state.waiting_requests.insert(id, Arc::clone(&submit_request));
+            state.waiting_requests.insert(id, Arc::clone(&pending));
             id
         };
-        self.handle_event(group, |machine, now| ((), event(machine, id, now)));
-        submit_request
+        self.handle_group_event(group, |machine, now| ((), event(machine, id, now)));
+        pending
     }
 
     /// Runs `event` on the state machine, appends the resulting classic group record, and then sends the responses and
     /// notifications. The caller must not hold a lock.
-    pub(super) fn handle_event<T>(
+    pub(super) fn handle_group_event<T>(
         &self,
         group: &str,
         event: impl FnOnce(&mut GroupStateMachine, EventTime) -> (T, GroupEffects),
@@ -266,10 +262,10 @@ impl GroupCoordinator {
         if let Some(next) = next {
             self.schedule_timer(next);
         }
-        for (submit_request, respond) in responses {
-            self.respond(&submit_request, respond);
+        for (pending, response) in responses {
+            self.respond(&pending, response);
         }
-        self.notify(&effects.notified);
+        self.wake_in_process_members(&effects.notified);
         if let Some(pending_write) = pending_write {
             self.respond_when_durable(&pending_write, deferred);
         }
@@ -279,9 +275,8 @@ impl GroupCoordinator {
     /// Appends the metadata record of a classic group.
     fn append_group_metadata(&self, group: &str, metadata: &GroupMetadata) -> Result<PendingWrite> {
         let partition = self.log.existing_partition(group)?.ok_or_else(|| group_not_found(group))?; // the partition was created before its members joined
-        let append_group_metadata =
-            CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
-        let (offsets, outcome) = self.log.append(&partition, &[append_group_metadata], false);
+        let record = CoordinatorRecord::GroupMetadata { group: group.to_owned(), metadata: Some(metadata.clone()) };
+        let (offsets, outcome) = self.log.append(&partition, &[record], false);
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
@@ -296,35 +291,35 @@ impl GroupCoordinator {
             return pending_write.partition().wake_waiters();
         }
         let durable = pending_write.wait();
-        for (submit_request, respond) in responses {
-            let respond = match &durable {
-                Ok(()) => respond,
-                Err(error) => respond.with_error(GroupError::Unwritten(error.clone())),
+        for (pending, response) in responses {
+            let response = match &durable {
+                Ok(()) => response,
+                Err(error) => response.to_error_response(GroupError::Unwritten(error.clone())),
             };
-            self.respond(&submit_request, respond);
+            self.respond(&pending, response);
         }
     }
 
-    fn respond(&self, submit_request: &PendingResponse, respond: GroupResponse) {
-        if let (GroupResponse::Join(Ok(joined)), Some(link)) = (&respond, &submit_request.link) {
+    fn respond(&self, pending: &PendingResponse, response: GroupResponse) {
+        if let (GroupResponse::Join(Ok(joined)), Some(link)) = (&response, &pending.in_process_member) {
             let first_heartbeat = link.on_joined(joined, self.clock.instant());
             if let Some(first) = first_heartbeat {
-                self.schedule_member_check(link, first);
+                self.schedule_member_liveness_check(link, first);
             }
         }
-        submit_request.complete(respond);
+        pending.complete(response);
     }
 
     /// Wakes the in-process members among `members`, so that they check their group's state.
-    pub(super) fn notify(&self, members: &[String]) {
+    pub(super) fn wake_in_process_members(&self, members: &[String]) {
         if members.is_empty() {
             return;
         }
-        let local_members: Vec<_> = {
-            let local_members = self.local_members.lock();
-            members.iter().filter_map(|new_member| local_members.get(new_member)).collect()
+        let in_process_members: Vec<_> = {
+            let in_process_members = self.in_process_members.lock();
+            members.iter().filter_map(|member| in_process_members.get(member)).collect()
         };
-        local_members.iter().for_each(|link| link.notify());
+        in_process_members.iter().for_each(|link| link.notify());
     }
 
     /// Commits offsets. The commit is in the log on return, and takes effect once it is durable.
@@ -338,19 +333,25 @@ impl GroupCoordinator {
     pub(crate) fn commit(
         &self,
         group: &str,
-        new_member: Option<&MemberIdentity>,
+        member: Option<&MemberIdentity>,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
         source_partitions: &[Arc<Partition>],
         is_awaited: bool,
         still_owned: bool,
     ) -> result::Result<PendingWrite, GroupError> {
         let mut group_error = None;
-        let written = self.write(group, is_awaited, |machine, now| {
+        let written = self.build_and_append_records(group, is_awaited, |machine, now| {
             // These checks run under the lock. A topic deletion takes the same lock afterwards to delete the topic's
             // offsets.
             let topic_ids = self.topic_ids_for(offsets)?;
             source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
-            let checked = match machine.commit(group, new_member, offsets, &BrokerTopics::new(&self.topics), now) {
+            let checked = match machine.validate_and_build_commit_records(
+                group,
+                member,
+                offsets,
+                &BrokerTopics::new(&self.topics),
+                now,
+            ) {
                 Err(GroupError::RebalanceInProgress) if still_owned => machine.commit_records(group, offsets, now),
                 checked => checked,
             };
@@ -377,7 +378,7 @@ impl GroupCoordinator {
     pub(super) fn topic_ids_for(&self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<Vec<Uuid>> {
         let find = |(name, offset): &(TopicPartition, OffsetAndMetadata)| {
             let topic_id = self.topics.partition(name)?.topic_id();
-            offset.check_topic(name, topic_id).map(|()| topic_id)
+            offset.check_topic_not_recreated(name, topic_id).map(|()| topic_id)
         };
         offsets.iter().map(find).collect()
     }
@@ -389,19 +390,19 @@ impl GroupCoordinator {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
-        let known = self.committed_with_placeholders(group, partitions)?;
-        Ok(known.into_iter().map(|known| known.filter(|known| !is_start_placeholder(known))).collect())
+        let known = self.committed_including_start_placeholders(group, partitions)?;
+        Ok(known.into_iter().map(|known| known.filter(|known| !is_placeholder_for_new_partition(known))).collect())
     }
 
-    /// Like [`committed`](Self::committed), but also returns [start placeholders](is_start_placeholder).
-    pub(crate) fn committed_with_placeholders(
+    /// Like [`committed`](Self::committed), but also returns [start placeholders](is_placeholder_for_new_partition).
+    pub(crate) fn committed_including_start_placeholders(
         &self,
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.log.existing_partition(group)?;
         // A new owner must start after the last commit, even if the committing member did not wait for it.
-        let pending_write = self.state().pending_commits.last_write_of(group);
+        let pending_write = self.state().pending_commits.last_pending_write_of_group(group);
         if let Some(pending_write) = pending_write {
             let _ = pending_write.wait(); // a failed commit does not take effect, and the committer gets the error
         }
@@ -409,41 +410,41 @@ impl GroupCoordinator {
         // An offset of a deleted topic is not valid for a recreated topic with the same name.
         let is_of_topic = |name: &TopicPartition, committed: &OffsetAndMetadata| {
             let partition = self.topics.partition(name);
-            !partition.is_ok_and(|partition| committed.check_topic(name, partition.topic_id()).is_err())
+            !partition.is_ok_and(|partition| committed.check_topic_not_recreated(name, partition.topic_id()).is_err())
         };
         let committed = |name| state.machine.committed(group, name).filter(|committed| is_of_topic(name, committed));
         Ok(partitions.iter().map(committed).collect())
     }
 
-    /// Calls `decide` and appends the records that it returns, both under the coordinator's lock. Records therefore
+    /// Calls `build_records` and appends the records that it returns, both under the coordinator's lock. Records therefore
     /// reach the log in the order in which they were validated.
-    pub(super) fn write(
+    pub(super) fn build_and_append_records(
         &self,
         group: &str,
         is_awaited: bool,
-        decide: impl FnOnce(&mut GroupStateMachine, EventTime) -> Result<Vec<CoordinatorRecord>>,
+        build_records: impl FnOnce(&mut GroupStateMachine, EventTime) -> Result<Vec<CoordinatorRecord>>,
     ) -> Result<PendingWrite> {
         let partition = self.log.partition(group)?; // before taking the lock, because this may create the partition
         let mut state = self.state();
         let now = self.now();
-        let records = decide(&mut state.machine, now)?;
+        let records = build_records(&mut state.machine, now)?;
         self.append(&mut state, &partition, records, is_awaited)
     }
 
-    /// Appends the records that `decide` returns for each of the groups `names`. The lock is released after every few
+    /// Appends the records that `build_records` returns for each of the groups `names`. The lock is released after every few
     /// groups, so that other requests can run. A failure does not stop the other groups, and the first error is
     /// returned. Durable on return.
-    pub(super) fn write_for_each(
+    pub(super) fn append_records_for_each_group(
         &self,
         names: &[String],
-        decide: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
+        build_records: impl Fn(&CoordinatorState, &str, Timestamp) -> Vec<CoordinatorRecord>,
     ) -> Result<()> {
         let (mut outcome, mut last_writes) = (Ok(()), BTreeMap::new());
-        for names in names.chunks(GROUPS_PER_LOCK) {
+        for names in names.chunks(MAX_GROUPS_PER_LOCK_ACQUISITION) {
             let mut state = self.state();
             let mut by_partition: BTreeMap<i32, (Arc<Partition>, Vec<_>)> = BTreeMap::new();
             for name in names {
-                let records = decide(&state, name, self.now().timestamp);
+                let records = build_records(&state, name, self.now().timestamp);
                 // Skip a group whose partition could not be replayed, because its state is unknown.
                 let Ok(Some(partition)) = self.log.existing_partition(name) else { continue };
                 if !records.is_empty() {
@@ -470,7 +471,7 @@ impl GroupCoordinator {
         records: Vec<CoordinatorRecord>,
         is_awaited: bool,
     ) -> Result<PendingWrite> {
-        let has_failed = || partition.log().is_ok_and(|log| log.check_failure().is_err());
+        let has_failed = || partition.log().is_ok_and(|log| log.check_not_failed().is_err());
         let had_failed = has_failed();
         let (offsets, outcome) = self.log.append(partition, &records, is_awaited);
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
@@ -488,7 +489,7 @@ impl GroupCoordinator {
     pub(super) fn state(&self) -> MutexGuard<'_, CoordinatorState> {
         let mut state = self.state.lock();
         let CoordinatorState { machine, pending_commits, .. } = &mut *state;
-        pending_commits.apply_durable(machine, || self.now());
+        pending_commits.apply_durable_commits(machine, || self.now());
         state
     }
 
@@ -502,15 +503,15 @@ impl GroupCoordinator {
     }
 
     /// Schedules the next heartbeat or poll timeout check of an in-process member for `at`.
-    pub(super) fn schedule_member_check(&self, link: &Arc<MemberLink>, at: Instant) {
-        self.local_members.lock().schedule_check(link, at);
+    pub(super) fn schedule_member_liveness_check(&self, link: &Arc<MemberSharedWithCoordinator>, at: Instant) {
+        self.in_process_members.lock().schedule_liveness_check(link, at);
         self.schedule_timer(at);
     }
 
     /// Creates `__consumer_offsets` with `partitions` partitions instead of the configured number.
     #[cfg(feature = "simulation")]
     pub(crate) fn create_offsets_topic(&self, partitions: i32) -> Result<()> {
-        self.log.create(partitions)
+        self.log.create_topic(partitions)
     }
 
     /// Replaces each server-side assignor. Must be called before any group exists, because groups keep their assignors.
@@ -521,7 +522,7 @@ impl GroupCoordinator {
 }
 
 /// The number of groups that a bulk operation processes before it releases the lock.
-const GROUPS_PER_LOCK: usize = 100;
+const MAX_GROUPS_PER_LOCK_ACQUISITION: usize = 100;
 
 impl CoordinatorState {
     fn take_waiting_requests(

@@ -48,12 +48,17 @@ impl GroupCoordinator {
     ///
     /// A group's progress is the position of its consumers if they report one, and otherwise its committed offset.
     /// Records that it has committed since the deletion count as read.
-    pub(crate) fn report_unread_deletions(&self) {
+    pub(crate) fn report_records_deleted_before_consumed(&self) {
         let mut by_group: BTreeMap<String, (u64, usize)> = BTreeMap::new();
-        for (partition, deleted) in self.topics.usage().take_deleted() {
-            let unread_by_group =
-                self.topics.partition(&partition).map(|partition| partition.take_unread()).unwrap_or_default();
-            for (group, unread) in self.state().machine.count_unread_deletions(&partition, &deleted, &unread_by_group) {
+        for (partition, deleted) in self.topics.disk_usage().take_deleted_ranges() {
+            let unread_by_group = self
+                .topics
+                .partition(&partition)
+                .map(|partition| partition.take_ranges_deleted_unread())
+                .unwrap_or_default();
+            for (group, unread) in
+                self.state().machine.count_records_deleted_before_consumed(&partition, &deleted, &unread_by_group)
+            {
                 let (records, partitions) = by_group.entry(group).or_default();
                 *records += unread;
                 *partitions += 1;
@@ -71,11 +76,11 @@ impl GroupCoordinator {
     /// are then rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay
     /// expiry.
     pub(crate) fn expire_offsets(&self, retention: Duration) -> Result<()> {
-        let (expiry_time, jumped_at) = (self.topics.expiry_time(), self.topics.clock_jumped_at());
-        let names = self.state().machine.names();
-        self.write_for_each(&names, |state, name, now| match jumped_at {
+        let (expiry_time, jumped_at) = (self.topics.current_time_for_retention(), self.topics.clock_jumped_at());
+        let names = self.state().machine.group_names();
+        self.append_records_for_each_group(&names, |state, name, now| match jumped_at {
             None => state.expiry_tombstones(name, now.min(expiry_time), retention),
-            Some(jumped_at) => state.recommit_records(name, jumped_at, now),
+            Some(jumped_at) => state.recommit_records_after_clock_jump(name, jumped_at, now),
         })
     }
 }
@@ -83,11 +88,16 @@ impl GroupCoordinator {
 impl CoordinatorState {
     /// Returns records that recommit, with the timestamp `now`, each offset that can expire and was committed before
     /// `jumped_at`.
-    fn recommit_records(&self, group: &str, jumped_at: Timestamp, now: Timestamp) -> Vec<CoordinatorRecord> {
+    fn recommit_records_after_clock_jump(
+        &self,
+        group: &str,
+        jumped_at: Timestamp,
+        now: Timestamp,
+    ) -> Vec<CoordinatorRecord> {
         let since = Duration::from_millis(u64::try_from(now - jumped_at).unwrap_or(0) + 1);
         let mut records = self.expiry_tombstones(group, now, since);
         records.retain_mut(|record| {
-            let Some((_, partition)) = record.committed_partition() else { return false }; // drop the membership tombstones
+            let Some((_, partition)) = record.group_and_partition_of_commit() else { return false }; // drop the membership tombstones
             let CoordinatorRecord::OffsetCommit { committed, .. } = record else { return false };
             let known = self.machine.group(group).and_then(|group| group.offsets.get(&partition)).cloned();
             *committed = known.map(|known| CommittedOffset { commit_timestamp: now, expire_timestamp: None, ..known });
@@ -104,9 +114,9 @@ impl CoordinatorState {
             return records;
         }
         // An offset with a commit that has not taken effect yet is in use, so neither it nor its group may expire.
-        let fresh: Vec<_> = self.pending_commits.keys().filter(|(name, _)| *name == group).collect();
+        let fresh: Vec<_> = self.pending_commits.groups_and_partitions().filter(|(name, _)| *name == group).collect();
         let is_fresh =
-            |record: &CoordinatorRecord| record.committed_partition().is_some_and(|key| fresh.contains(&key));
+            |record: &CoordinatorRecord| record.group_and_partition_of_commit().is_some_and(|key| fresh.contains(&key));
         let (fresh, mut records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_fresh);
         if !fresh.is_empty() {
             records.retain(|record| matches!(record, CoordinatorRecord::OffsetCommit { .. }));

@@ -27,14 +27,18 @@ impl GroupCoordinator {
     ///
     /// Returns `None` if there is nothing to wait for: the partition exists or is unavailable, or the timer has no
     /// thread.
-    pub(crate) fn request_offsets_partition(&self, group: &str, waiter: &Arc<Waiter>) -> Option<Arc<AtomicBool>> {
+    pub(crate) fn request_offsets_partition_creation(
+        &self,
+        group: &str,
+        waiter: &Arc<Waiter>,
+    ) -> Option<Arc<AtomicBool>> {
         let is_missing = matches!(self.log.existing_partition(group), Ok(None));
         if !is_missing || !self.timer.has_thread() {
             return None;
         }
         let is_done = Arc::<AtomicBool>::default();
         let (waiter, done_flag) = (Arc::clone(waiter), Arc::clone(&is_done));
-        self.creation_requests.lock().push(PartitionCreationRequest {
+        self.partition_creation_requests.lock().push(PartitionCreationRequest {
             group: group.to_owned(),
             waiter,
             is_done: done_flag,
@@ -44,7 +48,7 @@ impl GroupCoordinator {
     }
 
     pub(super) fn create_requested_partitions(&self) {
-        let requests = std::mem::take(&mut *self.creation_requests.lock());
+        let requests = std::mem::take(&mut *self.partition_creation_requests.lock());
         for request in requests {
             let _ = self.log.partition(&request.group); // on failure, the joining member retries and gets the error
         }
@@ -69,16 +73,16 @@ mod tests {
         for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
             let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
             let faults = disk.faults();
-            let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+            let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
             broker.create_topic("t", 1, TopicConfig::new()).unwrap();
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g").group_protocol(protocol)).unwrap();
             consumer.subscribe(&["t"]).unwrap();
-            faults.hold_syncs();
+            faults.block_syncs();
             for _ in 0..2 {
                 let mut poll = pin!(consumer.poll_async(Duration::ZERO));
                 assert!(poll.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             }
-            faults.release();
+            faults.unblock_all();
             while consumer.assignment().is_empty() {
                 consumer.poll(Duration::from_millis(1)).unwrap();
             }

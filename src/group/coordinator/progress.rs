@@ -15,7 +15,7 @@ impl GroupCoordinator {
         group: &str,
         offsets: &[(TopicPartition, Offset, String)],
     ) -> Result<()> {
-        let pending_write = self.write(group, true, |_, now| {
+        let pending_write = self.build_and_append_records(group, true, |_, now| {
             let record = |(partition, offset, text): &(TopicPartition, Offset, String)| {
                 let committed = CommittedOffset {
                     offset: *offset,
@@ -41,7 +41,7 @@ impl GroupCoordinator {
         group: &str,
         offsets: &[(&TopicPartition, Option<uuid::Uuid>, Offset, &str)],
     ) -> Result<()> {
-        let pending_write = self.write(group, true, |_, now| {
+        let pending_write = self.build_and_append_records(group, true, |_, now| {
             // This check runs under the lock. A topic deletion takes the same lock afterwards to delete the topic's
             // offsets.
             let topic_exists = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);

@@ -7,13 +7,15 @@ use super::GroupCoordinator;
 use super::administration::group_not_found;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::group::{Group, GroupKind};
-use crate::group::record::{CoordinatorRecord, GroupEpoch, ShareGroupRecord, SharedTopic, SharedTopics};
+use crate::group::record::{
+    CoordinatorRecord, GroupEpoch, ShareGroupRecord, ShareStatePartitionMetadata, TopicWithShareState,
+};
 
 /// The state of a share group that is stored in `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::group) struct ShareGroupMetadata {
     epoch: Option<GroupEpoch>,
-    topics: Option<SharedTopics>,
+    topics: Option<ShareStatePartitionMetadata>,
     /// The record type and member id of each membership record that a Kafka broker wrote. They are kept only so that
     /// they can be tombstoned.
     members: BTreeSet<(i16, Option<String>)>,
@@ -25,7 +27,7 @@ impl ShareGroupMetadata {
     }
 
     /// Returns the topics and partitions for which the group has share state.
-    pub(in crate::group) fn shared_topics(&self) -> &[SharedTopic] {
+    pub(in crate::group) fn topics_with_share_state(&self) -> &[TopicWithShareState] {
         self.topics.as_ref().map_or(&[], |topics| &topics.initialized)
     }
 
@@ -44,7 +46,7 @@ impl ShareGroupMetadata {
 }
 
 impl Group {
-    pub(in crate::group) fn apply_share(&mut self, record: ShareGroupRecord) {
+    pub(in crate::group) fn apply_share_group_record(&mut self, record: ShareGroupRecord) {
         if let GroupKind::Simple = self.kind {
             self.kind = GroupKind::Share(Box::default());
         }
@@ -83,8 +85,8 @@ impl GroupCoordinator {
     /// `InconsistentGroupProtocol` if another kind of group has the name, or an error from the group's offsets
     /// partition.
     pub(crate) fn register_share_group(&self, name: &str) -> Result<()> {
-        let pending_write =
-            self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
+        let pending_write = self.build_and_append_records(name, true, |machine, _| {
+            match machine.group(name).map(|group| &group.kind) {
                 Some(GroupKind::Share(_)) => Ok(Vec::new()),
                 None => {
                     let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
@@ -92,25 +94,33 @@ impl GroupCoordinator {
                     Ok(vec![CoordinatorRecord::ShareGroup { group, record }])
                 }
                 Some(_) => Err(Error::new(ErrorKind::InconsistentGroupProtocol { group: name.to_owned() })),
-            })?;
+            }
+        })?;
         pending_write.wait_under_lock() // opening a queue holds the settings lock
     }
 
     /// Appends the list of partitions for which the share group has state. Does not wait for a sync.
-    pub(crate) fn record_shared_topics(&self, name: &str, initialized: Vec<SharedTopic>) -> Result<()> {
-        let record = ShareGroupRecord::Topics(Some(SharedTopics { initialized, ..SharedTopics::default() }));
+    pub(crate) fn write_topics_with_share_state(
+        &self,
+        name: &str,
+        initialized: Vec<TopicWithShareState>,
+    ) -> Result<()> {
+        let record = ShareGroupRecord::Topics(Some(ShareStatePartitionMetadata {
+            initialized,
+            ..ShareStatePartitionMetadata::default()
+        }));
         let record = CoordinatorRecord::ShareGroup { group: name.to_owned(), record };
-        self.write(name, false, |_, _| Ok(vec![record])).map(drop)
+        self.build_and_append_records(name, false, |_, _| Ok(vec![record])).map(drop)
     }
 
     /// Returns every share group with the topics for which it has state.
-    pub(crate) fn all_shared_topics(&self) -> Vec<(String, Vec<SharedTopic>)> {
+    pub(crate) fn topics_with_share_state_by_group(&self) -> Vec<(String, Vec<TopicWithShareState>)> {
         let state = self.state();
         let topics = |name: String| match &state.machine.group(&name)?.kind {
-            GroupKind::Share(group) => Some((name, group.shared_topics().to_vec())),
+            GroupKind::Share(group) => Some((name, group.topics_with_share_state().to_vec())),
             _ => None,
         };
-        state.machine.names().into_iter().filter_map(topics).collect()
+        state.machine.group_names().into_iter().filter_map(topics).collect()
     }
 
     /// Returns whether the records of all groups could be read.
@@ -125,11 +135,12 @@ impl GroupCoordinator {
 
     /// Deletes a share group's records, after its share state has been deleted. Durable on return.
     pub(crate) fn delete_share_group(&self, name: &str) -> Result<()> {
-        let pending_write =
-            self.write(name, true, |machine, _| match machine.group(name).map(|group| &group.kind) {
+        let pending_write = self.build_and_append_records(name, true, |machine, _| {
+            match machine.group(name).map(|group| &group.kind) {
                 Some(GroupKind::Share(group)) => Ok(group.tombstones(name)),
                 _ => Err(group_not_found(name)),
-            })?;
+            }
+        })?;
         pending_write.wait()
     }
 }
@@ -146,13 +157,13 @@ mod tests {
     #[test]
     fn member_tombstones_precede_the_group_tombstone() {
         let mut group = Group::default();
-        group.apply_share(ShareGroupRecord::Epoch(Some(GroupEpoch { epoch: 1, metadata_hash: 0 })));
+        group.apply_share_group_record(ShareGroupRecord::Epoch(Some(GroupEpoch { epoch: 1, metadata_hash: 0 })));
         for (record_type, member_id) in
             [(10, Some("m")), (10, Some("gone")), (12, None), (13, Some("m")), (14, Some("m"))]
         {
-            group.apply_share(members(record_type, member_id, true));
+            group.apply_share_group_record(members(record_type, member_id, true));
         }
-        group.apply_share(members(10, Some("gone"), false));
+        group.apply_share_group_record(members(10, Some("gone"), false));
         let expected = [
             ShareGroupRecord::Topics(None),
             members(14, Some("m"), false),
@@ -165,7 +176,7 @@ mod tests {
         assert_eq!(group.membership_tombstones("g"), expected);
         for record in expected {
             let CoordinatorRecord::ShareGroup { record, .. } = record else { continue };
-            group.apply_share(record);
+            group.apply_share_group_record(record);
         }
         assert!(group.has_no_state());
     }

@@ -22,32 +22,37 @@ impl GroupCoordinator {
     /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
     /// time of subscribing, measured by the change counter of the broker's topic list. On return, each entry has the
     /// earliest time at which any member of the group subscribed to it.
-    pub(crate) fn merge_subscriptions(&self, group: &str, subscriptions: &mut [(Arc<str>, u64)]) {
+    pub(crate) fn merge_member_and_group_subscriptions(&self, group: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let since = subscriptions.iter().map(|(_, since)| *since).min();
-        self.state().machine.merge_subscriptions(group, subscriptions);
-        if since.is_some_and(|since| since < self.topics.version()) {
+        self.state().machine.merge_member_and_group_subscriptions(group, subscriptions);
+        if since.is_some_and(|since| since < self.topics.topic_map_version()) {
             // Partitions that were created after the member subscribed, but before the coordinator learned of the
             // subscription, have no start offset committed yet.
             let is_new = |topic: &&Arc<Topic>| {
-                let last = topic.partitions().last().map(|last| last.created_in_version());
+                let last = topic.partitions().last().map(|last| last.added_in_topic_map_version());
                 since < last && !is_internal(topic.name())
             };
-            self.topics.all().iter().filter(is_new).for_each(|topic| self.commit_start_offsets(topic));
+            self.topics
+                .all()
+                .iter()
+                .filter(is_new)
+                .for_each(|topic| self.commit_start_offsets_for_new_partitions(topic));
         }
     }
 
     /// Commits offset 0, as a start placeholder, for each partition of `topic` that was created after a group
     /// subscribed to the topic. Durable on return. A failure is only logged, because the subscription is still known in
     /// memory until the broker closes.
-    pub(crate) fn commit_start_offsets(&self, topic: &Topic) {
+    pub(crate) fn commit_start_offsets_for_new_partitions(&self, topic: &Topic) {
         let (subscriptions, groups) = {
             let state = self.state();
             let subscriptions = state.machine.subscriptions_matching(topic.name());
             let groups = state.machine.subscribers_of(&subscriptions);
             (subscriptions, groups)
         };
-        let written = self
-            .write_for_each(&groups, |state, group, now| state.start_offset_records(group, topic, &subscriptions, now));
+        let written = self.append_records_for_each_group(&groups, |state, group, now| {
+            state.start_offset_records_for_new_partitions(group, topic, &subscriptions, now)
+        });
         if let Err(error) = written {
             let topic = topic.name();
             tracing::warn!(%topic, "cannot commit offset 0 for the groups that subscribe to new partitions; after a restart they will \
@@ -59,16 +64,22 @@ impl GroupCoordinator {
 impl CoordinatorState {
     /// Returns records that commit offset 0 as a start placeholder for `group`: one for each partition of `topic` that
     /// has no commit and was created after the group subscribed to one of `subscriptions`.
-    fn start_offset_records(
+    fn start_offset_records_for_new_partitions(
         &self,
         group: &str,
         topic: &Topic,
         subscriptions: &[String],
         now: Timestamp,
     ) -> Vec<CoordinatorRecord> {
-        let Some(since) = self.machine.subscribed_since(group, subscriptions) else { return Vec::new() };
-        let pending: HashSet<_> =
-            self.pending_commits.keys().filter(|(name, _)| *name == group).map(|(_, key)| key).collect();
+        let Some(since) = self.machine.metadata_version_at_subscription(group, subscriptions) else {
+            return Vec::new();
+        };
+        let pending: HashSet<_> = self
+            .pending_commits
+            .groups_and_partitions()
+            .filter(|(name, _)| *name == group)
+            .map(|(_, key)| key)
+            .collect();
         let topic_id = topic.id().into_bytes();
         let offsets = self.machine.group(group).map(|group| &group.offsets);
         let is_of_this_topic = |committed: &CommittedOffset| committed.topic_id.is_none_or(|id| id == topic_id);
@@ -78,15 +89,16 @@ impl CoordinatorState {
         let committed = CommittedOffset {
             offset: 0,
             leader_epoch: None,
-            metadata: START_PLACEHOLDER_METADATA.to_owned(),
+            metadata: NEW_PARTITION_PLACEHOLDER_METADATA.to_owned(),
             commit_timestamp: now,
             expire_timestamp: None,
             topic_id: Some(topic_id),
         };
         // The topic may have been deleted since the previous write. Its offsets are then already deleted, so add no new
         // ones.
-        let is_newer =
-            |partition: &&Arc<Partition>| since < partition.created_in_version() && partition.check_exists().is_ok();
+        let is_newer = |partition: &&Arc<Partition>| {
+            since < partition.added_in_topic_map_version() && partition.check_exists().is_ok()
+        };
         let new = topic.partitions().iter().filter(is_newer);
         let uncommitted = new.map(|partition| partition.name()).filter(is_uncommitted);
         uncommitted.map(|name| offset_record(group, name, Some(committed.clone()))).collect()
@@ -95,12 +107,12 @@ impl CoordinatorState {
 
 /// Returns whether a commit is only a start placeholder, which means that the group subscribed before the partition was
 /// created.
-pub(crate) fn is_start_placeholder(committed: &OffsetAndMetadata) -> bool {
-    committed.offset() == 0 && committed.metadata() == START_PLACEHOLDER_METADATA
+pub(crate) fn is_placeholder_for_new_partition(committed: &OffsetAndMetadata) -> bool {
+    committed.offset() == 0 && committed.metadata() == NEW_PARTITION_PLACEHOLDER_METADATA
 }
 
 /// The metadata string that distinguishes a start placeholder from an application's commit. It is stored on disk.
-const START_PLACEHOLDER_METADATA: &str = "subscribed before the partition came";
+const NEW_PARTITION_PLACEHOLDER_METADATA: &str = "subscribed before the partition came";
 
 /// Returns whether a subscription entry is a pattern. Patterns start with a backslash, which topic names cannot
 /// contain.

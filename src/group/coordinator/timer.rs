@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::GroupCoordinator;
-use crate::group::member::{MemberLink, MemberTimerAction};
+use crate::group::member::{MemberSharedWithCoordinator, MemberTimerAction};
 use crate::wait::TimerTask;
 
 impl TimerTask for GroupCoordinator {
@@ -11,29 +11,29 @@ impl TimerTask for GroupCoordinator {
     /// process does not expire members that had no chance to send one.
     fn run(&self, now: Instant) -> Option<Instant> {
         self.create_requested_partitions();
-        self.check_local_members(now);
+        self.check_liveness_of_local_members(now);
         self.expire_members(now);
         let next = self.state().machine.next_deadline();
-        let next_check = self.local_members.lock().next_check(); // with no other lock held
+        let next_check = self.in_process_members.lock().next_liveness_check_time(); // with no other lock held
         next.into_iter().chain(next_check).min()
     }
 }
 
 impl GroupCoordinator {
     /// Sends the due heartbeats of in-process members, and evicts those that have exceeded `max.poll.interval.ms`.
-    pub(super) fn check_local_members(&self, now: Instant) {
-        let due = self.local_members.lock().take_due(now);
+    pub(super) fn check_liveness_of_local_members(&self, now: Instant) {
+        let due = self.in_process_members.lock().take_members_due_for_check(now);
         for link in due {
-            if let Some(next) = self.check_local_member(&link, now) {
-                self.local_members.lock().schedule_check(&link, next); // no wake-up is needed: `run` returns the next deadline
+            if let Some(next) = self.heartbeat_or_evict_local_member(&link, now) {
+                self.in_process_members.lock().schedule_liveness_check(&link, next); // no wake-up is needed: `run` returns the next deadline
             }
         }
     }
 
     /// Sends a heartbeat for a member that is still polling, or removes a member that is not. Returns the time of the
     /// next check.
-    fn check_local_member(&self, link: &MemberLink, now: Instant) -> Option<Instant> {
-        let (due, next) = link.take_due(now);
+    fn heartbeat_or_evict_local_member(&self, link: &MemberSharedWithCoordinator, now: Instant) -> Option<Instant> {
+        let (due, next) = link.take_due_timer_action(now);
         let group = &link.settings.group;
         match due {
             MemberTimerAction::Nothing => {}

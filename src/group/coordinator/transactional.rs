@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::modern::BrokerTopics;
 use crate::group::record::CoordinatorRecord;
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
@@ -21,7 +21,7 @@ pub(crate) struct TransactionalCommit<'a> {
     pub(crate) member: Option<MemberIdentity>,
     /// Whether a commit without `member` is accepted while the group has members. Kafka's clients before KIP-447 send
     /// no member id.
-    pub(crate) allows_missing_member: bool,
+    pub(crate) allows_commit_without_member_id: bool,
     pub(crate) offsets: &'a [(TopicPartition, OffsetAndMetadata)],
 }
 
@@ -37,24 +37,30 @@ impl GroupCoordinator {
     /// nothing to append. The records are not synced.
     pub(crate) fn commit_in_transaction(
         &self,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partition: &Arc<Partition>,
         commit: &TransactionalCommit<'_>,
     ) -> std::result::Result<Option<Offset>, GroupError> {
-        let TransactionalCommit { group, ref member, allows_missing_member, offsets } = *commit;
+        let TransactionalCommit { group, ref member, allows_commit_without_member_id, offsets } = *commit;
         let (mut state, now) = (self.state(), self.now());
         let topic_ids = self.topic_ids_for(offsets).map_err(GroupError::Unwritten)?;
         let machine = &mut state.machine;
-        let records = match machine.commit(group, member.as_ref(), offsets, &BrokerTopics::new(&self.topics), now) {
+        let records = match machine.validate_and_build_commit_records(
+            group,
+            member.as_ref(),
+            offsets,
+            &BrokerTopics::new(&self.topics),
+            now,
+        ) {
             // Safe during a rebalance, because the next owner of the partitions waits for the transaction to end.
             Err(GroupError::RebalanceInProgress) => machine.commit_records(group, offsets, now),
-            Err(GroupError::UnknownMemberId) if member.is_none() && allows_missing_member => {
+            Err(GroupError::UnknownMemberId) if member.is_none() && allows_commit_without_member_id => {
                 machine.commit_records(group, offsets, now)
             }
             checked => checked,
         };
         let records = with_topic_ids(records?, topic_ids);
-        let (appended, outcome) = self.log.append_as(Some(producer), partition, &records, false);
+        let (appended, outcome) = self.log.append_in_optional_transaction(Some(producer), partition, &records, false);
         for record in records.into_iter().take(appended.len()) {
             state.pending_commits.transactional.add(producer, record);
         }
@@ -64,17 +70,22 @@ impl GroupCoordinator {
     /// Lowers each pending offset commit that points past `log_end` to the log end, in the transactions that continue
     /// after a restart. Otherwise the group would skip the records that replace the lost ones. Durable when it returns.
     /// Returns the number of offsets that were lowered.
-    pub(in crate::group) fn clamp_pending(&self, log_end: impl Fn(&TopicPartition) -> Option<Offset>) -> Result<usize> {
+    pub(in crate::group) fn clamp_pending_offsets_to_log_end(
+        &self,
+        log_end: impl Fn(&TopicPartition) -> Option<Offset>,
+    ) -> Result<usize> {
         let pending: Vec<_> = self.state().pending_commits.transactional.records().cloned().collect();
         let mut count = 0;
         for (producer, mut record) in pending {
-            let Some((group, name)) = record.committed_partition() else { continue };
+            let Some((group, name)) = record.group_and_partition_of_commit() else { continue };
             let group = group.to_owned();
             let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = &mut record else { continue };
             let Some(end) = log_end(&name).filter(|end| *end < committed.offset) else { continue };
             committed.offset = end;
             let Ok(partition) = self.log.partition(&group) else { continue }; // corrupt: the group cannot be used
-            self.log.append_as(Some(producer), &partition, std::slice::from_ref(&record), true).1?;
+            self.log
+                .append_in_optional_transaction(Some(producer), &partition, std::slice::from_ref(&record), true)
+                .1?;
             partition.sync_to(partition.log_end()?)?;
             self.state().pending_commits.transactional.add(producer, record);
             count += 1;
@@ -85,14 +96,14 @@ impl GroupCoordinator {
     /// Applies or discards the offsets of a producer's transaction. Called once its markers are durable.
     pub(crate) fn end_transaction(&self, producer_id: i64, is_commit: bool) {
         let (mut state, now) = (self.state(), self.now());
-        for record in state.pending_commits.transactional.end(producer_id, is_commit) {
+        for record in state.pending_commits.transactional.end_transaction(producer_id, is_commit) {
             state.machine.apply(record, now);
         }
     }
 
     /// Returns the partitions for which `group` has an offset in an open transaction. Call this before reading the
     /// committed offsets, because the transaction may end between the two calls.
-    pub(crate) fn unstable_partitions(&self, group: &str) -> HashSet<TopicPartition> {
+    pub(crate) fn partitions_with_pending_txn_offsets(&self, group: &str) -> HashSet<TopicPartition> {
         let state = self.state();
         let of_group = state.pending_commits.transactional.keys().filter(|(name, _)| *name == group);
         of_group.map(|(_, partition)| partition.clone()).collect()

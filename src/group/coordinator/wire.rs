@@ -10,7 +10,7 @@ pub(crate) use crate::group::event::{
 };
 use crate::group::group::{GroupKind, offset_record};
 use crate::group::member::PendingResponse;
-pub(crate) use crate::group::member_memory::MemberMemory;
+pub(crate) use crate::group::member_memory::MemberMemoryBudget;
 use crate::group::modern::BrokerTopics;
 pub(crate) use crate::group::modern::{ConsumerGroupDescription, ConsumerMemberDescription};
 pub(crate) use crate::group::record::GroupMetadata;
@@ -20,7 +20,7 @@ use crate::types::TopicPartition;
 use crate::wait::Waiter;
 
 /// The group size at which new remote members are rejected, regardless of the broker's settings.
-const SIZE_MAX: usize = 1000;
+const MAX_GROUP_MEMBERS: usize = 1000;
 
 /// The membership of a group, in the form of its protocol.
 pub(crate) enum GroupMembership {
@@ -39,7 +39,7 @@ impl GroupCoordinator {
         waiter: &Arc<Waiter>,
     ) -> Result<Arc<PendingResponse>, GroupError> {
         if request.member_id.is_none() {
-            self.check_size(group, &request.new_member_id, request.instance_id.as_deref())?;
+            self.check_group_size_limit(group, &request.new_member_id, request.instance_id.as_deref())?;
         }
         self.log.partition(group).map_err(GroupError::Unwritten)?;
         Ok(self.join(group, PendingResponse::new(waiter, None), request))
@@ -65,10 +65,10 @@ impl GroupCoordinator {
         request: &ConsumerHeartbeat,
     ) -> Result<ConsumerHeartbeatResponse, GroupError> {
         if request.member_epoch == 0 {
-            self.check_size(group, &request.member_id, request.instance_id.as_deref())?;
+            self.check_group_size_limit(group, &request.member_id, request.instance_id.as_deref())?;
         }
         // The pattern is compiled under the coordinator's lock, which blocks all groups.
-        if request.pattern.as_deref().is_some_and(TopicPattern::is_large) {
+        if request.pattern.as_deref().is_some_and(TopicPattern::is_slow_to_compile) {
             let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
             return Err(GroupError::InvalidRegularExpression { reason });
         }
@@ -85,20 +85,29 @@ impl GroupCoordinator {
             .map_err(GroupError::Unwritten)
     }
 
-    /// Fails if the group has reached [`SIZE_MAX`] and the member is new. A returning member does not add to the size.
-    fn check_size(&self, group: &str, member_id: &str, instance_id: Option<&str>) -> Result<(), GroupError> {
+    /// Fails if the group has reached [`MAX_GROUP_MEMBERS`] and the member is new. A returning member does not add to the size.
+    fn check_group_size_limit(
+        &self,
+        group: &str,
+        member_id: &str,
+        instance_id: Option<&str>,
+    ) -> Result<(), GroupError> {
         let member = LeavingMember {
             member_id: instance_id.is_none().then(|| member_id.to_owned()),
             instance_id: instance_id.map(str::to_owned),
         };
         let size = self.with_group_kind(group, |kind| match kind {
-            GroupKind::Classic(group) if instance_id.is_some_and(|id| group.has_instance(id)) => 0,
+            GroupKind::Classic(group) if instance_id.is_some_and(|id| group.has_static_member(id)) => 0,
             GroupKind::Modern(group) if group.find_member(&member).is_ok() => 0,
             GroupKind::Classic(group) => group.size(),
             GroupKind::Modern(group) => group.size(),
             GroupKind::Simple | GroupKind::Share(_) => 0,
         });
-        if size.unwrap_or(0) < SIZE_MAX { Ok(()) } else { Err(GroupError::GroupMaxSizeReached { limit: SIZE_MAX }) }
+        if size.unwrap_or(0) < MAX_GROUP_MEMBERS {
+            Ok(())
+        } else {
+            Err(GroupError::GroupMaxSizeReached { limit: MAX_GROUP_MEMBERS })
+        }
     }
 
     /// Handles a remote `OffsetCommit` request, and waits until the commit takes effect. A negative generation in
@@ -119,9 +128,15 @@ impl GroupCoordinator {
             (partition.clone(), if offset.offset() < 0 { OffsetAndMetadata::new(0) } else { offset.clone() })
         };
         let (commits, mut checked) = (offsets.iter().map(as_commit).collect::<Vec<_>>(), Ok(()));
-        let written = self.write(group, true, |machine, now| {
+        let written = self.build_and_append_records(group, true, |machine, now| {
             let topic_ids = self.topic_ids_for(&commits)?;
-            let records = machine.commit(group, member, &commits, &BrokerTopics::new(&self.topics), now);
+            let records = machine.validate_and_build_commit_records(
+                group,
+                member,
+                &commits,
+                &BrokerTopics::new(&self.topics),
+                now,
+            );
             let records = with_topic_ids(records.map_err(|error| checked = Err(error)).unwrap_or_default(), topic_ids);
             let records = records.into_iter().zip(offsets).map(|(record, (partition, offset))| {
                 if offset.offset() < 0 { offset_record(group, partition, None) } else { record }
@@ -133,9 +148,9 @@ impl GroupCoordinator {
     }
 
     /// Validates the member of an `OffsetFetch` request. Only KIP-848 groups check it.
-    pub(crate) fn check_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), GroupError> {
+    pub(crate) fn validate_offset_fetch(&self, group: &str, member: &MemberIdentity) -> Result<(), GroupError> {
         let check = |kind: &GroupKind| {
-            if let GroupKind::Modern(group) = kind { group.check_fetch(Some(member)) } else { Ok(()) }
+            if let GroupKind::Modern(group) = kind { group.validate_offset_fetch(Some(member)) } else { Ok(()) }
         };
         self.with_group_kind(group, check).unwrap_or(Ok(()))
     }

@@ -1,23 +1,23 @@
 //! Validation of KIP-848 heartbeats: the request's fields, the member's identity and epoch, and the group size.
 
-use super::config::ModernConfig;
-use super::draft::GroupDraft;
-use super::group_records::GroupRecords;
+use super::config::ConsumerProtocolConfig;
+use super::draft::PendingGroupUpdate;
+use super::group_records::PersistedGroupState;
 use crate::group::event::{ConsumerHeartbeat, GroupError};
 use crate::group::record::{ConsumerGroupRecord, MemberAssignment};
 
-impl GroupDraft<'_> {
+impl PendingGroupUpdate<'_> {
     /// Validates a heartbeat and the identity of its sender. A static member that rejoins under a new member id takes
     /// over its previous state.
     ///
     /// The checks are in Kafka's order, which determines the error that the member gets.
-    pub(super) fn admit(&mut self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
+    pub(super) fn validate_and_admit_member(&mut self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
         let config = self.context.config;
         validate_fields(request, config)?;
         let group = self.group();
         let known = group.members.get(&*request.member_id);
         let Some(instance_id) = &request.instance_id else {
-            check_size(group, known.is_some(), config)?;
+            check_group_size_limit(group, known.is_some(), config)?;
             return match known {
                 Some(member) => check_epoch(&member.assignment, request),
                 None if request.member_epoch == 0 => Ok(()),
@@ -25,7 +25,7 @@ impl GroupDraft<'_> {
             };
         };
         let Some((holder_id, holder)) = group.static_member(instance_id) else {
-            check_size(group, known.is_some(), config)?;
+            check_group_size_limit(group, known.is_some(), config)?;
             return if request.member_epoch == 0 { Ok(()) } else { Err(GroupError::UnknownMemberId) };
         };
         if request.member_epoch != 0 {
@@ -47,13 +47,14 @@ impl GroupDraft<'_> {
     /// Follows Kafka's `GroupMetadataManager.replaceMember`.
     fn replace_static_member(&mut self, old_id: &str, new_id: &str) {
         let former = self.group().member(old_id);
-        let target = self.group().targets.get(old_id).map(|target| (**target).clone()).unwrap_or_default();
+        let target =
+            self.group().target_assignment_by_member.get(old_id).map(|target| (**target).clone()).unwrap_or_default();
         let assignment = MemberAssignment { epoch: Some(0), previous_epoch: Some(0), ..(*former.assignment).clone() };
         self.delete_member(old_id);
         let member_id = || new_id.to_owned();
         self.add_record(ConsumerGroupRecord::Member {
             member_id: member_id(),
-            member: Some((*former.description).clone()),
+            member: Some((*former.metadata).clone()),
         });
         self.add_record(ConsumerGroupRecord::Target { member_id: member_id(), partitions: Some(target) });
         self.add_record(ConsumerGroupRecord::Assignment { member_id: member_id(), assignment: Some(assignment) });
@@ -63,7 +64,7 @@ impl GroupDraft<'_> {
 /// Rejects a heartbeat with malformed fields or an unknown assignor.
 ///
 /// Follows Kafka's `GroupCoordinatorService.throwIfConsumerGroupHeartbeatRequestIsInvalid`.
-fn validate_fields(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result<(), GroupError> {
+fn validate_fields(request: &ConsumerHeartbeat, config: &ConsumerProtocolConfig) -> Result<(), GroupError> {
     let is_blank = |id: &Option<String>| id.as_ref().is_some_and(|id| id.trim().is_empty());
     let has_subscription = request.topics.is_some() || request.pattern.is_some();
     let is_joining = request.member_epoch == 0;
@@ -75,7 +76,7 @@ fn validate_fields(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result
         (is_joining && request.rebalance_timeout.is_none(), "a joining member must send a rebalance timeout"),
         (is_joining && !has_subscription, "a joining member must send a subscription"),
         (
-            is_joining && request.owned.as_ref().is_none_or(|owned| !owned.is_empty()),
+            is_joining && request.owned_partitions.as_ref().is_none_or(|owned| !owned.is_empty()),
             "a joining member must send an empty list of owned partitions",
         ),
     ] {
@@ -91,10 +92,14 @@ fn validate_fields(request: &ConsumerHeartbeat, config: &ModernConfig) -> Result
     }
 }
 
-fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Result<(), GroupError> {
-    match is_known || group.members.len() < config.size_max {
+fn check_group_size_limit(
+    group: &PersistedGroupState,
+    is_existing_member: bool,
+    config: &ConsumerProtocolConfig,
+) -> Result<(), GroupError> {
+    match is_existing_member || group.members.len() < config.max_group_size {
         true => Ok(()),
-        false => Err(GroupError::GroupMaxSizeReached { limit: config.size_max }),
+        false => Err(GroupError::GroupMaxSizeReached { limit: config.max_group_size }),
     }
 }
 
@@ -105,7 +110,7 @@ fn check_size(group: &GroupRecords, is_known: bool, config: &ModernConfig) -> Re
 fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
     let received = Some(request.member_epoch);
     let has_only_assigned = || {
-        let owned = request.owned.as_ref();
+        let owned = request.owned_partitions.as_ref();
         owned.is_some_and(|owned| owned.iter().all(|partition| assignment.assigned.contains_key(partition)))
     };
     let missed_last_response =

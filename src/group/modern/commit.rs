@@ -1,12 +1,12 @@
 //! Validation of offset commits and offset fetches in a KIP-848 group.
 
-use super::group_records::{ConsumerGroupMember, GroupRecords};
+use super::group_records::{ConsumerGroupMember, PersistedGroupState};
 use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::record::{MemberAssignment, TopicIdPartition};
 
 /// The partitions for which a validated request may commit offsets.
 #[derive(Debug)]
-pub(crate) enum CommitGrant<'g> {
+pub(crate) enum CommittablePartitions<'g> {
     /// Any partition, including those that the member does not own.
     All,
     /// The member sent an older `epoch`. It may commit the partitions that it has owned continuously since that epoch,
@@ -14,10 +14,10 @@ pub(crate) enum CommitGrant<'g> {
     OwnedSince { epoch: i32, assignment: &'g MemberAssignment, error: GroupError },
 }
 
-impl CommitGrant<'_> {
+impl CommittablePartitions<'_> {
     /// Fails unless the grant covers `partition`. `None` stands for a partition whose topic does not exist.
     pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), GroupError> {
-        let CommitGrant::OwnedSince { epoch, assignment, error } = self else { return Ok(()) };
+        let CommittablePartitions::OwnedSince { epoch, assignment, error } = self else { return Ok(()) };
         let assigned_in = partition
             .and_then(|partition| assignment.assigned.get(&partition).or_else(|| assignment.revoking.get(&partition)));
         match assigned_in {
@@ -27,33 +27,33 @@ impl CommitGrant<'_> {
     }
 }
 
-impl GroupRecords {
+impl PersistedGroupState {
     /// Validates the sender of an offset commit, and returns the partitions that it may commit. Follows Kafka's
     /// `ConsumerGroup.validateOffsetCommit`.
-    pub(super) fn check_commit(
+    pub(super) fn validate_offset_commit(
         &self,
         member: Option<&MemberIdentity>,
         is_transactional: bool,
-    ) -> Result<CommitGrant<'_>, GroupError> {
+    ) -> Result<CommittablePartitions<'_>, GroupError> {
         let has_epoch = member.is_some_and(|member| 0 <= member.generation);
         if !has_epoch && self.members.is_empty() || member.is_none() && is_transactional {
-            return Ok(CommitGrant::All);
+            return Ok(CommittablePartitions::All);
         }
         let identity = member.ok_or(GroupError::UnknownMemberId)?;
         let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         let (requested, current) = (Some(identity.generation), member.assignment.epoch);
         if requested == current {
-            Ok(CommitGrant::All)
+            Ok(CommittablePartitions::All)
         } else if current < requested {
             Err(stale_epoch_error(member))
         } else {
             let (epoch, assignment) = (identity.generation, &*member.assignment);
-            Ok(CommitGrant::OwnedSince { epoch, assignment, error: stale_epoch_error(member) })
+            Ok(CommittablePartitions::OwnedSince { epoch, assignment, error: stale_epoch_error(member) })
         }
     }
 
     /// Validates the sender of an offset fetch. Follows Kafka's `ConsumerGroup.validateOffsetFetch`.
-    pub(super) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
+    pub(super) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
         let Some(identity) = member else { return Ok(()) };
         let member = self.members.get(&*identity.member_id).ok_or(GroupError::UnknownMemberId)?;
         match member.assignment.epoch == Some(identity.generation) {
@@ -65,7 +65,7 @@ impl GroupRecords {
 
 /// Returns the error for a request with the wrong epoch. It depends on the protocol that the member uses.
 fn stale_epoch_error(member: &ConsumerGroupMember) -> GroupError {
-    match member.description.classic {
+    match member.metadata.classic {
         Some(_) => GroupError::IllegalGeneration,
         None => GroupError::StaleMemberEpoch,
     }

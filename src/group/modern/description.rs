@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::config::ModernConfig;
-use super::group_records::{ConsumerGroupState, GroupRecords};
+use super::config::ConsumerProtocolConfig;
+use super::group_records::{ConsumerGroupState, PersistedGroupState};
 use crate::group::record::{ConsumerMember, TopicIdPartition};
 use crate::sync::Arc;
 
@@ -14,7 +14,7 @@ pub(crate) struct ConsumerGroupDescription {
     /// The group epoch, which grows with each change that requires a new target assignment.
     pub(crate) epoch: i32,
     /// The group epoch for which the target assignment was computed.
-    pub(crate) target_epoch: i32,
+    pub(crate) target_assignment_epoch: i32,
     /// The name of the assignor that the group uses.
     pub(crate) assignor: String,
     /// The members, sorted by member id.
@@ -26,33 +26,37 @@ pub(crate) struct ConsumerGroupDescription {
 pub(crate) struct ConsumerMemberDescription {
     pub(crate) member_id: String,
     /// The member's metadata and subscription.
-    pub(crate) description: Arc<ConsumerMember>,
+    pub(crate) metadata: Arc<ConsumerMember>,
     /// The member epoch. `None` for a static member that has left temporarily.
     pub(crate) epoch: Option<i32>,
     /// The partitions that the member owns, including those that it is revoking.
     pub(crate) assigned: BTreeSet<TopicIdPartition>,
     /// The member's target assignment.
-    pub(crate) target: BTreeSet<TopicIdPartition>,
+    pub(crate) target_partitions: BTreeSet<TopicIdPartition>,
 }
 
 impl ConsumerGroupDescription {
     /// Builds the description of `group`. Follows Kafka's `ConsumerGroup.asDescribedGroup`.
-    pub(super) fn new(group: &GroupRecords, config: &ModernConfig) -> Self {
+    pub(super) fn new(group: &PersistedGroupState, config: &ConsumerProtocolConfig) -> Self {
         let members = group.members.iter().map(|(member_id, member)| {
             let assignment = &member.assignment;
             ConsumerMemberDescription {
                 member_id: member_id.to_string(),
-                description: Arc::clone(&member.description),
+                metadata: Arc::clone(&member.metadata),
                 epoch: assignment.epoch,
                 assigned: assignment.assigned.keys().chain(assignment.revoking.keys()).copied().collect(),
-                target: group.targets.get(member_id).map(|target| (**target).clone()).unwrap_or_default(),
+                target_partitions: group
+                    .target_assignment_by_member
+                    .get(member_id)
+                    .map(|target| (**target).clone())
+                    .unwrap_or_default(),
             }
         });
         ConsumerGroupDescription {
             state: group.state(),
             epoch: group.epoch(),
-            target_epoch: group.target_epoch().epoch,
-            assignor: group.assignor(config).map_or_else(String::new, |assignor| assignor.name().to_owned()),
+            target_assignment_epoch: group.target_epoch().epoch,
+            assignor: group.preferred_assignor(config).map_or_else(String::new, |assignor| assignor.name().to_owned()),
             members: members.collect(),
         }
     }

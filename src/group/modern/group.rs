@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::commit::CommitGrant;
-use super::config::ModernConfig;
+use super::commit::CommittablePartitions;
+use super::config::ConsumerProtocolConfig;
 use super::description::ConsumerGroupDescription;
-use super::draft::{DraftContext, GroupDraft};
-use super::group_records::{ConsumerGroupState, GroupRecords};
+use super::draft::{GroupUpdateContext, PendingGroupUpdate};
+use super::group_records::{ConsumerGroupState, PersistedGroupState};
 use super::reconcile::Reconciliation;
 use super::timers::SessionTimers;
 use super::topics_image::TopicsImage;
@@ -20,35 +20,35 @@ use crate::types::Timestamp;
 
 /// A group whose partitions the coordinator assigns (KIP-848).
 ///
-/// Its methods return records, and its persistent state changes only when they are [applied](ModernGroup::apply). A
+/// Its methods return records, and its persistent state changes only when they are [applied](ConsumerProtocolGroup::apply). A
 /// live group and one that is replayed after a restart are therefore identical. The records from one call are appended
 /// together, in one batch unless they exceed 512 KiB. The caller must then apply them in order, before making any other
 /// call.
 #[derive(Debug)]
-pub(crate) struct ModernGroup {
+pub(crate) struct ConsumerProtocolGroup {
     name: String,
-    config: Arc<ModernConfig>,
-    pub(super) records: GroupRecords,
+    config: Arc<ConsumerProtocolConfig>,
+    pub(super) persisted_state: PersistedGroupState,
     timers: SessionTimers,
     /// The time of the latest group epoch record. For an empty group, this is when the last member left.
-    epoch_timestamp: Option<Timestamp>,
+    last_epoch_bump_time: Option<Timestamp>,
     /// The change counter of the broker's topic list when the group was last checked for changes to its subscribed
     /// topics. A higher counter, or `None` after a restart, triggers another check.
-    topics_version: Option<u64>,
+    checked_topic_metadata_version: Option<u64>,
     /// A lower bound on the earliest timer deadline.
     next_deadline: Option<Instant>,
 }
 
-impl ModernGroup {
+impl ConsumerProtocolGroup {
     /// Creates a group without any records.
-    pub(crate) fn new(name: &str, config: Arc<ModernConfig>) -> Self {
-        ModernGroup {
+    pub(crate) fn new(name: &str, config: Arc<ConsumerProtocolConfig>) -> Self {
+        ConsumerProtocolGroup {
             name: name.to_owned(),
             config,
-            records: GroupRecords::default(),
+            persisted_state: PersistedGroupState::default(),
             timers: SessionTimers::default(),
-            epoch_timestamp: None,
-            topics_version: None,
+            last_epoch_bump_time: None,
+            checked_topic_metadata_version: None,
             next_deadline: None,
         }
     }
@@ -57,25 +57,25 @@ impl ModernGroup {
     pub(crate) fn apply(&mut self, record: ConsumerGroupRecord, now: EventTime) {
         self.timers.apply(&record, now.instant);
         if let ConsumerGroupRecord::Epoch(Some(_)) = record {
-            self.epoch_timestamp = Some(now.timestamp);
+            self.last_epoch_bump_time = Some(now.timestamp);
         }
-        self.records.apply(record);
+        self.persisted_state.apply(record);
         self.next_deadline = Some(now.instant); // the record may make follow-up work due immediately
     }
 
-    /// Restarts all members' timers after the replay. The sessions of members for which `is_gone` returns true expire
+    /// Restarts all members' timers after the replay. The sessions of members for which `is_member_dead` returns true expire
     /// immediately.
-    pub(crate) fn finish_replay(&mut self, now: EventTime, is_gone: impl Fn(&ConsumerMember) -> bool) {
-        self.timers.restart(now.instant, |member_id| is_gone(&self.records.member(member_id).description));
+    pub(crate) fn finish_replay(&mut self, now: EventTime, is_member_dead: impl Fn(&ConsumerMember) -> bool) {
+        self.timers.restart(now.instant, |member_id| is_member_dead(&self.persisted_state.member(member_id).metadata));
         self.next_deadline = Some(now.instant);
     }
 
     /// Restarts a member's session timer, without processing a full heartbeat.
     pub(crate) fn restart_session(&mut self, member_id: &str, now: EventTime) -> Result<(), GroupError> {
-        if !self.records.members.contains_key(member_id) {
+        if !self.persisted_state.members.contains_key(member_id) {
             return Err(GroupError::UnknownMemberId);
         }
-        self.timers.touch(member_id, now.instant);
+        self.timers.restart_session_timer(member_id, now.instant);
         Ok(())
     }
 
@@ -86,12 +86,12 @@ impl ModernGroup {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Result<(Vec<CoordinatorRecord>, ConsumerHeartbeatResponse), GroupError> {
-        let mut draft = self.draft(topics, now);
+        let mut draft = self.begin_update(topics, now);
         let response = draft.heartbeat(request)?;
-        let (records, topics_version) = draft.finish();
-        self.topics_version = topics_version;
-        self.timers.touch(&request.member_id, now.instant);
-        Ok((records, response))
+        let (persisted_state, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        self.checked_topic_metadata_version = checked_topic_metadata_version;
+        self.timers.restart_session_timer(&request.member_id, now.instant);
+        Ok((persisted_state, response))
     }
 
     /// Returns the records for a member that leaves. With `will_return`, a static member keeps its partitions until its
@@ -110,28 +110,28 @@ impl ModernGroup {
         }
         let member_id = self.find_member(leaving)?;
         if !will_return {
-            return Ok(self.remove(&[member_id], topics, now));
+            return Ok(self.member_removal_records(&[member_id], topics, now));
         }
-        let mut draft = self.draft(topics, now);
+        let mut draft = self.begin_update(topics, now);
         draft.leave_temporarily(&member_id);
-        Ok(draft.finish().0)
+        Ok(draft.into_records_and_metadata_version().0)
     }
 
     /// Resolves the member id of a member that is to be removed.
     pub(crate) fn find_member(&self, leaving: &LeavingMember) -> Result<String, GroupError> {
-        self.records.find_member(leaving.member_id.as_deref(), leaving.instance_id.as_deref())
+        self.persisted_state.find_member(leaving.member_id.as_deref(), leaving.instance_id.as_deref())
     }
 
     /// Returns the records that remove `member_ids`, which must all be in the group.
-    pub(crate) fn remove(
+    pub(crate) fn member_removal_records(
         &self,
         member_ids: &[String],
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Vec<CoordinatorRecord> {
-        let mut draft = self.draft(topics, now);
+        let mut draft = self.begin_update(topics, now);
         draft.remove(member_ids);
-        draft.finish().0
+        draft.into_records_and_metadata_version().0
     }
 
     /// Returns the records that timers and topic changes require. They remove members whose session or rebalance
@@ -139,27 +139,32 @@ impl ModernGroup {
     /// later call returns them again.
     ///
     /// Kafka instead computes the target assignment during the next heartbeat of any member.
-    pub(crate) fn due_records(&mut self, topics: &dyn TopicsImage, now: EventTime) -> Vec<CoordinatorRecord> {
+    pub(crate) fn records_for_timeouts_and_topic_changes(
+        &mut self,
+        topics: &dyn TopicsImage,
+        now: EventTime,
+    ) -> Vec<CoordinatorRecord> {
         let is_early = self.next_deadline.is_none_or(|deadline| now.instant < deadline);
-        if is_early && self.topics_version == Some(topics.version()) {
+        if is_early && self.checked_topic_metadata_version == Some(topics.version()) {
             return Vec::new();
         }
         let expired = self.deadlines(now).filter(|(_, deadline)| *deadline <= now.instant);
         let mut expired: Vec<_> = expired.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
         expired.sort_unstable();
-        let mut draft = self.draft(topics, now);
+        let mut draft = self.begin_update(topics, now);
         draft.remove(&expired);
         draft.maybe_bump_epoch(false);
-        draft.maybe_update_targets();
-        let (records, topics_version) = draft.finish();
-        self.topics_version = topics_version;
+        draft.maybe_update_target_assignment();
+        let (persisted_state, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
+        self.checked_topic_metadata_version = checked_topic_metadata_version;
         // An expired deadline stays expired until the records are applied. If they never are, retry after a delay.
-        let later = |deadline| if deadline <= now.instant { now.instant + RETRY_INTERVAL } else { deadline };
+        let later =
+            |deadline| if deadline <= now.instant { now.instant + RECORD_WRITE_RETRY_INTERVAL } else { deadline };
         self.next_deadline = self.deadlines(now).map(|(_, deadline)| later(deadline)).min();
-        records
+        persisted_state
     }
 
-    /// Returns when to call [`due_records`](ModernGroup::due_records) next, unless a topic changes first. This may be earlier than
+    /// Returns when to call [`records_for_timeouts_and_topic_changes`](ConsumerProtocolGroup::records_for_timeouts_and_topic_changes) next, unless a topic changes first. This may be earlier than
     /// necessary, but never later.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
@@ -168,60 +173,60 @@ impl ModernGroup {
     /// Returns all timer deadlines of the group. A member's deadline is paired with its member id. The earliest time at
     /// which a pending target assignment may be computed is paired with `None`.
     pub(super) fn deadlines(&self, now: EventTime) -> impl Iterator<Item = (Option<&str>, Instant)> {
-        let members = self.timers.deadlines(&self.records, self.config.session_timeout);
-        let wait = self.records.time_until_next_assignment(self.config.assignment_interval, now.timestamp);
+        let members = self.timers.deadlines(&self.persisted_state, self.config.session_timeout);
+        let wait = self.persisted_state.time_until_next_assignment(self.config.min_assignment_interval, now.timestamp);
         let members = members.map(|(member_id, deadline)| (Some(member_id), deadline));
         members.chain(wait.map(|wait| (None, now.instant + wait)))
     }
 
     /// Returns the members whose next heartbeat would change their epoch or assignment, so that they can be woken
     /// early. Members that are revoking partitions are excluded, because they must first report the revocation.
-    pub(crate) fn members_to_notify(&self, topics: &dyn TopicsImage) -> Vec<String> {
-        let target_epoch = self.records.target_epoch().epoch;
+    pub(crate) fn members_with_pending_assignment_change(&self, topics: &dyn TopicsImage) -> Vec<String> {
+        let target_epoch = self.persisted_state.target_epoch().epoch;
         let has_update = |member_id: &str, current: &MemberAssignment| {
             match current.state {
                 MemberState::Stable => return true, // it can always advance to the new epoch
                 MemberState::UnrevokedPartitions if !current.revoking.is_empty() => return false,
                 _ => {}
             }
-            let next = Reconciliation::new(&self.records, member_id, false, topics).next(current);
+            let next = Reconciliation::new(&self.persisted_state, member_id, false, topics).next_assignment(current);
             // A change of only `previous_epoch` does not count.
             next.is_ok_and(|next| MemberAssignment { previous_epoch: current.previous_epoch, ..next } != *current)
         };
-        let members = self.records.members.iter().map(|(member_id, member)| (member_id, &*member.assignment));
+        let members = self.persisted_state.members.iter().map(|(member_id, member)| (member_id, &*member.assignment));
         let waiting = members.filter(|(_, current)| current.epoch.is_some() && !current.is_reconciled_to(target_epoch));
         waiting.filter(|(member_id, current)| has_update(member_id, current)).map(|(id, _)| id.to_string()).collect()
     }
 
     /// Validates an offset commit, and returns the partitions that it may cover. `member` is `None` for a commit from
     /// outside the group.
-    pub(crate) fn check_commit(
+    pub(crate) fn validate_offset_commit(
         &self,
         member: Option<&MemberIdentity>,
         is_transactional: bool,
-    ) -> Result<CommitGrant<'_>, GroupError> {
-        self.records.check_commit(member, is_transactional)
+    ) -> Result<CommittablePartitions<'_>, GroupError> {
+        self.persisted_state.validate_offset_commit(member, is_transactional)
     }
 
     /// Validates an offset fetch. `member` is `None` for a request from outside the group.
     #[allow(dead_code, reason = "only the server validates offset fetches; in-process members skip the check")]
-    pub(crate) fn check_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
-        self.records.check_fetch(member)
+    pub(crate) fn validate_offset_fetch(&self, member: Option<&MemberIdentity>) -> Result<(), GroupError> {
+        self.persisted_state.validate_offset_fetch(member)
     }
 
     /// Returns the topics that any member subscribes to. Their offsets do not expire.
     pub(crate) fn topics(&self) -> BTreeSet<&str> {
-        self.records.topics()
+        self.persisted_state.topics()
     }
 
     /// Returns whether the group has no records, so that it can be dropped.
     pub(crate) fn has_no_records(&self) -> bool {
-        self.records.has_no_records()
+        self.persisted_state.has_no_records()
     }
 
     /// Returns the bytes of client-supplied data that the group holds for its members.
     #[cfg(feature = "server")]
-    pub(crate) fn member_data_len(&self) -> usize {
+    pub(crate) fn member_data_bytes(&self) -> usize {
         let of_member = |metadata: &ConsumerMember| -> usize {
             let names = [&metadata.instance_id, &metadata.rack_id, &metadata.pattern]
                 .into_iter()
@@ -229,40 +234,40 @@ impl ModernGroup {
                 .chain([&metadata.client_id]);
             names.chain(&metadata.topics).map(|name| size_of::<String>() + name.len()).sum()
         };
-        self.records.members.iter().map(|(id, member)| id.len() + of_member(&member.description)).sum()
+        self.persisted_state.members.iter().map(|(id, member)| id.len() + of_member(&member.metadata)).sum()
     }
 
     /// Returns the number of members.
     #[cfg(feature = "server")]
     pub(crate) fn size(&self) -> usize {
-        self.records.members.len()
+        self.persisted_state.members.len()
     }
 
     pub(crate) fn state(&self) -> ConsumerGroupState {
-        self.records.state()
+        self.persisted_state.state()
     }
 
     /// Returns the time of the last group epoch bump. For an empty group, this is when the last member left.
-    pub(crate) fn epoch_timestamp(&self) -> Option<Timestamp> {
-        self.epoch_timestamp
+    pub(crate) fn last_epoch_bump_time(&self) -> Option<Timestamp> {
+        self.last_epoch_bump_time
     }
 
     pub(crate) fn describe(&self) -> ConsumerGroupDescription {
-        ConsumerGroupDescription::new(&self.records, &self.config)
+        ConsumerGroupDescription::new(&self.persisted_state, &self.config)
     }
 
     /// Returns tombstones for all records of the group, which should be empty. Used to delete it, or to convert it to a
     /// classic group.
     pub(crate) fn tombstones(&self) -> Vec<CoordinatorRecord> {
         let in_group = |record| CoordinatorRecord::ConsumerGroup { group: self.name.clone(), record };
-        self.records.tombstones().into_iter().map(in_group).collect()
+        self.persisted_state.tombstones().into_iter().map(in_group).collect()
     }
 
-    fn draft<'g>(&'g self, topics: &'g dyn TopicsImage, now: EventTime) -> GroupDraft<'g> {
-        let context = DraftContext { config: &self.config, topics, now };
-        GroupDraft::new(&self.name, &self.records, self.topics_version, context)
+    fn begin_update<'g>(&'g self, topics: &'g dyn TopicsImage, now: EventTime) -> PendingGroupUpdate<'g> {
+        let context = GroupUpdateContext { config: &self.config, topics, now };
+        PendingGroupUpdate::new(&self.name, &self.persisted_state, self.checked_topic_metadata_version, context)
     }
 }
 
-/// The delay before `due_records` returns records again that the caller did not apply.
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before `records_for_timeouts_and_topic_changes` returns records again that the caller did not apply.
+pub(super) const RECORD_WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::config::ModernConfig;
+use super::config::ConsumerProtocolConfig;
 use crate::client::PartitionAssignor;
 use crate::group::record::{
-    ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetEpoch, TopicIdPartition,
+    ConsumerGroupRecord, ConsumerMember, GroupEpoch, MemberAssignment, ResolvedPattern, TargetAssignmentEpoch,
+    TopicIdPartition,
 };
 use crate::sync::Arc;
 
@@ -15,17 +16,17 @@ use crate::sync::Arc;
 ///
 /// A clone copies only the maps, and shares their values.
 #[derive(Clone, Debug, Default)]
-pub(super) struct GroupRecords {
+pub(super) struct PersistedGroupState {
     epoch: Option<GroupEpoch>,
-    target_epoch: Option<TargetEpoch>,
+    target_epoch: Option<TargetAssignmentEpoch>,
     /// Whether the log has a legacy partition metadata record that needs a tombstone.
-    pub(super) has_partition_metadata: bool,
+    pub(super) has_legacy_partition_metadata_record: bool,
     /// The number of members that subscribe to each topic by name. It avoids scanning all members, which is slow with
     /// many members and topics.
-    subscribers: Arc<BTreeMap<Arc<str>, usize>>,
+    subscriber_count_by_topic: Arc<BTreeMap<Arc<str>, usize>>,
     pub(super) members: BTreeMap<Arc<str>, ConsumerGroupMember>,
     /// The target assignment of each member, by member id.
-    pub(super) targets: BTreeMap<Arc<str>, Arc<BTreeSet<TopicIdPartition>>>,
+    pub(super) target_assignment_by_member: BTreeMap<Arc<str>, Arc<BTreeSet<TopicIdPartition>>>,
     pub(super) patterns: BTreeMap<Arc<str>, Arc<ResolvedPattern>>,
 }
 
@@ -33,7 +34,7 @@ pub(super) struct GroupRecords {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ConsumerGroupMember {
     /// The member's metadata and subscription.
-    pub(super) description: Arc<ConsumerMember>,
+    pub(super) metadata: Arc<ConsumerMember>,
     /// The member's current assignment.
     pub(super) assignment: Arc<MemberAssignment>,
 }
@@ -41,7 +42,7 @@ pub(super) struct ConsumerGroupMember {
 impl ConsumerGroupMember {
     /// Returns whether `other` subscribes to the same topics and pattern.
     pub(super) fn has_same_subscription(&self, other: &ConsumerGroupMember) -> bool {
-        let (own, other) = (&self.description, &other.description);
+        let (own, other) = (&self.metadata, &other.metadata);
         own.topics == other.topics && own.pattern == other.pattern
     }
 }
@@ -59,20 +60,22 @@ pub(crate) enum ConsumerGroupState {
     Stable,
 }
 
-impl GroupRecords {
+impl PersistedGroupState {
     /// Applies a record. Follows Kafka's `GroupMetadataManager.replay`.
     pub(super) fn apply(&mut self, record: ConsumerGroupRecord) {
         match record {
             ConsumerGroupRecord::Epoch(epoch) => self.epoch = epoch,
-            ConsumerGroupRecord::TargetEpoch(epoch) => self.target_epoch = epoch,
-            ConsumerGroupRecord::PartitionMetadata { has_value } => self.has_partition_metadata = has_value,
+            ConsumerGroupRecord::TargetAssignmentEpoch(epoch) => self.target_epoch = epoch,
+            ConsumerGroupRecord::PartitionMetadata { has_value } => {
+                self.has_legacy_partition_metadata_record = has_value
+            }
             ConsumerGroupRecord::Member { member_id, member: Some(description) } => {
-                self.count_subscribers(&self.member(&member_id).description, &description.topics);
-                self.members.entry(member_id.into()).or_default().description = Arc::new(description);
+                self.update_subscriber_counts(&self.member(&member_id).metadata, &description.topics);
+                self.members.entry(member_id.into()).or_default().metadata = Arc::new(description);
             }
             ConsumerGroupRecord::Member { member_id, member: None } => {
                 if let Some(member) = self.members.remove(&*member_id) {
-                    self.count_subscribers(&member.description, &BTreeSet::new());
+                    self.update_subscriber_counts(&member.metadata, &BTreeSet::new());
                 }
             }
             ConsumerGroupRecord::Assignment { member_id, assignment: Some(assignment) } => {
@@ -83,8 +86,10 @@ impl GroupRecords {
                     member.assignment = Arc::default();
                 }
             }
-            ConsumerGroupRecord::Target { member_id, partitions } => set(&mut self.targets, member_id, partitions),
-            ConsumerGroupRecord::Pattern { pattern, topics } => set(&mut self.patterns, pattern, topics),
+            ConsumerGroupRecord::Target { member_id, partitions } => {
+                insert_or_remove(&mut self.target_assignment_by_member, member_id, partitions)
+            }
+            ConsumerGroupRecord::Pattern { pattern, topics } => insert_or_remove(&mut self.patterns, pattern, topics),
         }
     }
 
@@ -92,9 +97,9 @@ impl GroupRecords {
     pub(super) fn has_no_records(&self) -> bool {
         self.epoch.is_none()
             && self.target_epoch.is_none()
-            && !self.has_partition_metadata
+            && !self.has_legacy_partition_metadata_record
             && self.members.is_empty()
-            && self.targets.is_empty()
+            && self.target_assignment_by_member.is_empty()
             && self.patterns.is_empty()
     }
 
@@ -108,8 +113,8 @@ impl GroupRecords {
     }
 
     /// Returns the group epoch for which the target assignment was computed, with the time of that computation.
-    pub(super) fn target_epoch(&self) -> TargetEpoch {
-        self.target_epoch.unwrap_or(TargetEpoch { epoch: FIRST_EPOCH, timestamp: None })
+    pub(super) fn target_epoch(&self) -> TargetAssignmentEpoch {
+        self.target_epoch.unwrap_or(TargetAssignmentEpoch { epoch: FIRST_EPOCH, timestamp: None })
     }
 
     /// Derives the group's state from its epochs and members. Follows Kafka's `ConsumerGroup.maybeUpdateGroupState`.
@@ -133,54 +138,54 @@ impl GroupRecords {
 
     /// Returns the member with this `group.instance.id`, and its member id.
     pub(super) fn static_member(&self, instance_id: &str) -> Option<(&Arc<str>, &ConsumerGroupMember)> {
-        self.members.iter().find(|(_, member)| member.description.instance_id.as_deref() == Some(instance_id))
+        self.members.iter().find(|(_, member)| member.metadata.instance_id.as_deref() == Some(instance_id))
     }
 
     /// Returns how long the member may take to revoke partitions.
     pub(super) fn rebalance_timeout(&self, member_id: &str) -> Duration {
-        let timeout_ms = self.member(member_id).description.rebalance_timeout_ms;
+        let timeout_ms = self.member(member_id).metadata.rebalance_timeout_ms;
         Duration::from_millis(timeout_ms.and_then(|timeout_ms| u64::try_from(timeout_ms).ok()).unwrap_or(0))
     }
 
     /// Returns the topics that the member subscribes to, by name or by pattern.
     pub(super) fn topics_of<'s>(&'s self, member: &'s ConsumerGroupMember) -> BTreeSet<&'s str> {
-        let pattern = member.description.pattern.as_deref().and_then(|pattern| self.patterns.get(pattern));
+        let pattern = member.metadata.pattern.as_deref().and_then(|pattern| self.patterns.get(pattern));
         let matching = pattern.into_iter().flat_map(|resolved| &resolved.topics);
-        member.description.topics.iter().chain(matching).map(String::as_str).collect()
+        member.metadata.topics.iter().chain(matching).map(String::as_str).collect()
     }
 
     /// Returns the topics that any member subscribes to.
     pub(super) fn topics(&self) -> BTreeSet<&str> {
-        let patterns = self.members.values().filter_map(|member| member.description.pattern.as_deref());
+        let patterns = self.members.values().filter_map(|member| member.metadata.pattern.as_deref());
         let patterns: BTreeSet<_> = patterns.collect();
         let matching = patterns.into_iter().filter_map(|pattern| self.patterns.get(pattern));
         let matching = matching.flat_map(|resolved| &resolved.topics).map(String::as_str);
-        self.subscribers.keys().map(|topic| &**topic).chain(matching).collect()
+        self.subscriber_count_by_topic.keys().map(|topic| &**topic).chain(matching).collect()
     }
 
     /// Updates the per-topic subscriber counts when a member's subscribed names change from those of `former` to
     /// `topics`.
-    fn count_subscribers(&mut self, former: &ConsumerMember, topics: &BTreeSet<String>) {
+    fn update_subscriber_counts(&mut self, former: &ConsumerMember, topics: &BTreeSet<String>) {
         if former.topics == *topics {
             return;
         }
-        let subscribers = Arc::make_mut(&mut self.subscribers);
+        let subscriber_count_by_topic = Arc::make_mut(&mut self.subscriber_count_by_topic);
         for topic in topics {
-            match subscribers.get_mut(&**topic) {
+            match subscriber_count_by_topic.get_mut(&**topic) {
                 Some(count) => *count += 1,
-                None => _ = subscribers.insert(topic.as_str().into(), 1),
+                None => _ = subscriber_count_by_topic.insert(topic.as_str().into(), 1),
             }
         }
         for topic in &former.topics {
-            match subscribers.get_mut(&**topic) {
+            match subscriber_count_by_topic.get_mut(&**topic) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = subscribers.remove(&**topic),
+                _ => _ = subscriber_count_by_topic.remove(&**topic),
             }
         }
     }
 
     /// Returns whether a member other than `member_id` owns the partition or is still revoking it.
-    pub(super) fn is_owned_by_other(&self, partition: &TopicIdPartition, member_id: &str) -> bool {
+    pub(super) fn is_owned_by_other_member(&self, partition: &TopicIdPartition, member_id: &str) -> bool {
         let others = self.members.iter().filter(|(other, _)| ***other != *member_id);
         let mut held = others.map(|(_, member)| &member.assignment);
         held.any(|held| held.assigned.contains_key(partition) || held.revoking.contains_key(partition))
@@ -190,16 +195,19 @@ impl GroupRecords {
     /// `group.consumer.assignors`.
     ///
     /// Follows Kafka's `ConsumerGroup.computePreferredServerAssignor`, in which hash map order decides ties.
-    pub(super) fn assignor<'c>(&self, config: &'c ModernConfig) -> Option<&'c Arc<dyn PartitionAssignor>> {
+    pub(super) fn preferred_assignor<'c>(
+        &self,
+        config: &'c ConsumerProtocolConfig,
+    ) -> Option<&'c Arc<dyn PartitionAssignor>> {
         let votes = |assignor: &&Arc<dyn PartitionAssignor>| {
-            let requested = self.members.values().map(|member| member.description.assignor.as_deref());
+            let requested = self.members.values().map(|member| member.metadata.assignor.as_deref());
             requested.filter(|name| *name == Some(assignor.name())).count()
         };
         config.assignors.iter().rev().max_by_key(votes) // the last maximum after `rev` is the first in the list
     }
 }
 
-fn set<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, key: String, value: Option<T>) {
+fn insert_or_remove<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, key: String, value: Option<T>) {
     match value {
         Some(value) => _ = map.insert(key.into(), Arc::new(value)),
         None => _ = map.remove(&*key),
@@ -215,7 +223,7 @@ mod tests {
 
     #[test]
     fn group_topics_are_the_union_of_member_subscriptions() {
-        let mut group = GroupRecords::default();
+        let mut group = PersistedGroupState::default();
         for (member_id, topics) in
             [("a", Some("st")), ("b", Some("t")), ("a", Some("ut")), ("a", Some("")), ("c", None), ("b", None)]
         {
@@ -225,6 +233,6 @@ mod tests {
             let of_members: BTreeSet<_> = group.members.values().flat_map(|member| group.topics_of(member)).collect();
             assert_eq!(group.topics(), of_members, "after {member_id}");
         }
-        assert!(group.subscribers.is_empty());
+        assert!(group.subscriber_count_by_topic.is_empty());
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn metadata_hash<'n>(names: impl IntoIterator<Item = &'n str>, topics
 /// Hashes one topic like Kafka's `Utils.computeTopicHash`, for partitions without racks.
 fn topic_hash(name: &str, topic: TopicImage) -> u64 {
     let (id_high, id_low) = topic.id.as_u64_pair();
-    let mut bytes = vec![FORMAT];
+    let mut bytes = vec![TOPIC_HASH_FORMAT_VERSION];
     bytes.extend(id_high.to_le_bytes());
     bytes.extend(id_low.to_le_bytes());
     bytes.extend(name.encode_utf16().flat_map(u16::to_le_bytes));
@@ -29,7 +29,7 @@ fn topic_hash(name: &str, topic: TopicImage) -> u64 {
 }
 
 /// The first byte of the hashed data. Kafka changes it when the layout changes.
-const FORMAT: u8 = 0;
+const TOPIC_HASH_FORMAT_VERSION: u8 = 0;
 
 #[cfg(test)]
 mod tests {

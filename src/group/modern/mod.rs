@@ -1,6 +1,6 @@
 //! The `consumer` group protocol (KIP-848), in which the coordinator assigns the partitions.
 //!
-//! [`ModernGroup`] is a pure state machine, with no clock, log, thread or randomness. It returns the records for each
+//! [`ConsumerProtocolGroup`] is a pure state machine, with no clock, log, thread or randomness. It returns the records for each
 //! event, and changes only when they are applied. The members' timers are the only state that is not in the records.
 //!
 //! There are three epochs. Each change of members, subscriptions or topics bumps the *group epoch*. An assignor then
@@ -46,11 +46,11 @@ mod tests;
 mod timers;
 mod topics_image;
 
-pub(crate) use config::ModernConfig;
+pub(crate) use config::ConsumerProtocolConfig;
 #[cfg(feature = "server")]
 pub(crate) use description::ConsumerGroupDescription;
 pub(crate) use description::ConsumerMemberDescription;
-pub(crate) use group::ModernGroup;
+pub(crate) use group::ConsumerProtocolGroup;
 pub(crate) use group_records::ConsumerGroupState;
 #[cfg(test)]
 pub(crate) use tests::TestTopics;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use super::group_records::GroupRecords;
+use super::group_records::PersistedGroupState;
 use super::topics_image::TopicsImage;
 use crate::group::event::GroupError;
 use crate::group::record::{MemberAssignment, MemberState, TopicIdPartition};
@@ -20,9 +20,9 @@ pub(super) struct Reconciliation<'r> {
     /// The member's target partitions, restricted to the topics that it subscribes to.
     pub(super) target: BTreeSet<TopicIdPartition>,
     /// The partitions in `target` that other members still own.
-    pub(super) unreleased: BTreeSet<TopicIdPartition>,
+    pub(super) still_owned_by_others: BTreeSet<TopicIdPartition>,
     /// The ids of the topics that the member subscribes to. Left empty if the computation does not need them.
-    pub(super) topics: BTreeSet<Uuid>,
+    pub(super) subscribed_topic_ids: BTreeSet<Uuid>,
     /// Whether the current request changed the member's subscription.
     pub(super) has_subscription_changed: bool,
     /// The partitions that the member reports as owned, if the request has them.
@@ -33,31 +33,32 @@ impl Reconciliation<'_> {
     /// Collects the inputs for a member, with `owned` unset. The cost grows with the member's target and not with the
     /// group's topics, which matters because each join runs this for all members.
     pub(super) fn new(
-        group: &GroupRecords,
+        group: &PersistedGroupState,
         member_id: &str,
         has_subscription_changed: bool,
-        topics: &dyn TopicsImage,
+        subscribed_topic_ids: &dyn TopicsImage,
     ) -> Self {
         let member = group.member(member_id);
         let target_epoch = group.target_epoch().epoch;
-        let target = group.targets.get(member_id).into_iter().flat_map(|target| &**target).copied();
+        let target = group.target_assignment_by_member.get(member_id).into_iter().flat_map(|target| &**target).copied();
         // A target assignment of the current group epoch already matches the current subscriptions.
         let (subscribed, target): (_, BTreeSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {
             (BTreeSet::new(), target.collect())
         } else {
             let names = group.topics_of(&member);
-            let subscribed: BTreeSet<_> = names.into_iter().filter_map(|name| Some(topics.find(name)?.id)).collect();
+            let subscribed: BTreeSet<_> =
+                names.into_iter().filter_map(|name| Some(subscribed_topic_ids.find(name)?.id)).collect();
             let target = target.filter(|partition| subscribed.contains(&partition.topic_id)).collect();
             (subscribed, target)
         };
         let is_owned_by_other = |partition: &&_| {
-            !member.assignment.assigned.contains_key(*partition) && group.is_owned_by_other(partition, member_id)
+            !member.assignment.assigned.contains_key(*partition) && group.is_owned_by_other_member(partition, member_id)
         };
         Reconciliation {
             target_epoch,
-            unreleased: target.iter().filter(is_owned_by_other).copied().collect(),
+            still_owned_by_others: target.iter().filter(is_owned_by_other).copied().collect(),
             target,
-            topics: subscribed,
+            subscribed_topic_ids: subscribed,
             has_subscription_changed,
             owned: None,
         }
@@ -66,7 +67,7 @@ impl Reconciliation<'_> {
     /// Returns the member's next assignment, which equals `current` if it cannot advance.
     ///
     /// Follows Kafka's `CurrentAssignmentBuilder`.
-    pub(super) fn next(&self, current: &MemberAssignment) -> Result<MemberAssignment, GroupError> {
+    pub(super) fn next_assignment(&self, current: &MemberAssignment) -> Result<MemberAssignment, GroupError> {
         let is_at_target = current.epoch == Some(self.target_epoch);
         let stays_in_epoch = match current.state {
             MemberState::Stable => is_at_target,
@@ -76,15 +77,15 @@ impl Reconciliation<'_> {
             MemberState::Unknown => return Err(GroupError::FencedMemberEpoch),
         };
         Ok(match stays_in_epoch {
-            false => self.approach_target(current),
-            true if self.has_subscription_changed => self.drop_unsubscribed(current),
+            false => self.step_toward_target_assignment(current),
+            true if self.has_subscription_changed => self.revoke_unsubscribed_partitions(current),
             true => current.clone(),
         })
     }
 
     /// Revokes the partitions that are not in the target. Once the member owns none of those, moves it to the target
     /// epoch and assigns the target partitions that no other member owns.
-    fn approach_target(&self, current: &MemberAssignment) -> MemberAssignment {
+    fn step_toward_target_assignment(&self, current: &MemberAssignment) -> MemberAssignment {
         let (mut assigned, revoking): (BTreeMap<_, _>, BTreeMap<_, _>) =
             current.assigned.iter().partition(|(partition, _)| self.target.contains(partition));
         if self.owns_any(&revoking) {
@@ -98,7 +99,7 @@ impl Reconciliation<'_> {
         }
         let mut state = MemberState::Stable;
         for partition in &self.target {
-            if self.unreleased.contains(partition) {
+            if self.still_owned_by_others.contains(partition) {
                 state = MemberState::UnreleasedPartitions;
             } else {
                 assigned.entry(*partition).or_insert(self.target_epoch);
@@ -110,9 +111,9 @@ impl Reconciliation<'_> {
 
     /// Revokes the partitions of topics that the member no longer subscribes to, without waiting for a new target
     /// assignment.
-    fn drop_unsubscribed(&self, current: &MemberAssignment) -> MemberAssignment {
+    fn revoke_unsubscribed_partitions(&self, current: &MemberAssignment) -> MemberAssignment {
         let (assigned, dropped): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            current.assigned.iter().partition(|(partition, _)| self.topics.contains(&partition.topic_id));
+            current.assigned.iter().partition(|(partition, _)| self.subscribed_topic_ids.contains(&partition.topic_id));
         if dropped.is_empty() {
             return current.clone();
         }
@@ -163,8 +164,8 @@ mod tests {
         Reconciliation {
             target_epoch: 11,
             target: set(target),
-            unreleased: BTreeSet::new(),
-            topics: BTreeSet::from([TOPIC]),
+            still_owned_by_others: BTreeSet::new(),
+            subscribed_topic_ids: BTreeSet::from([TOPIC]),
             has_subscription_changed: false,
             owned: None,
         }
@@ -172,17 +173,17 @@ mod tests {
 
     #[test]
     fn unowned_partitions_are_assigned_immediately() {
-        let next = towards(&[1, 2, 3]).next(&member()).unwrap();
+        let next = towards(&[1, 2, 3]).next_assignment(&member()).unwrap();
         let assigned = map(&[(1, 9), (2, 9), (3, 11)]);
         let expected = MemberAssignment { epoch: Some(11), previous_epoch: Some(10), assigned, ..member() };
         assert_eq!(next, expected);
         let reached = Reconciliation { target: set(&[]), ..towards(&[]) };
-        assert_eq!(reached.next(&expected).unwrap(), expected, "a reconciled member must stay unchanged");
+        assert_eq!(reached.next_assignment(&expected).unwrap(), expected, "a reconciled member must stay unchanged");
     }
 
     #[test]
     fn revocation_precedes_new_assignment() {
-        let revoking = towards(&[2, 3]).next(&member()).unwrap();
+        let revoking = towards(&[2, 3]).next_assignment(&member()).unwrap();
         let expected = MemberAssignment {
             epoch: Some(10),
             previous_epoch: Some(10),
@@ -193,57 +194,58 @@ mod tests {
         assert_eq!(revoking, expected);
         // Nothing changes while the member does not report its partitions, or still reports the revoked one.
         let (still, gone) = (set(&[1, 2]), set(&[2]));
-        assert_eq!(towards(&[2, 3]).next(&revoking).unwrap(), revoking);
+        assert_eq!(towards(&[2, 3]).next_assignment(&revoking).unwrap(), revoking);
         let owning = |owned| Reconciliation { owned: Some(owned), ..towards(&[2, 3]) };
-        assert_eq!(owning(&still).next(&revoking).unwrap(), revoking);
-        let next = owning(&gone).next(&revoking).unwrap();
+        assert_eq!(owning(&still).next_assignment(&revoking).unwrap(), revoking);
+        let next = owning(&gone).next_assignment(&revoking).unwrap();
         assert_eq!((next.epoch, next.state), (Some(11), MemberState::Stable));
         assert_eq!((next.assigned, next.revoking), (map(&[(2, 9), (3, 11)]), map(&[])));
         // A member that has already dropped the partition skips the revocation step.
-        assert_eq!(owning(&gone).next(&member()).unwrap().state, MemberState::Stable);
+        assert_eq!(owning(&gone).next_assignment(&member()).unwrap().state, MemberState::Stable);
     }
 
     #[test]
     fn partition_is_assigned_only_after_its_owner_releases_it() {
-        let waiting = Reconciliation { unreleased: set(&[3]), ..towards(&[1, 2, 3, 4]) };
-        let next = waiting.next(&member()).unwrap();
+        let waiting = Reconciliation { still_owned_by_others: set(&[3]), ..towards(&[1, 2, 3, 4]) };
+        let next = waiting.next_assignment(&member()).unwrap();
         assert_eq!((next.epoch, next.state), (Some(11), MemberState::UnreleasedPartitions));
         assert_eq!(next.assigned, map(&[(1, 9), (2, 9), (4, 11)]));
-        assert_eq!(waiting.next(&next).unwrap().assigned, next.assigned);
-        let last = towards(&[1, 2, 3, 4]).next(&next).unwrap();
+        assert_eq!(waiting.next_assignment(&next).unwrap().assigned, next.assigned);
+        let last = towards(&[1, 2, 3, 4]).next_assignment(&next).unwrap();
         assert_eq!((last.epoch, last.state), (Some(11), MemberState::Stable));
         assert_eq!(last.assigned, map(&[(1, 9), (2, 9), (3, 11), (4, 11)]));
     }
 
     #[test]
     fn partition_being_revoked_returns_to_the_member_if_a_newer_target_assignment_includes_it() {
-        let revoking = towards(&[2]).next(&member()).unwrap();
+        let revoking = towards(&[2]).next_assignment(&member()).unwrap();
         let gone = set(&[2]);
         let newer = Reconciliation { target_epoch: 12, owned: Some(&gone), ..towards(&[1, 2]) };
-        assert_eq!(newer.next(&revoking).unwrap().assigned, map(&[(1, 12), (2, 9)]));
+        assert_eq!(newer.next_assignment(&revoking).unwrap().assigned, map(&[(1, 12), (2, 9)]));
     }
 
     #[test]
     fn unsubscribed_topics_are_revoked_without_waiting_for_a_new_target_assignment() {
-        let at_target = Reconciliation { target_epoch: 10, topics: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
-        assert_eq!(at_target.next(&member()).unwrap(), member());
+        let at_target =
+            Reconciliation { target_epoch: 10, subscribed_topic_ids: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
+        assert_eq!(at_target.next_assignment(&member()).unwrap(), member());
         let changed = Reconciliation { has_subscription_changed: true, ..at_target };
-        let next = changed.next(&member()).unwrap();
+        let next = changed.next_assignment(&member()).unwrap();
         assert_eq!((next.epoch, next.state), (Some(10), MemberState::UnrevokedPartitions));
         assert_eq!((&next.assigned, &next.revoking), (&map(&[]), &member().assigned));
-        assert_eq!(changed.next(&next).unwrap(), next);
+        assert_eq!(changed.next_assignment(&next).unwrap(), next);
         let nothing = BTreeSet::new();
         let gone = Reconciliation { owned: Some(&nothing), ..changed };
-        let next = gone.next(&member()).unwrap();
+        let next = gone.next_assignment(&member()).unwrap();
         assert_eq!((next.state, next.assigned, next.revoking), (MemberState::Stable, map(&[]), map(&[])));
     }
 
     #[test]
     fn unknown_member_state_fences_the_member_until_it_rejoins() {
         let unknown = MemberAssignment { state: MemberState::Unknown, ..member() };
-        assert!(matches!(towards(&[1]).next(&unknown), Err(GroupError::FencedMemberEpoch)));
+        assert!(matches!(towards(&[1]).next_assignment(&unknown), Err(GroupError::FencedMemberEpoch)));
         let nothing = BTreeSet::new();
-        let next = Reconciliation { owned: Some(&nothing), ..towards(&[1]) }.next(&unknown).unwrap();
+        let next = Reconciliation { owned: Some(&nothing), ..towards(&[1]) }.next_assignment(&unknown).unwrap();
         assert_eq!((next.epoch, next.state, next.assigned), (Some(11), MemberState::Stable, map(&[(1, 9)])));
     }
 }

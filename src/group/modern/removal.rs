@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::draft::GroupDraft;
-use super::group_records::GroupRecords;
+use super::draft::PendingGroupUpdate;
+use super::group_records::PersistedGroupState;
 use crate::group::event::GroupError;
-use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetEpoch};
+use crate::group::record::{ConsumerGroupRecord, MemberAssignment, TargetAssignmentEpoch};
 use crate::sync::Arc;
 
-impl GroupRecords {
+impl PersistedGroupState {
     /// Resolves the member id of a member that is to be removed. A static member can be identified by its instance id
     /// alone.
     ///
@@ -27,21 +27,21 @@ impl GroupRecords {
 
     /// Returns tombstones for all records of the group. Follows Kafka's `ConsumerGroup.createGroupTombstoneRecords`.
     pub(super) fn tombstones(&self) -> Vec<ConsumerGroupRecord> {
-        let member_ids: BTreeSet<_> = self.members.keys().chain(self.targets.keys()).collect();
+        let member_ids: BTreeSet<_> = self.members.keys().chain(self.target_assignment_by_member.keys()).collect();
         let pattern_tombstone =
             |pattern: &Arc<str>| ConsumerGroupRecord::Pattern { pattern: pattern.to_string(), topics: None };
         let mut records: Vec<_> = member_ids.into_iter().flat_map(|member_id| member_tombstones(member_id)).collect();
         records.extend(self.patterns.keys().map(pattern_tombstone));
-        if self.has_partition_metadata {
+        if self.has_legacy_partition_metadata_record {
             records.push(ConsumerGroupRecord::PartitionMetadata { has_value: false });
         }
         // The group epoch is deleted last, because the group exists for as long as that record does.
-        records.extend([ConsumerGroupRecord::TargetEpoch(None), ConsumerGroupRecord::Epoch(None)]);
+        records.extend([ConsumerGroupRecord::TargetAssignmentEpoch(None), ConsumerGroupRecord::Epoch(None)]);
         records
     }
 }
 
-impl GroupDraft<'_> {
+impl PendingGroupUpdate<'_> {
     /// Removes members and bumps the group epoch. Follows Kafka's `GroupMetadataManager.consumerGroupFenceMembers`.
     pub(super) fn remove(&mut self, member_ids: &[String]) {
         if member_ids.is_empty() {
@@ -51,8 +51,8 @@ impl GroupDraft<'_> {
         self.maybe_bump_epoch(true);
         if self.group().members.is_empty() {
             // Clear the target's timestamp, so that the next member need not wait for the assignment interval.
-            let epoch = TargetEpoch { epoch: self.group().epoch(), timestamp: None };
-            self.add_record(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
+            let epoch = TargetAssignmentEpoch { epoch: self.group().epoch(), timestamp: None };
+            self.add_record(ConsumerGroupRecord::TargetAssignmentEpoch(Some(epoch)));
         }
     }
 

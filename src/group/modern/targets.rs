@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::draft::GroupDraft;
-use super::group_records::{ConsumerGroupMember, GroupRecords};
+use super::draft::PendingGroupUpdate;
+use super::group_records::{ConsumerGroupMember, PersistedGroupState};
 use super::topics_image::{TopicImage, TopicsImage};
 use crate::client::{MemberSubscription, PartitionAssignor};
-use crate::group::record::{ConsumerGroupRecord, TargetEpoch, TopicIdPartition};
+use crate::group::record::{ConsumerGroupRecord, TargetAssignmentEpoch, TopicIdPartition};
 use crate::sync::Arc;
 use crate::types::{Timestamp, TopicPartition};
 
-impl GroupRecords {
+impl PersistedGroupState {
     /// Returns the time until a new target assignment may be computed, or `None` if none is needed.
     ///
     /// Follows KIP-1263 and Kafka's `GroupMetadataManager.canComputeNextTargetAssignment`. If the wall clock was set
@@ -28,23 +28,23 @@ impl GroupRecords {
     }
 }
 
-impl GroupDraft<'_> {
+impl PendingGroupUpdate<'_> {
     /// Computes a new target assignment if the current one belongs to an older group epoch and the assignment interval
     /// has passed.
     ///
     /// Follows Kafka's `TargetAssignmentBuilder`.
-    pub(super) fn maybe_update_targets(&mut self) {
+    pub(super) fn maybe_update_target_assignment(&mut self) {
         let (config, now) = (self.context.config, self.context.now.timestamp);
-        if self.group().time_until_next_assignment(config.assignment_interval, now) != Some(Duration::ZERO) {
+        if self.group().time_until_next_assignment(config.min_assignment_interval, now) != Some(Duration::ZERO) {
             return;
         }
-        let Some(assignor) = self.group().assignor(config) else { return };
+        let Some(assignor) = self.group().preferred_assignor(config) else { return };
         for (member_id, partitions) in self.assign(&**assignor) {
             self.add_record(ConsumerGroupRecord::Target { member_id, partitions: Some(partitions) });
         }
         let timestamp = Some(now).filter(|now| 0 < *now);
-        let epoch = TargetEpoch { epoch: self.group().epoch(), timestamp };
-        self.add_record(ConsumerGroupRecord::TargetEpoch(Some(epoch)));
+        let epoch = TargetAssignmentEpoch { epoch: self.group().epoch(), timestamp };
+        self.add_record(ConsumerGroupRecord::TargetAssignmentEpoch(Some(epoch)));
     }
 
     /// Runs the assignor. Returns the members whose target changes, each with its new target.
@@ -57,16 +57,23 @@ impl GroupDraft<'_> {
             if last.replace(member).is_none_or(|last| !last.has_same_subscription(member)) {
                 names = group.topics_of(member).into_iter().map(Arc::from).collect();
             }
-            let target = group.targets.get(member_id).map(|target| &**target);
+            let target = group.target_assignment_by_member.get(member_id).map(|target| &**target);
             topics.subscription(member_id, member, names.clone(), target)
         });
         let members: Vec<_> = members.collect();
         let mut assigned = assignor.assign(&topics.partition_counts(), &members).into_iter();
         let targets = members.into_iter().map(|member| {
             let partitions = assigned.next().unwrap_or_default();
-            (member.member_id, partitions.iter().filter_map(|partition| topics.with_id(partition)).collect())
+            (
+                member.member_id,
+                partitions.iter().filter_map(|partition| topics.to_topic_id_partition(partition)).collect(),
+            )
         });
-        targets.filter(|(member_id, new)| group.targets.get(&**member_id).is_none_or(|old| **old != *new)).collect()
+        targets
+            .filter(|(member_id, new)| {
+                group.target_assignment_by_member.get(&**member_id).is_none_or(|old| **old != *new)
+            })
+            .collect()
     }
 }
 
@@ -78,7 +85,7 @@ struct SubscribedTopics {
 }
 
 impl SubscribedTopics {
-    fn new(group: &GroupRecords, topics: &dyn TopicsImage) -> Self {
+    fn new(group: &PersistedGroupState, topics: &dyn TopicsImage) -> Self {
         let find = |name: &str| Some((Arc::from(name), topics.find(name)?));
         let by_name: BTreeMap<_, _> = group.topics().into_iter().filter_map(find).collect();
         let names = by_name.iter().map(|(name, topic)| (topic.id, Arc::clone(name))).collect();
@@ -100,20 +107,24 @@ impl SubscribedTopics {
     ) -> MemberSubscription {
         MemberSubscription {
             member_id: member_id.to_owned(),
-            instance_id: member.description.instance_id.clone(),
+            instance_id: member.metadata.instance_id.clone(),
             topics,
-            owned_partitions: target.into_iter().flatten().filter_map(|partition| self.with_name(partition)).collect(),
+            owned_partitions: target
+                .into_iter()
+                .flatten()
+                .filter_map(|partition| self.to_named_partition(partition))
+                .collect(),
             generation: None,
-            rack: member.description.rack_id.clone(),
+            rack: member.metadata.rack_id.clone(),
             user_data: None,
         }
     }
 
-    fn with_name(&self, partition: &TopicIdPartition) -> Option<TopicPartition> {
+    fn to_named_partition(&self, partition: &TopicIdPartition) -> Option<TopicPartition> {
         Some(TopicPartition::new(Arc::clone(self.names.get(&partition.topic_id)?), partition.partition))
     }
 
-    fn with_id(&self, partition: &TopicPartition) -> Option<TopicIdPartition> {
+    fn to_topic_id_partition(&self, partition: &TopicPartition) -> Option<TopicIdPartition> {
         let topic_id = self.by_name.get(partition.topic())?.id;
         Some(TopicIdPartition { topic_id, partition: partition.partition() })
     }

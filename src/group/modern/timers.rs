@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use super::group_records::GroupRecords;
+use super::group_records::PersistedGroupState;
 use crate::group::record::{ConsumerGroupRecord, MemberState};
 
 /// For each member, the time of its last heartbeat and the start of its pending revocation. These times are not stored,
@@ -17,24 +17,24 @@ pub(super) struct SessionTimers {
 struct MemberTimer {
     last_heartbeat: Instant,
     /// Whether the member is known to be dead, so that its session expires immediately.
-    is_gone: bool,
+    is_known_dead: bool,
     /// The time at which the member was asked to revoke partitions that it still owns.
     revoking_since: Option<Instant>,
 }
 
 impl SessionTimers {
     /// Restarts a member's session timer.
-    pub(super) fn touch(&mut self, member_id: &str, now: Instant) {
+    pub(super) fn restart_session_timer(&mut self, member_id: &str, now: Instant) {
         if let Some(timer) = self.members.get_mut(member_id) {
             timer.last_heartbeat = now;
         }
     }
 
-    /// Restarts all timers. The sessions of members for which `is_gone` returns true expire immediately.
-    pub(super) fn restart(&mut self, now: Instant, is_gone: impl Fn(&str) -> bool) {
+    /// Restarts all timers. The sessions of members for which `is_member_dead` returns true expire immediately.
+    pub(super) fn restart(&mut self, now: Instant, is_member_dead: impl Fn(&str) -> bool) {
         for (member_id, timer) in &mut self.members {
             let revoking_since = timer.revoking_since.map(|_| now);
-            *timer = MemberTimer { last_heartbeat: now, is_gone: is_gone(member_id), revoking_since };
+            *timer = MemberTimer { last_heartbeat: now, is_known_dead: is_member_dead(member_id), revoking_since };
         }
     }
 
@@ -52,18 +52,18 @@ impl SessionTimers {
     }
 
     fn timer(&mut self, member_id: &str, now: Instant) -> &mut MemberTimer {
-        let timer = MemberTimer { last_heartbeat: now, is_gone: false, revoking_since: None };
+        let timer = MemberTimer { last_heartbeat: now, is_known_dead: false, revoking_since: None };
         self.members.entry(member_id.to_owned()).or_insert(timer)
     }
 
     /// Returns each member's deadline: the earlier of its session timeout and its rebalance timeout.
     pub(super) fn deadlines<'t>(
         &'t self,
-        group: &'t GroupRecords,
+        group: &'t PersistedGroupState,
         session_timeout: Duration,
     ) -> impl Iterator<Item = (&'t str, Instant)> {
         self.members.iter().map(move |(member_id, timer)| {
-            let session_end = timer.last_heartbeat + if timer.is_gone { Duration::ZERO } else { session_timeout };
+            let session_end = timer.last_heartbeat + if timer.is_known_dead { Duration::ZERO } else { session_timeout };
             let revocation_end = timer.revoking_since.map(|since| since + group.rebalance_timeout(member_id));
             (&**member_id, revocation_end.map_or(session_end, |end| end.min(session_end)))
         })

@@ -32,18 +32,18 @@ pub(crate) struct TopicImage {
 pub(crate) struct BrokerTopics<'t> {
     topics: &'t Topics,
     /// The change counter of the broker's topic list, read before any topic is looked up.
-    version: u64,
+    metadata_version: u64,
 }
 
 impl<'t> BrokerTopics<'t> {
     pub(crate) fn new(topics: &'t Topics) -> Self {
-        BrokerTopics { topics, version: topics.version() }
+        BrokerTopics { topics, metadata_version: topics.topic_map_version() }
     }
 }
 
 impl TopicsImage for BrokerTopics<'_> {
     fn version(&self) -> u64 {
-        self.version
+        self.metadata_version
     }
 
     fn find(&self, name: &str) -> Option<TopicImage> {

@@ -29,7 +29,7 @@ impl CommittedOffset {
             leader_epoch: if 3 <= version { reader.optional_i32()? } else { None },
             metadata: reader.string()?.to_owned(),
             commit_timestamp: reader.i64()?,
-            expire_timestamp: if version == EXPIRING_VERSION { reader.optional_i64()? } else { None },
+            expire_timestamp: if version == VERSION_WITH_EXPIRE_TIMESTAMP { reader.optional_i64()? } else { None },
             topic_id: None,
         };
         reader.end_of_struct(|tag, bytes| {
@@ -43,12 +43,12 @@ impl CommittedOffset {
 
     pub(super) fn encode(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
         match self.expire_timestamp {
-            Some(expire_timestamp) => self.encode_expiring(expire_timestamp, value),
-            None => self.encode_current(value),
+            Some(expire_timestamp) => self.encode_with_expire_timestamp(expire_timestamp, value),
+            None => self.encode_newest_version(value),
         }
     }
 
-    fn encode_current(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
+    fn encode_newest_version(&self, value: &mut Vec<u8>) -> Result<(), TooLong> {
         let mut writer = Writer::new(value, Encoding::Flexible);
         writer.i16(VERSION);
         writer.i64(self.offset);
@@ -62,9 +62,9 @@ impl CommittedOffset {
         }
     }
 
-    fn encode_expiring(&self, expire_timestamp: Timestamp, value: &mut Vec<u8>) -> Result<(), TooLong> {
+    fn encode_with_expire_timestamp(&self, expire_timestamp: Timestamp, value: &mut Vec<u8>) -> Result<(), TooLong> {
         let mut writer = Writer::new(value, Encoding::Classic);
-        writer.i16(EXPIRING_VERSION);
+        writer.i16(VERSION_WITH_EXPIRE_TIMESTAMP);
         writer.i64(self.offset);
         writer.string(&self.metadata)?;
         writer.i64(self.commit_timestamp);
@@ -77,7 +77,7 @@ impl CommittedOffset {
 const VERSION: i16 = 4;
 
 /// The only version of a committed offset with an expire timestamp.
-const EXPIRING_VERSION: i16 = 1;
+const VERSION_WITH_EXPIRE_TIMESTAMP: i16 = 1;
 
 /// The tag of the topic id in version 4 of a committed offset.
 const TOPIC_ID_TAG: u32 = 0;

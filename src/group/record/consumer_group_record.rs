@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::consumer_member::{ConsumerMember, decode_topics, encode_topics, topics_len_max};
+use super::consumer_member::{ConsumerMember, decode_topics, encode_topics, max_encoded_topics_len};
 use super::error::{RecordDecodeError, RecordEncodeError};
-use super::member_assignment::{MemberAssignment, TopicIdPartition, decode_target, encode_target};
+use super::member_assignment::{
+    MemberAssignment, TopicIdPartition, decode_target_assignment, encode_target_assignment,
+};
 use super::value::{ValueVersions, decode_value};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::Timestamp;
@@ -20,7 +22,7 @@ pub(crate) enum ConsumerGroupRecord {
     /// A member's metadata and subscription.
     Member { member_id: String, member: Option<ConsumerMember> },
     /// The epoch and time of the target assignment.
-    TargetEpoch(Option<TargetEpoch>),
+    TargetAssignmentEpoch(Option<TargetAssignmentEpoch>),
     /// A member's target assignment.
     Target { member_id: String, partitions: Option<BTreeSet<TopicIdPartition>> },
     /// A member's current assignment.
@@ -39,7 +41,7 @@ pub(crate) struct GroupEpoch {
 
 /// The group epoch for which the target assignment was computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TargetEpoch {
+pub(crate) struct TargetAssignmentEpoch {
     pub(crate) epoch: i32,
     /// The time of the computation. `None` means that the next one need not wait for the assignment interval.
     pub(crate) timestamp: Option<Timestamp>,
@@ -50,15 +52,15 @@ pub(crate) struct TargetEpoch {
 pub(crate) struct ResolvedPattern {
     pub(crate) topics: BTreeSet<String>,
     /// The change counter of the broker's topic list when the pattern was matched.
-    pub(crate) version: i64,
+    pub(crate) topic_metadata_version: i64,
     /// The time of the match.
     pub(crate) timestamp: Timestamp,
 }
 
 impl ConsumerGroupRecord {
     /// Returns whether `record_type` belongs to a KIP-848 group.
-    pub(super) fn has_type(record_type: i16) -> bool {
-        matches!(record_type, EPOCH..=ASSIGNMENT | PATTERN)
+    pub(super) fn is_consumer_group_record_type(record_type: i16) -> bool {
+        matches!(record_type, GROUP_EPOCH_RECORD_TYPE..=CURRENT_ASSIGNMENT_RECORD_TYPE | RESOLVED_PATTERN_RECORD_TYPE)
     }
 
     /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
@@ -69,23 +71,28 @@ impl ConsumerGroupRecord {
     ) -> Result<(String, Self), RecordDecodeError> {
         let (group, name) = decode_key(record_type, key).map_err(RecordDecodeError::Key)?;
         let record = match record_type {
-            EPOCH => ConsumerGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, GroupEpoch::decode)?),
-            PARTITION_METADATA => {
+            GROUP_EPOCH_RECORD_TYPE => {
+                ConsumerGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, GroupEpoch::decode)?)
+            }
+            PARTITION_METADATA_RECORD_TYPE => {
                 let has_value = value.is_some();
                 ConsumerGroupRecord::PartitionMetadata { has_value }
             }
-            MEMBER => {
+            MEMBER_METADATA_RECORD_TYPE => {
                 let member = decode_value(record_type, VERSIONS, value, ConsumerMember::decode)?;
                 ConsumerGroupRecord::Member { member_id: name, member }
             }
-            TARGET_EPOCH => {
-                ConsumerGroupRecord::TargetEpoch(decode_value(record_type, VERSIONS, value, TargetEpoch::decode)?)
-            }
-            TARGET => {
-                let partitions = decode_value(record_type, VERSIONS, value, decode_target)?;
+            TARGET_EPOCH_RECORD_TYPE => ConsumerGroupRecord::TargetAssignmentEpoch(decode_value(
+                record_type,
+                VERSIONS,
+                value,
+                TargetAssignmentEpoch::decode,
+            )?),
+            TARGET_ASSIGNMENT_RECORD_TYPE => {
+                let partitions = decode_value(record_type, VERSIONS, value, decode_target_assignment)?;
                 ConsumerGroupRecord::Target { member_id: name, partitions }
             }
-            ASSIGNMENT => {
+            CURRENT_ASSIGNMENT_RECORD_TYPE => {
                 let assignment = decode_value(record_type, VERSIONS, value, MemberAssignment::decode)?;
                 ConsumerGroupRecord::Assignment { member_id: name, assignment }
             }
@@ -100,13 +107,13 @@ impl ConsumerGroupRecord {
     /// Encodes the key: the record type, the group id, and the member id or pattern if the type has one.
     pub(super) fn encode_key(&self, group: &str, writer: &mut Writer<'_>) -> Result<(), TooLong> {
         let (record_type, name) = match self {
-            ConsumerGroupRecord::Epoch(_) => (EPOCH, None),
-            ConsumerGroupRecord::PartitionMetadata { .. } => (PARTITION_METADATA, None),
-            ConsumerGroupRecord::Member { member_id, .. } => (MEMBER, Some(member_id)),
-            ConsumerGroupRecord::TargetEpoch(_) => (TARGET_EPOCH, None),
-            ConsumerGroupRecord::Target { member_id, .. } => (TARGET, Some(member_id)),
-            ConsumerGroupRecord::Assignment { member_id, .. } => (ASSIGNMENT, Some(member_id)),
-            ConsumerGroupRecord::Pattern { pattern, .. } => (PATTERN, Some(pattern)),
+            ConsumerGroupRecord::Epoch(_) => (GROUP_EPOCH_RECORD_TYPE, None),
+            ConsumerGroupRecord::PartitionMetadata { .. } => (PARTITION_METADATA_RECORD_TYPE, None),
+            ConsumerGroupRecord::Member { member_id, .. } => (MEMBER_METADATA_RECORD_TYPE, Some(member_id)),
+            ConsumerGroupRecord::TargetAssignmentEpoch(_) => (TARGET_EPOCH_RECORD_TYPE, None),
+            ConsumerGroupRecord::Target { member_id, .. } => (TARGET_ASSIGNMENT_RECORD_TYPE, Some(member_id)),
+            ConsumerGroupRecord::Assignment { member_id, .. } => (CURRENT_ASSIGNMENT_RECORD_TYPE, Some(member_id)),
+            ConsumerGroupRecord::Pattern { pattern, .. } => (RESOLVED_PATTERN_RECORD_TYPE, Some(pattern)),
         };
         writer.i16(record_type);
         writer.string(group)?;
@@ -119,11 +126,15 @@ impl ConsumerGroupRecord {
             ConsumerGroupRecord::Epoch(epoch) => encode_value(epoch.as_ref(), GroupEpoch::encode, value),
             ConsumerGroupRecord::PartitionMetadata { has_value: false } => Ok(false),
             ConsumerGroupRecord::PartitionMetadata { has_value: true } => {
-                return Err(RecordEncodeError::Skipped { record_type: PARTITION_METADATA });
+                return Err(RecordEncodeError::Skipped { record_type: PARTITION_METADATA_RECORD_TYPE });
             }
             ConsumerGroupRecord::Member { member, .. } => encode_value(member.as_ref(), ConsumerMember::encode, value),
-            ConsumerGroupRecord::TargetEpoch(epoch) => encode_value(epoch.as_ref(), TargetEpoch::encode, value),
-            ConsumerGroupRecord::Target { partitions, .. } => encode_value(partitions.as_ref(), encode_target, value),
+            ConsumerGroupRecord::TargetAssignmentEpoch(epoch) => {
+                encode_value(epoch.as_ref(), TargetAssignmentEpoch::encode, value)
+            }
+            ConsumerGroupRecord::Target { partitions, .. } => {
+                encode_value(partitions.as_ref(), encode_target_assignment, value)
+            }
             ConsumerGroupRecord::Assignment { assignment, .. } => {
                 encode_value(assignment.as_ref(), MemberAssignment::encode, value)
             }
@@ -135,24 +146,24 @@ impl ConsumerGroupRecord {
     }
 
     /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
-    pub(super) fn len_max(&self) -> usize {
+    pub(super) fn max_encoded_len(&self) -> usize {
         match self {
             ConsumerGroupRecord::Epoch(_)
             | ConsumerGroupRecord::PartitionMetadata { .. }
-            | ConsumerGroupRecord::TargetEpoch(_) => 0,
+            | ConsumerGroupRecord::TargetAssignmentEpoch(_) => 0,
             ConsumerGroupRecord::Member { member_id, member } => {
-                member_id.len() + member.as_ref().map_or(0, ConsumerMember::len_max)
+                member_id.len() + member.as_ref().map_or(0, ConsumerMember::max_encoded_len)
             }
             ConsumerGroupRecord::Target { member_id, partitions } => {
-                member_id.len() + partitions.as_ref().map_or(0, BTreeSet::len) * PARTITION_LEN_MAX
+                member_id.len() + partitions.as_ref().map_or(0, BTreeSet::len) * MAX_ENCODED_PARTITION_BYTES
             }
             ConsumerGroupRecord::Assignment { member_id, assignment } => {
                 let partitions =
                     assignment.as_ref().map_or(0, |assignment| assignment.assigned.len() + assignment.revoking.len());
-                member_id.len() + partitions * PARTITION_LEN_MAX
+                member_id.len() + partitions * MAX_ENCODED_PARTITION_BYTES
             }
             ConsumerGroupRecord::Pattern { pattern, topics } => {
-                pattern.len() + topics.as_ref().map_or(0, |resolved| topics_len_max(&resolved.topics))
+                pattern.len() + topics.as_ref().map_or(0, |resolved| max_encoded_topics_len(&resolved.topics))
             }
         }
     }
@@ -162,10 +173,10 @@ impl ConsumerGroupRecord {
 fn decode_key(record_type: i16, mut key: Reader<'_>) -> Result<(String, String), Malformed> {
     let group = key.string()?.to_owned();
     let name = match record_type {
-        EPOCH | PARTITION_METADATA | TARGET_EPOCH => String::new(),
+        GROUP_EPOCH_RECORD_TYPE | PARTITION_METADATA_RECORD_TYPE | TARGET_EPOCH_RECORD_TYPE => String::new(),
         _ => key.string()?.to_owned(),
     };
-    key.end()?;
+    key.expect_end()?;
     Ok((group, name))
 }
 
@@ -185,7 +196,7 @@ fn encode_value<T>(
 impl GroupEpoch {
     fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, Malformed> {
         let epoch = reader.i32()?;
-        Ok(GroupEpoch { epoch, metadata_hash: tagged_i64(reader)? })
+        Ok(GroupEpoch { epoch, metadata_hash: read_tagged_i64(reader)? })
     }
 
     fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
@@ -194,10 +205,13 @@ impl GroupEpoch {
     }
 }
 
-impl TargetEpoch {
+impl TargetAssignmentEpoch {
     fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, Malformed> {
         let epoch = reader.i32()?;
-        Ok(TargetEpoch { epoch, timestamp: Some(tagged_i64(reader)?).filter(|timestamp| *timestamp != 0) })
+        Ok(TargetAssignmentEpoch {
+            epoch,
+            timestamp: Some(read_tagged_i64(reader)?).filter(|timestamp| *timestamp != 0),
+        })
     }
 
     fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
@@ -208,57 +222,60 @@ impl TargetEpoch {
 
 impl ResolvedPattern {
     fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, Malformed> {
-        let resolved =
-            ResolvedPattern { topics: decode_topics(reader)?, version: reader.i64()?, timestamp: reader.i64()? };
+        let resolved = ResolvedPattern {
+            topics: decode_topics(reader)?,
+            topic_metadata_version: reader.i64()?,
+            timestamp: reader.i64()?,
+        };
         reader.end_of_struct(|_, _| Ok(()))?;
         Ok(resolved)
     }
 
     fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
         encode_topics(&self.topics, writer)?;
-        writer.i64(self.version);
+        writer.i64(self.topic_metadata_version);
         writer.i64(self.timestamp);
         writer.end_of_struct(&[])
     }
 }
 
 /// Reads the tagged fields at the end of a struct, and returns the i64 with tag 0. That field defaults to 0.
-fn tagged_i64(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
+fn read_tagged_i64(reader: &mut Reader<'_>) -> Result<i64, Malformed> {
     let mut value = 0;
     reader.end_of_struct(|tag, bytes| {
-        if tag == I64_TAG {
-            let mut field = Reader::tagged(bytes);
+        if tag == HASH_OR_TIMESTAMP_FIELD_TAG {
+            let mut field = Reader::for_tagged_field(bytes);
             value = field.i64()?;
-            field.end()?;
+            field.expect_end()?;
         }
         Ok(())
     })?;
     Ok(value)
 }
 
-/// The inverse of [`tagged_i64`].
+/// The inverse of [`read_tagged_i64`].
 fn write_tagged_i64(value: i64, writer: &mut Writer<'_>) -> Result<(), TooLong> {
     match value {
         0 => writer.end_of_struct(&[]),
-        _ => writer.end_of_struct(&[(I64_TAG, &value.to_be_bytes())]),
+        _ => writer.end_of_struct(&[(HASH_OR_TIMESTAMP_FIELD_TAG, &value.to_be_bytes())]),
     }
 }
 
 // Record types (Kafka's CoordinatorRecordType).
-const EPOCH: i16 = 3;
-const PARTITION_METADATA: i16 = 4;
-const MEMBER: i16 = 5;
-const TARGET_EPOCH: i16 = 6;
-const TARGET: i16 = 7;
-const ASSIGNMENT: i16 = 8;
-const PATTERN: i16 = 16;
+const GROUP_EPOCH_RECORD_TYPE: i16 = 3;
+const PARTITION_METADATA_RECORD_TYPE: i16 = 4;
+const MEMBER_METADATA_RECORD_TYPE: i16 = 5;
+const TARGET_EPOCH_RECORD_TYPE: i16 = 6;
+const TARGET_ASSIGNMENT_RECORD_TYPE: i16 = 7;
+const CURRENT_ASSIGNMENT_RECORD_TYPE: i16 = 8;
+const RESOLVED_PATTERN_RECORD_TYPE: i16 = 16;
 
 /// All these record types have only version 0.
 const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 /// An upper bound on the encoded size of one assigned partition and its assignment epoch, in bytes. The worst case is a
 /// topic with only one assigned partition.
-const PARTITION_LEN_MAX: usize = 40;
+const MAX_ENCODED_PARTITION_BYTES: usize = 40;
 
 /// The tag of the metadata hash (KIP-1101), and of the target assignment's timestamp (KIP-1263).
-const I64_TAG: u32 = 0;
+const HASH_OR_TIMESTAMP_FIELD_TAG: u32 = 0;

@@ -52,7 +52,7 @@ impl ConsumerMember {
             classic: Some(ClassicMember::default()),
         };
         reader.end_of_struct(|tag, bytes| {
-            if tag == CLASSIC_TAG {
+            if tag == CLASSIC_MEMBER_FIELD_TAG {
                 member.classic = ClassicMember::decode(bytes)?;
             }
             Ok(())
@@ -71,30 +71,32 @@ impl ConsumerMember {
         writer.nullable_string(self.assignor.as_deref())?;
         let mut classic = Vec::new();
         match &self.classic {
-            None => Writer::new(&mut classic, Encoding::Flexible).i8(ABSENT),
+            None => Writer::new(&mut classic, Encoding::Flexible).i8(NULL_STRUCT_MARKER),
             Some(member) if *member == ClassicMember::default() => return writer.end_of_struct(&[]),
             Some(member) => member.encode(&mut classic)?,
         }
-        writer.end_of_struct(&[(CLASSIC_TAG, &classic)])
+        writer.end_of_struct(&[(CLASSIC_MEMBER_FIELD_TAG, &classic)])
     }
 
     /// Returns an upper bound on the encoded size of the member's variable-length fields.
-    pub(super) fn len_max(&self) -> usize {
+    pub(super) fn max_encoded_len(&self) -> usize {
         let optional = [&self.instance_id, &self.rack_id, &self.pattern, &self.assignor];
         let strings = optional.into_iter().flatten().chain([&self.client_id, &self.client_host]);
         let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
         strings.map(String::len).sum::<usize>()
-            + topics_len_max(&self.topics)
-            + protocols.map(|(name, metadata)| FRAMING_LEN_MAX + name.len() + metadata.len()).sum::<usize>()
+            + max_encoded_topics_len(&self.topics)
+            + protocols
+                .map(|(name, metadata)| MAX_LENGTH_PREFIX_AND_TAG_BYTES + name.len() + metadata.len())
+                .sum::<usize>()
     }
 }
 
 impl ClassicMember {
     fn decode(bytes: &[u8]) -> Result<Option<Self>, Malformed> {
-        let mut reader = Reader::tagged(bytes);
+        let mut reader = Reader::for_tagged_field(bytes);
         match reader.i8()? {
-            ABSENT => return reader.end().map(|()| None),
-            PRESENT => {}
+            NULL_STRUCT_MARKER => return reader.expect_end().map(|()| None),
+            NON_NULL_STRUCT_MARKER => {}
             other => return Err(Malformed::BadLength { len: other.into() }),
         }
         let mut member = ClassicMember { session_timeout_ms: reader.i32()?, protocols: Vec::new() };
@@ -103,13 +105,13 @@ impl ClassicMember {
             reader.end_of_struct(|_, _| Ok(()))?;
         }
         reader.end_of_struct(|_, _| Ok(()))?;
-        reader.end()?;
+        reader.expect_end()?;
         Ok(Some(member))
     }
 
     fn encode(&self, field: &mut Vec<u8>) -> Result<(), TooLong> {
         let mut writer = Writer::new(field, Encoding::Flexible);
-        writer.i8(PRESENT);
+        writer.i8(NON_NULL_STRUCT_MARKER);
         writer.i32(self.session_timeout_ms);
         writer.array_count(self.protocols.len())?;
         for (name, metadata) in &self.protocols {
@@ -137,16 +139,16 @@ pub(super) fn encode_topics(topics: &BTreeSet<String>, writer: &mut Writer<'_>) 
 }
 
 /// Returns an upper bound on the size that [`encode_topics`] writes.
-pub(super) fn topics_len_max(topics: &BTreeSet<String>) -> usize {
-    topics.iter().map(|topic| FRAMING_LEN_MAX + topic.len()).sum()
+pub(super) fn max_encoded_topics_len(topics: &BTreeSet<String>) -> usize {
+    topics.iter().map(|topic| MAX_LENGTH_PREFIX_AND_TAG_BYTES + topic.len()).sum()
 }
 
 /// An upper bound on the bytes for the length prefixes and tags of a small struct.
-const FRAMING_LEN_MAX: usize = 10;
+const MAX_LENGTH_PREFIX_AND_TAG_BYTES: usize = 10;
 
 /// The tag of the classic member metadata.
-const CLASSIC_TAG: u32 = 0;
+const CLASSIC_MEMBER_FIELD_TAG: u32 = 0;
 
 // The first byte of a nullable struct.
-const ABSENT: i8 = 0;
-const PRESENT: i8 = 1;
+const NULL_STRUCT_MARKER: i8 = 0;
+const NON_NULL_STRUCT_MARKER: i8 = 1;

@@ -45,21 +45,21 @@ impl CoordinatorRecord {
         let mut reader = Reader::new(key);
         let record_type = reader.i16().map_err(RecordDecodeError::Key)?;
         match record_type {
-            OLD_OFFSET_COMMIT | OFFSET_COMMIT => {
-                let (group, topic, partition) = offset_commit_key(reader).map_err(RecordDecodeError::Key)?;
+            LEGACY_OFFSET_COMMIT_RECORD_TYPE | OFFSET_COMMIT_RECORD_TYPE => {
+                let (group, topic, partition) = decode_offset_commit_key(reader).map_err(RecordDecodeError::Key)?;
                 let committed = decode_value(record_type, VERSIONS, value, CommittedOffset::decode)?;
                 Ok(CoordinatorRecord::OffsetCommit { group, topic, partition, committed })
             }
-            GROUP_METADATA => {
-                let group = group_metadata_key(reader).map_err(RecordDecodeError::Key)?;
+            GROUP_METADATA_RECORD_TYPE => {
+                let group = decode_group_metadata_key(reader).map_err(RecordDecodeError::Key)?;
                 let metadata = decode_value(record_type, VERSIONS, value, GroupMetadata::decode)?;
                 Ok(CoordinatorRecord::GroupMetadata { group, metadata })
             }
-            _ if ConsumerGroupRecord::has_type(record_type) => {
+            _ if ConsumerGroupRecord::is_consumer_group_record_type(record_type) => {
                 let (group, record) = ConsumerGroupRecord::decode(record_type, reader, value)?;
                 Ok(CoordinatorRecord::ConsumerGroup { group, record })
             }
-            _ if ShareGroupRecord::has_type(record_type) => {
+            _ if ShareGroupRecord::is_share_group_record_type(record_type) => {
                 let (group, record) = ShareGroupRecord::decode(record_type, reader, value)?;
                 Ok(CoordinatorRecord::ShareGroup { group, record })
             }
@@ -84,7 +84,7 @@ impl CoordinatorRecord {
     }
 
     /// Returns the group and partition of an offset commit or its tombstone, or `None` for other record types.
-    pub(crate) fn committed_partition(&self) -> Option<(&str, TopicPartition)> {
+    pub(crate) fn group_and_partition_of_commit(&self) -> Option<(&str, TopicPartition)> {
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
                 Some((group, TopicPartition::new(topic.as_str(), *partition)))
@@ -94,20 +94,27 @@ impl CoordinatorRecord {
     }
 
     /// Returns an upper bound on the bytes that the record takes in a batch.
-    pub(crate) fn len_max(&self) -> usize {
+    pub(crate) fn max_encoded_len(&self) -> usize {
         /// An upper bound on the fixed-size fields, length prefixes and topic id in the key, the value and the
         /// enclosing record.
-        const FIXED: usize = 100;
+        const MAX_FIXED_FIELD_BYTES: usize = 100;
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, committed, .. } => {
-                FIXED + group.len() + topic.len() + committed.as_ref().map_or(0, |committed| committed.metadata.len())
+                MAX_FIXED_FIELD_BYTES
+                    + group.len()
+                    + topic.len()
+                    + committed.as_ref().map_or(0, |committed| committed.metadata.len())
             }
             CoordinatorRecord::GroupMetadata { group, metadata } => {
-                FIXED + group.len() + metadata.as_ref().map_or(0, GroupMetadata::len_max)
+                MAX_FIXED_FIELD_BYTES + group.len() + metadata.as_ref().map_or(0, GroupMetadata::max_encoded_len)
             }
-            CoordinatorRecord::ConsumerGroup { group, record } => FIXED + group.len() + record.len_max(),
-            CoordinatorRecord::ShareGroup { group, record } => FIXED + group.len() + record.len_max(),
-            CoordinatorRecord::Skipped { .. } => FIXED,
+            CoordinatorRecord::ConsumerGroup { group, record } => {
+                MAX_FIXED_FIELD_BYTES + group.len() + record.max_encoded_len()
+            }
+            CoordinatorRecord::ShareGroup { group, record } => {
+                MAX_FIXED_FIELD_BYTES + group.len() + record.max_encoded_len()
+            }
+            CoordinatorRecord::Skipped { .. } => MAX_FIXED_FIELD_BYTES,
         }
     }
 
@@ -115,13 +122,13 @@ impl CoordinatorRecord {
         let mut writer = Writer::new(key, Encoding::Classic);
         match self {
             CoordinatorRecord::OffsetCommit { group, topic, partition, .. } => {
-                writer.i16(OFFSET_COMMIT);
+                writer.i16(OFFSET_COMMIT_RECORD_TYPE);
                 writer.string(group)?;
                 writer.string(topic)?;
                 writer.i32(*partition);
             }
             CoordinatorRecord::GroupMetadata { group, .. } => {
-                writer.i16(GROUP_METADATA);
+                writer.i16(GROUP_METADATA_RECORD_TYPE);
                 writer.string(group)?;
             }
             CoordinatorRecord::ConsumerGroup { group, record } => record.encode_key(group, &mut writer)?,
@@ -145,22 +152,22 @@ impl CoordinatorRecord {
     }
 }
 
-fn offset_commit_key(mut reader: Reader<'_>) -> Result<(String, String, i32), Malformed> {
+fn decode_offset_commit_key(mut reader: Reader<'_>) -> Result<(String, String, i32), Malformed> {
     let key = (reader.string()?.to_owned(), reader.string()?.to_owned(), reader.i32()?);
-    reader.end()?;
+    reader.expect_end()?;
     Ok(key)
 }
 
-fn group_metadata_key(mut reader: Reader<'_>) -> Result<String, Malformed> {
+fn decode_group_metadata_key(mut reader: Reader<'_>) -> Result<String, Malformed> {
     let group = reader.string()?.to_owned();
-    reader.end()?;
+    reader.expect_end()?;
     Ok(group)
 }
 
 // Record types (Kafka's CoordinatorRecordType).
-const OLD_OFFSET_COMMIT: i16 = 0;
-const OFFSET_COMMIT: i16 = 1;
-const GROUP_METADATA: i16 = 2;
+const LEGACY_OFFSET_COMMIT_RECORD_TYPE: i16 = 0;
+const OFFSET_COMMIT_RECORD_TYPE: i16 = 1;
+const GROUP_METADATA_RECORD_TYPE: i16 = 2;
 
 /// The versions of offset commit values and of group metadata values.
 const VERSIONS: ValueVersions = ValueVersions { newest: 4, flexible_since: 4 };

@@ -43,9 +43,10 @@ pub(crate) struct MemberMetadata {
 
 impl GroupMetadata {
     /// Returns an upper bound on the encoded size of the group's strings and members.
-    pub(super) fn len_max(&self) -> usize {
+    pub(super) fn max_encoded_len(&self) -> usize {
         let strings = [&self.protocol, &self.leader].into_iter().flatten().chain([&self.protocol_type]);
-        strings.map(String::len).sum::<usize>() + self.members.iter().map(MemberMetadata::len_max).sum::<usize>()
+        strings.map(String::len).sum::<usize>()
+            + self.members.iter().map(MemberMetadata::max_encoded_len).sum::<usize>()
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, Malformed> {
@@ -78,11 +79,14 @@ impl GroupMetadata {
 }
 
 impl MemberMetadata {
-    fn len_max(&self) -> usize {
+    fn max_encoded_len(&self) -> usize {
         /// An upper bound on the length prefixes and fixed-size fields of one member.
-        const FIXED: usize = 40;
+        const MAX_FIXED_FIELD_BYTES: usize = 40;
         let strings = [&self.member_id, &self.client_id, &self.client_host].into_iter().chain(&self.instance_id);
-        FIXED + strings.map(String::len).sum::<usize>() + self.subscription.len() + self.assignment.len()
+        MAX_FIXED_FIELD_BYTES
+            + strings.map(String::len).sum::<usize>()
+            + self.subscription.len()
+            + self.assignment.len()
     }
 
     fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, Malformed> {

@@ -107,14 +107,20 @@ impl MemberAssignment {
 }
 
 /// Decodes a member's target assignment.
-pub(super) fn decode_target(reader: &mut Reader<'_>, _version: i16) -> Result<BTreeSet<TopicIdPartition>, Malformed> {
+pub(super) fn decode_target_assignment(
+    reader: &mut Reader<'_>,
+    _version: i16,
+) -> Result<BTreeSet<TopicIdPartition>, Malformed> {
     let partitions = decode_partitions(reader, 0)?.into_keys().collect();
     reader.end_of_struct(|_, _| Ok(()))?;
     Ok(partitions)
 }
 
-/// The inverse of [`decode_target`].
-pub(super) fn encode_target(partitions: &BTreeSet<TopicIdPartition>, writer: &mut Writer<'_>) -> Result<(), TooLong> {
+/// The inverse of [`decode_target_assignment`].
+pub(super) fn encode_target_assignment(
+    partitions: &BTreeSet<TopicIdPartition>,
+    writer: &mut Writer<'_>,
+) -> Result<(), TooLong> {
     let partitions: Vec<_> = partitions.iter().map(|partition| (*partition, None)).collect();
     encode_partitions(&partitions, writer)?;
     writer.end_of_struct(&[])
@@ -129,13 +135,13 @@ fn decode_partitions(
     let mut partitions = BTreeMap::new();
     for _ in 0..reader.array_count()? {
         let topic_id = reader.uuid()?;
-        let numbers = decode_numbers(reader)?;
+        let numbers = decode_i32_array(reader)?;
         let mut epochs = Vec::new();
         reader.end_of_struct(|tag, bytes| {
-            if tag == EPOCHS_TAG && bytes != NULL_ARRAY {
-                let mut reader = Reader::tagged(bytes);
-                epochs = decode_numbers(&mut reader)?;
-                reader.end()?;
+            if tag == ASSIGNMENT_EPOCHS_FIELD_TAG && bytes != NULL_ARRAY {
+                let mut reader = Reader::for_tagged_field(bytes);
+                epochs = decode_i32_array(&mut reader)?;
+                reader.expect_end()?;
             }
             Ok(())
         })?;
@@ -148,7 +154,7 @@ fn decode_partitions(
     Ok(partitions)
 }
 
-fn decode_numbers(reader: &mut Reader<'_>) -> Result<Vec<i32>, Malformed> {
+fn decode_i32_array(reader: &mut Reader<'_>) -> Result<Vec<i32>, Malformed> {
     let mut numbers = Vec::new();
     for _ in 0..reader.array_count()? {
         numbers.push(reader.i32()?);
@@ -164,20 +170,20 @@ fn encode_partitions(partitions: &[(TopicIdPartition, Option<i32>)], writer: &mu
         let Some((first, _)) = topic.first() else { continue };
         writer.uuid(first.topic_id);
         let numbers: Vec<_> = topic.iter().map(|(partition, _)| partition.partition).collect();
-        encode_numbers(&numbers, writer)?;
+        encode_i32_array(&numbers, writer)?;
         let epochs: Vec<_> = topic.iter().filter_map(|(_, epoch)| *epoch).collect();
         if epochs.is_empty() {
             writer.end_of_struct(&[])?;
         } else {
             let mut field = Vec::new();
-            encode_numbers(&epochs, &mut Writer::new(&mut field, Encoding::Flexible))?;
-            writer.end_of_struct(&[(EPOCHS_TAG, &field)])?;
+            encode_i32_array(&epochs, &mut Writer::new(&mut field, Encoding::Flexible))?;
+            writer.end_of_struct(&[(ASSIGNMENT_EPOCHS_FIELD_TAG, &field)])?;
         }
     }
     Ok(())
 }
 
-fn encode_numbers(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLong> {
+fn encode_i32_array(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLong> {
     writer.array_count(numbers.len())?;
     numbers.iter().for_each(|number| writer.i32(*number));
     Ok(())
@@ -187,7 +193,7 @@ fn encode_numbers(numbers: &[i32], writer: &mut Writer<'_>) -> Result<(), TooLon
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The tag of the epochs in which partitions were assigned (KIP-1251).
-const EPOCHS_TAG: u32 = 0;
+const ASSIGNMENT_EPOCHS_FIELD_TAG: u32 = 0;
 
 /// The flexible encoding of a null array.
 const NULL_ARRAY: &[u8] = &[0];

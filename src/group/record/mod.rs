@@ -78,9 +78,9 @@ mod tests;
 mod value;
 
 pub(crate) use committed_offset::CommittedOffset;
-pub(crate) use consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetEpoch};
+pub(crate) use consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetAssignmentEpoch};
 pub(crate) use consumer_member::ConsumerMember;
 pub(crate) use coordinator_record::CoordinatorRecord;
 pub(crate) use group_metadata::{GroupMetadata, MemberMetadata};
 pub(crate) use member_assignment::{MemberAssignment, MemberState, TopicIdPartition};
-pub(crate) use share_group_record::{ShareGroupRecord, SharedTopic, SharedTopics};
+pub(crate) use share_group_record::{ShareGroupRecord, ShareStatePartitionMetadata, TopicWithShareState};

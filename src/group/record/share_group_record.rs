@@ -14,7 +14,7 @@ pub(crate) enum ShareGroupRecord {
     /// The group epoch.
     Epoch(Option<GroupEpoch>),
     /// The partitions that have share state.
-    Topics(Option<SharedTopics>),
+    Topics(Option<ShareStatePartitionMetadata>),
     /// A membership record that Kafka's coordinator wrote. The value is not decoded, and only tombstones are written.
     /// Kafka cannot load a partition in which a group was deleted without these tombstones.
     Members { record_type: i16, member_id: Option<String>, has_value: bool },
@@ -22,17 +22,17 @@ pub(crate) enum ShareGroupRecord {
 
 /// The topics for which a share group has state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SharedTopics {
+pub(crate) struct ShareStatePartitionMetadata {
     /// The topics whose share state is being initialized.
-    pub(crate) initializing: Vec<SharedTopic>,
-    pub(crate) initialized: Vec<SharedTopic>,
+    pub(crate) initializing: Vec<TopicWithShareState>,
+    pub(crate) initialized: Vec<TopicWithShareState>,
     /// The topics whose share state is being deleted.
     pub(crate) deleting: Vec<(Uuid, String)>,
 }
 
 /// A topic, with those of its partitions for which a share group has state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SharedTopic {
+pub(crate) struct TopicWithShareState {
     pub(crate) topic_id: Uuid,
     pub(crate) name: String,
     pub(crate) partitions: Vec<i32>,
@@ -40,8 +40,8 @@ pub(crate) struct SharedTopic {
 
 impl ShareGroupRecord {
     /// Returns whether `record_type` belongs to a share group.
-    pub(super) fn has_type(record_type: i16) -> bool {
-        (MEMBER..=TOPICS).contains(&record_type)
+    pub(super) fn is_share_group_record_type(record_type: i16) -> bool {
+        (MEMBER_METADATA_RECORD_TYPE..=STATE_PARTITION_METADATA_RECORD_TYPE).contains(&record_type)
     }
 
     /// Decodes a record from its value and from the key after the record type. Returns the group id and the record.
@@ -51,12 +51,20 @@ impl ShareGroupRecord {
         value: Option<&[u8]>,
     ) -> Result<(String, Self), RecordDecodeError> {
         let group = key.string().map_err(RecordDecodeError::Key)?.to_owned();
-        let has_member = [MEMBER, TARGET, ASSIGNMENT].contains(&record_type);
+        let has_member = [MEMBER_METADATA_RECORD_TYPE, TARGET_ASSIGNMENT_RECORD_TYPE, CURRENT_ASSIGNMENT_RECORD_TYPE]
+            .contains(&record_type);
         let member_id = if has_member { Some(key.string().map_err(RecordDecodeError::Key)?.to_owned()) } else { None };
-        key.end().map_err(RecordDecodeError::Key)?;
+        key.expect_end().map_err(RecordDecodeError::Key)?;
         let record = match record_type {
-            EPOCH => ShareGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, decode_epoch)?),
-            TOPICS => ShareGroupRecord::Topics(decode_value(record_type, VERSIONS, value, SharedTopics::decode)?),
+            GROUP_EPOCH_RECORD_TYPE => {
+                ShareGroupRecord::Epoch(decode_value(record_type, VERSIONS, value, decode_epoch)?)
+            }
+            STATE_PARTITION_METADATA_RECORD_TYPE => ShareGroupRecord::Topics(decode_value(
+                record_type,
+                VERSIONS,
+                value,
+                ShareStatePartitionMetadata::decode,
+            )?),
             _ => ShareGroupRecord::Members { record_type, member_id, has_value: value.is_some() },
         };
         Ok((group, record))
@@ -64,8 +72,8 @@ impl ShareGroupRecord {
 
     pub(super) fn encode_key(&self, group: &str, writer: &mut Writer<'_>) -> Result<(), TooLong> {
         let (record_type, member_id) = match self {
-            ShareGroupRecord::Epoch(_) => (EPOCH, None),
-            ShareGroupRecord::Topics(_) => (TOPICS, None),
+            ShareGroupRecord::Epoch(_) => (GROUP_EPOCH_RECORD_TYPE, None),
+            ShareGroupRecord::Topics(_) => (STATE_PARTITION_METADATA_RECORD_TYPE, None),
             ShareGroupRecord::Members { record_type, member_id, .. } => (*record_type, member_id.as_deref()),
         };
         writer.i16(record_type);
@@ -98,7 +106,7 @@ impl ShareGroupRecord {
     }
 
     /// Returns an upper bound on the encoded size of key and value, excluding the group id and fixed-size fields.
-    pub(super) fn len_max(&self) -> usize {
+    pub(super) fn max_encoded_len(&self) -> usize {
         let topics = match self {
             ShareGroupRecord::Topics(Some(topics)) => topics,
             ShareGroupRecord::Members { member_id, .. } => return member_id.as_ref().map_or(0, String::len),
@@ -110,7 +118,7 @@ impl ShareGroupRecord {
     }
 }
 
-impl SharedTopics {
+impl ShareStatePartitionMetadata {
     fn decode(reader: &mut Reader<'_>, _version: i16) -> Result<Self, Malformed> {
         let (initializing, initialized) = (decode_topics(reader)?, decode_topics(reader)?);
         let mut deleting = Vec::new();
@@ -119,7 +127,7 @@ impl SharedTopics {
             reader.end_of_struct(|_, _| Ok(()))?;
         }
         reader.end_of_struct(|_, _| Ok(()))?;
-        Ok(SharedTopics { initializing, initialized, deleting })
+        Ok(ShareStatePartitionMetadata { initializing, initialized, deleting })
     }
 
     fn encode(&self, writer: &mut Writer<'_>) -> Result<(), TooLong> {
@@ -143,7 +151,7 @@ impl SharedTopics {
     }
 }
 
-fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<SharedTopic>, Malformed> {
+fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<TopicWithShareState>, Malformed> {
     let mut topics = Vec::new();
     for _ in 0..reader.array_count()? {
         let (topic_id, name) = (reader.uuid()?, reader.string()?.to_owned());
@@ -152,7 +160,7 @@ fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<SharedTopic>, Malformed>
             partitions.push(reader.i32()?);
         }
         reader.end_of_struct(|_, _| Ok(()))?;
-        topics.push(SharedTopic { topic_id, name, partitions });
+        topics.push(TopicWithShareState { topic_id, name, partitions });
     }
     Ok(topics)
 }
@@ -164,11 +172,11 @@ fn decode_epoch(reader: &mut Reader<'_>, _version: i16) -> Result<GroupEpoch, Ma
 }
 
 // Record types (Kafka's CoordinatorRecordType).
-const MEMBER: i16 = 10;
-pub(super) const EPOCH: i16 = 11;
-const TARGET: i16 = 13;
-const ASSIGNMENT: i16 = 14;
-pub(super) const TOPICS: i16 = 15;
+const MEMBER_METADATA_RECORD_TYPE: i16 = 10;
+pub(super) const GROUP_EPOCH_RECORD_TYPE: i16 = 11;
+const TARGET_ASSIGNMENT_RECORD_TYPE: i16 = 13;
+const CURRENT_ASSIGNMENT_RECORD_TYPE: i16 = 14;
+pub(super) const STATE_PARTITION_METADATA_RECORD_TYPE: i16 = 15;
 
 /// The epoch and topics values both have only version 0.
 const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
@@ -182,8 +190,8 @@ mod tests {
     #[test]
     fn share_group_record_encoding_matches_kafka() {
         let topic_id = Uuid::from_u128(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
-        let topic = SharedTopic { topic_id, name: "t".to_owned(), partitions: vec![0] };
-        let topics = SharedTopics { initialized: vec![topic], ..SharedTopics::default() };
+        let topic = TopicWithShareState { topic_id, name: "t".to_owned(), partitions: vec![0] };
+        let topics = ShareStatePartitionMetadata { initialized: vec![topic], ..ShareStatePartitionMetadata::default() };
         let epoch = GroupEpoch { epoch: 1, metadata_hash: 0 };
         let id = "00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee ff";
         for (record, key, value) in [

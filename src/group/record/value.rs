@@ -30,6 +30,6 @@ pub(super) fn decode_value<T>(
         reader.set_encoding(Encoding::Flexible);
     }
     let decoded = body(&mut reader, version).map_err(RecordDecodeError::Value)?;
-    reader.end().map_err(RecordDecodeError::Value)?;
+    reader.expect_end().map_err(RecordDecodeError::Value)?;
     Ok(Some(decoded))
 }

@@ -159,7 +159,7 @@ impl Cluster {
     pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
         self.0.check_open()?;
         check_topic_name(name)?;
-        if self.0.admin.create(name, partitions, &config).map_err(ClusterFailure::into_error)? {
+        if self.0.admin.create_topic(name, partitions, &config).map_err(ClusterFailure::into_error)? {
             return Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config));
         }
         Err(Error::new(ErrorKind::TopicAlreadyExists { topic: name.to_owned() }))
@@ -187,7 +187,7 @@ impl Cluster {
     /// The same as for [`topic`](Cluster::topic).
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.topic(name)?;
-        self.0.admin.delete(name).map_err(ClusterFailure::into_error)
+        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)
     }
 
     /// Closes the connection. Its producers then accept no more records, and its consumers return
@@ -209,12 +209,21 @@ impl ClusterConnection {
 
     /// Builds the librdkafka configuration of a producer or consumer.
     ///
-    /// Each entry of `names` is a thalweg key, its librdkafka key, and the minimum value that librdkafka accepts. These
-    /// settings are copied from `own`, and the cluster's properties then override them.
-    pub(super) fn client_config(&self, own: &[(&'static str, String)], names: &[(&str, &str, u64)]) -> ClientConfig {
+    /// Each entry of `key_mappings` is a thalweg key, its librdkafka key, and the minimum value that librdkafka accepts. These
+    /// settings are copied from `thalweg_properties`, and the cluster's properties then override them.
+    pub(super) fn client_config(
+        &self,
+        thalweg_properties: &[(&'static str, String)],
+        key_mappings: &[(&str, &str, u64)],
+    ) -> ClientConfig {
         let mut client_config = ClientConfig::new();
-        for (key, name, minimum) in names {
-            let Some((_, value)) = own.iter().find(|(own, value)| own == key && !value.is_empty()) else { continue };
+        for (key, name, minimum) in key_mappings {
+            let Some((_, value)) = thalweg_properties
+                .iter()
+                .find(|(thalweg_properties, value)| thalweg_properties == key && !value.is_empty())
+            else {
+                continue;
+            };
             match value.parse::<u64>() {
                 Ok(number) if number < *minimum => client_config.set(*name, minimum.to_string()),
                 _ => client_config.set(*name, value),
@@ -229,9 +238,9 @@ impl ClusterConnection {
 
 /// The schema store of a cluster, which is always empty: only a broker's data directory stores schemas.
 #[derive(Debug)]
-pub(super) struct NoSchemas;
+pub(super) struct UnavailableSchemaStore;
 
-impl Schemas for NoSchemas {
+impl Schemas for UnavailableSchemaStore {
     fn find(&self, _: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         Err("schemas are not stored on a Kafka cluster: pass the writer's schema to the deserializer".into())
     }

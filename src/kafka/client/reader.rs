@@ -17,14 +17,14 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
-use super::cluster::{ClusterConnection, NoSchemas};
+use super::cluster::{ClusterConnection, UnavailableSchemaStore};
 use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::REQUEST_TIMEOUT;
-use crate::kafka::corruption::is_unreadable;
+use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::error_mapping::{general_error, group_error, is_leader_change};
 use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure};
 use crate::kafka::threads::{WorkerThread, retry_until};
@@ -36,7 +36,7 @@ use crate::wait::{Deadlines, OneShot, Waiter};
 
 /// Consumer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
 /// accepts.
-const SETTINGS: &[(&str, &str, u64)] = &[
+const LIBRDKAFKA_KEY_MAPPINGS: &[(&str, &str, u64)] = &[
     ("check.crcs", "check.crcs", 0),
     ("client.id", "client.id", 0),
     ("client.rack", "client.rack", 0),
@@ -60,16 +60,16 @@ const SETTINGS: &[(&str, &str, u64)] = &[
 const REVOKE_POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
 pub(super) struct KafkaReader {
-    client: Arc<BaseConsumer<RebalanceContext>>,
+    client: Arc<BaseConsumer<KafkaReaderContext>>,
     connection: Arc<ClusterConnection>,
     /// Runs offset commits in order, whether or not the application polls.
-    commits: WorkerThread,
+    commit_worker: WorkerThread,
     group: Arc<str>,
 }
 
 /// The librdkafka consumer context, which queues the rebalance events that arrive during a poll.
 #[derive(Default)]
-struct RebalanceContext {
+struct KafkaReaderContext {
     /// Rebalance events that the application has not seen yet: the partitions, and `true` if assigned or `false` if
     /// revoked.
     rebalance_events: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
@@ -79,22 +79,22 @@ struct RebalanceContext {
     /// defers an unsubscribe during a rebalance and fetches nothing while one is pending.
     is_subscribed: AtomicBool,
     /// Number of log and error callbacks so far. A poll that runs one returns `None`, even if more events are queued.
-    callback_count: AtomicU64,
+    log_and_error_callback_count: AtomicU64,
 }
 
-impl ClientContext for RebalanceContext {
+impl ClientContext for KafkaReaderContext {
     fn log(&self, level: RDKafkaLogLevel, _: &str, text: &str) {
-        self.callback_count.fetch_add(1, Ordering::Relaxed);
+        self.log_and_error_callback_count.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(?level, "librdkafka: {text}");
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        self.callback_count.fetch_add(1, Ordering::Relaxed);
+        self.log_and_error_callback_count.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%error, "librdkafka: {reason}");
     }
 }
 
-impl ConsumerContext for RebalanceContext {
+impl ConsumerContext for KafkaReaderContext {
     fn rebalance(&self, client: &BaseConsumer<Self>, event: RDKafkaRespErr, list: &mut TopicPartitionList) {
         let is_assignment = event == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
         *self.pending_rebalance.lock() = Some(is_assignment);
@@ -107,7 +107,7 @@ impl ConsumerContext for RebalanceContext {
     }
 }
 
-impl RebalanceContext {
+impl KafkaReaderContext {
     /// Acknowledges the pending rebalance, if any, without taking any partitions.
     fn decline_rebalance(&self, client: &BaseConsumer<Self>) {
         let Some(is_assignment) = self.pending_rebalance.lock().take() else { return };
@@ -128,9 +128,9 @@ impl KafkaReader {
         config: &ConsumerConfig,
         waiter: &Arc<Waiter>,
     ) -> Result<Self> {
-        let mut client = connection.client_config(&config.to_properties(), SETTINGS);
+        let mut client = connection.client_config(&config.to_properties(), LIBRDKAFKA_KEY_MAPPINGS);
         if config.get_group_protocol() == GroupProtocol::Classic {
-            client.set("partition.assignment.strategy", assignors(config)?);
+            client.set("partition.assignment.strategy", librdkafka_assignor_names(config)?);
             let time = config.get_max_poll_interval().max(config.get_session_timeout()); // librdkafka's minimum
             client.set("max.poll.interval.ms", time.as_millis().to_string());
         }
@@ -140,7 +140,7 @@ impl KafkaReader {
         if config.get_group_id().is_none() {
             client.set("group.id", "thalweg"); // a placeholder: this consumer never joins or commits
         }
-        let created = BaseConsumer::from_config_and_context(&client, RebalanceContext::default());
+        let created = BaseConsumer::from_config_and_context(&client, KafkaReaderContext::default());
         let mut client = created.map_err(|error| config_failure(error).into_error())?;
         let waiter = Arc::clone(waiter);
         client.set_nonempty_callback(move || waiter.wake_catching_panic());
@@ -148,7 +148,7 @@ impl KafkaReader {
         Ok(KafkaReader {
             client: Arc::new(client),
             connection,
-            commits: WorkerThread::start("thalweg-kafka-commit")?,
+            commit_worker: WorkerThread::start("thalweg-kafka-commit")?,
             group,
         })
     }
@@ -185,7 +185,7 @@ impl KafkaReader {
         if matches!(error, KafkaError::MessageConsumptionFatal(_)) {
             return Some(ClientEvent::Fatal(self.map_error("read", error)));
         }
-        if is_unreadable(error) {
+        if is_unreadable_batch_error(error) {
             return Some(ClientEvent::Unreadable(self.map_error("read", error)));
         }
         match error.rdkafka_error_code() {
@@ -210,7 +210,7 @@ impl KafkaReader {
 
 /// Returns the configured assignors that librdkafka supports, comma-separated. Eager and cooperative assignors cannot
 /// be mixed, so eager ones win.
-fn assignors(config: &ConsumerConfig) -> Result<String> {
+fn librdkafka_assignor_names(config: &ConsumerConfig) -> Result<String> {
     let all = config.get_partition_assignment_strategy();
     let is_known =
         |strategy: &&AssignmentStrategy| ["range", "roundrobin", "cooperative-sticky"].contains(&strategy.name());
@@ -226,7 +226,7 @@ fn assignors(config: &ConsumerConfig) -> Result<String> {
 
 /// Converts partitions to a librdkafka list. Topic names are validated first, because librdkafka cannot represent every
 /// string.
-fn list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Result<TopicPartitionList> {
+fn to_topic_partition_list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Result<TopicPartitionList> {
     let mut all = TopicPartitionList::new();
     for name in partitions {
         check_topic_name(name.topic())?;
@@ -307,7 +307,7 @@ impl ConsumerTransport for KafkaReader {
         })
     }
 
-    fn fetch_from(
+    fn assign_and_fetch_from(
         &self,
         all: &[(TopicPartition, Offset)],
         new: &[(TopicPartition, Offset)],
@@ -355,22 +355,22 @@ impl ConsumerTransport for KafkaReader {
         let assigned = self.assigned();
         let is_assigned = |name: &&TopicPartition| assigned.find_partition(name.topic(), name.partition()).is_some();
         let done = match self.is_cooperative() {
-            true => self.client.incremental_unassign(&list(partitions.iter().filter(is_assigned))?),
+            true => self.client.incremental_unassign(&to_topic_partition_list(partitions.iter().filter(is_assigned))?),
             false => self.client.unassign(),
         };
         done.map_err(|error| self.map_error("revoke partitions", &error))
     }
 
     fn pause(&self, partitions: &[TopicPartition], pauses: bool) -> Result<()> {
-        let list = list(partitions)?;
+        let list = to_topic_partition_list(partitions)?;
         let done = if pauses { self.client.pause(&list) } else { self.client.resume(&list) };
         done.map_err(|error| self.map_error("pause", &error))
     }
 
-    fn take(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent {
+    fn poll_record_or_event(&self, record: &mut dyn FnMut(ReceivedRecord<'_>)) -> ClientEvent {
         let events = self.client.context();
         loop {
-            let reports = events.callback_count.load(Ordering::Relaxed);
+            let reports = events.log_and_error_callback_count.load(Ordering::Relaxed);
             match self.client.poll(Duration::ZERO) {
                 Some(Ok(message)) => {
                     deliver_message(&message, record);
@@ -386,7 +386,7 @@ impl ConsumerTransport for KafkaReader {
                     if let Some(event) = self.pending_rebalance() {
                         return event;
                     }
-                    if reports == events.callback_count.load(Ordering::Relaxed) {
+                    if reports == events.log_and_error_callback_count.load(Ordering::Relaxed) {
                         return ClientEvent::Nothing;
                     }
                 }
@@ -395,9 +395,12 @@ impl ConsumerTransport for KafkaReader {
     }
 
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>> {
-        let request = list(partitions)?;
-        let found =
-            retry_until(REQUEST_TIMEOUT, |left| self.client.committed_offsets(request.clone(), left), is_conclusive);
+        let request = to_topic_partition_list(partitions)?;
+        let found = retry_until(
+            REQUEST_TIMEOUT,
+            |left| self.client.committed_offsets(request.clone(), left),
+            is_free_of_leader_change_errors,
+        );
         let found = found.map_err(|error| self.map_error("fetch committed offsets", &error))?;
         for part in found.elements() {
             if let Err(error) = part.error()
@@ -415,8 +418,8 @@ impl ConsumerTransport for KafkaReader {
             }
         };
         // The rdkafka crate panics on metadata that is not UTF-8.
-        let answers = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(response).collect()));
-        answers.map_err(|_| {
+        let offsets = catch_unwind(AssertUnwindSafe(|| partitions.iter().map(response).collect()));
+        offsets.map_err(|_| {
             cluster_error("the metadata of a committed offset is not valid UTF-8: commit the offset again", false)
         })
     }
@@ -433,7 +436,7 @@ impl ConsumerTransport for KafkaReader {
         let all = commit_offset_list(offsets)?;
         let outcome = Arc::<OneShot<Result<()>>>::default();
         let (done, client, group) = (Arc::clone(&outcome), Arc::clone(&self.client), Arc::clone(&self.group));
-        self.commits.submit(move || {
+        self.commit_worker.submit(move || {
             let committed = if is_valid() {
                 client.commit(&all, CommitMode::Sync).map_err(|error| group_error("commit", &group, &error))
             } else {
@@ -450,8 +453,11 @@ impl ConsumerTransport for KafkaReader {
             return Ok(Vec::new());
         }
         let request = partition_offset_list(times)?;
-        let found =
-            retry_until(REQUEST_TIMEOUT, |left| self.client.offsets_for_times(request.clone(), left), is_conclusive);
+        let found = retry_until(
+            REQUEST_TIMEOUT,
+            |left| self.client.offsets_for_times(request.clone(), left),
+            is_free_of_leader_change_errors,
+        );
         let found = found.map_err(|error| self.map_error("list offsets", &error))?;
         let response = |(name, _): &(TopicPartition, Timestamp)| {
             let Some(part) = found.find_partition(name.topic(), name.partition()) else { return Ok(None) };
@@ -467,7 +473,7 @@ impl ConsumerTransport for KafkaReader {
         times.iter().map(response).collect()
     }
 
-    fn timestamp(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
+    fn record_timestamp_at(&self, partition: &TopicPartition, offset: Offset) -> Result<Timestamp> {
         let _reading = self.connection.admin_consumer_lock.lock();
         self.connection.admin.timestamp_at(partition, offset).map_err(ClusterFailure::into_error)
     }
@@ -477,7 +483,7 @@ impl ConsumerTransport for KafkaReader {
         self.connection.admin.check_readable(partition, offset).map_err(ClusterFailure::into_error)
     }
 
-    fn partitions(&self, topic: &str) -> Result<Option<i32>> {
+    fn partition_count(&self, topic: &str) -> Result<Option<i32>> {
         self.connection.admin.partition_count(topic).map_err(ClusterFailure::into_error)
     }
 
@@ -501,7 +507,7 @@ impl ConsumerTransport for KafkaReader {
     }
 
     fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::new(NoSchemas)
+        Arc::new(UnavailableSchemaStore)
     }
 
     fn check_open(&self) -> Result<()> {
@@ -511,7 +517,7 @@ impl ConsumerTransport for KafkaReader {
 
 /// Returns `false` if the response has an error caused by a leader or coordinator change, so that the request should be
 /// retried.
-fn is_conclusive(response: &KafkaResult<TopicPartitionList>) -> bool {
+fn is_free_of_leader_change_errors(response: &KafkaResult<TopicPartitionList>) -> bool {
     match response {
         Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_leader_change)),
         Err(error) => !is_leader_change(error),
@@ -530,7 +536,7 @@ impl Drop for KafkaReader {
 }
 
 pub(super) fn commit_offset_list(offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<TopicPartitionList> {
-    let all = list(offsets.iter().map(|(name, _)| name))?;
+    let all = to_topic_partition_list(offsets.iter().map(|(name, _)| name))?;
     for (name, offset) in offsets {
         if offset.metadata().contains('\0') {
             return Err(

@@ -8,7 +8,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 
-use super::cluster::{ClusterConnection, NoSchemas};
+use super::cluster::{ClusterConnection, UnavailableSchemaStore};
 use super::reader::commit_offset_list;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
@@ -26,7 +26,7 @@ use crate::wait::{Deadlines, OneShot};
 
 /// Producer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
 /// accepts.
-const SETTINGS: &[(&str, &str, u64)] = &[
+const LIBRDKAFKA_KEY_MAPPINGS: &[(&str, &str, u64)] = &[
     ("acks", "acks", 0),
     ("batch.size", "batch.size", 1),
     ("client.id", "client.id", 0),
@@ -54,7 +54,7 @@ pub(super) struct KafkaWriter {
     connection: Arc<ClusterConnection>,
     is_dropped: Arc<AtomicBool>,
     /// Counters of in-flight records, one per interval between flushes. New records are counted in the last one.
-    generations: Mutex<Vec<InFlightCounter>>,
+    in_flight_counters_by_flush: Mutex<Vec<InFlightCounter>>,
     /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,
     /// Empty if the producer is not transactional.
@@ -71,7 +71,7 @@ impl std::fmt::Debug for KafkaWriter {
 #[derive(Default)]
 struct DeliveryContext {
     /// Completed by the next delivery report. Set while a sender waits for space in librdkafka's queue.
-    capacity_signal: Mutex<Option<Arc<OneShot<()>>>>,
+    queue_space_signal: Mutex<Option<Arc<OneShot<()>>>>,
     /// Whether a transaction has begun and the producer is not closing. While this is set, a record that librdkafka
     /// purges from its queue fails with `TransactionAborted`.
     is_in_transaction: AtomicBool,
@@ -83,7 +83,7 @@ type InFlightCounter = Arc<AtomicUsize>;
 
 /// The state that accompanies an in-flight record until its delivery report.
 struct InFlightRecord {
-    generation: InFlightCounter,
+    in_flight_counter: InFlightCounter,
     delivery: Arc<DeliveryReport>,
     key_size: Option<usize>,
     value_size: Option<usize>,
@@ -95,7 +95,7 @@ impl ProducerContext for DeliveryContext {
     type DeliveryOpaque = Box<InFlightRecord>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, sent: Box<InFlightRecord>) {
-        let InFlightRecord { generation, delivery, key_size, value_size } = *sent;
+        let InFlightRecord { in_flight_counter: generation, delivery, key_size, value_size } = *sent;
         let metadata = |message: &rdkafka::message::BorrowedMessage<'_>| RecordMetadata {
             partition: TopicPartition::new(message.topic(), message.partition()),
             offset: message.offset().max(-1), // unknown with acks=0
@@ -119,7 +119,7 @@ impl ProducerContext for DeliveryContext {
             }
         });
         generation.fetch_sub(1, Ordering::AcqRel);
-        if let Some(capacity_signal) = self.capacity_signal.lock().take() {
+        if let Some(capacity_signal) = self.queue_space_signal.lock().take() {
             capacity_signal.complete(());
         }
     }
@@ -128,7 +128,7 @@ impl ProducerContext for DeliveryContext {
 impl KafkaWriter {
     pub(super) fn new(connection: Arc<ClusterConnection>, config: &ProducerConfig) -> Result<Self> {
         let max_request_size = config.get_max_request_size();
-        let mut client = connection.client_config(&config.to_properties(), SETTINGS);
+        let mut client = connection.client_config(&config.to_properties(), LIBRDKAFKA_KEY_MAPPINGS);
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.
         let messages = (config.get_buffer_memory() / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
@@ -149,7 +149,14 @@ impl KafkaWriter {
         let (is_dropped, own) = (Arc::default(), Arc::clone(&client));
         spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| own.poll(time))?;
         let generations = Mutex::new(vec![InFlightCounter::default()]);
-        Ok(KafkaWriter { client, connection, is_dropped, generations, max_request_size, transactional_id })
+        Ok(KafkaWriter {
+            client,
+            connection,
+            is_dropped,
+            in_flight_counters_by_flush: generations,
+            max_request_size,
+            transactional_id,
+        })
     }
 }
 
@@ -165,13 +172,18 @@ impl ProducerTransport for KafkaWriter {
     fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<DeliveryReport>) -> Result<bool> {
         let (key_size, value_size) = (record.key.map(<[u8]>::len), record.value.map(<[u8]>::len));
         let generation = {
-            let generations = self.generations.lock();
+            let generations = self.in_flight_counters_by_flush.lock();
             let generation = generations.last().cloned().unwrap_or_default();
             generation.fetch_add(1, Ordering::AcqRel); // under the lock, so a concurrent flush sees this record
             generation
         };
         let counter = Arc::clone(&generation);
-        let sent = Box::new(InFlightRecord { generation, delivery: Arc::clone(delivery), key_size, value_size });
+        let sent = Box::new(InFlightRecord {
+            in_flight_counter: generation,
+            delivery: Arc::clone(delivery),
+            key_size,
+            value_size,
+        });
         let mut out = BaseRecord::<[u8], [u8], _>::with_opaque_to(record.topic, sent).partition(partition);
         (out.key, out.payload, out.timestamp) = (record.key, record.value, record.timestamp);
         if !record.headers.is_empty() {
@@ -196,12 +208,12 @@ impl ProducerTransport for KafkaWriter {
     }
 
     fn buffer_space_signal(&self) -> Arc<OneShot<()>> {
-        Arc::clone(self.client.context().capacity_signal.lock().get_or_insert_default())
+        Arc::clone(self.client.context().queue_space_signal.lock().get_or_insert_default())
     }
 
     fn flush(&self, deadline: Option<Instant>) -> bool {
         let before = {
-            let mut generations = self.generations.lock();
+            let mut generations = self.in_flight_counters_by_flush.lock();
             generations.retain(|generation| generation.load(Ordering::Acquire) != 0);
             let before = generations.clone();
             generations.push(InFlightCounter::default());
@@ -244,7 +256,7 @@ impl ProducerTransport for KafkaWriter {
         done.map_err(|error| transaction_error(&self.transactional_id, step, &error))
     }
 
-    fn purge(&self) {
+    fn fail_undelivered_records(&self) {
         self.client.context().is_in_transaction.store(false, Ordering::Release);
         self.client.purge(PurgeConfig::default().queue().inflight());
         flush(&self.client, FLUSH_TIMEOUT); // delivers the reports of the purged records
@@ -255,7 +267,7 @@ impl ProducerTransport for KafkaWriter {
     }
 
     fn schemas(&self) -> Arc<dyn Schemas> {
-        Arc::new(NoSchemas)
+        Arc::new(UnavailableSchemaStore)
     }
 
     fn check_open(&self) -> Result<()> {

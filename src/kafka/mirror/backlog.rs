@@ -29,11 +29,11 @@ const MAX_PATTERN_BYTES: usize = 1000;
 
 /// A placeholder topic name, which never exists. The mirror stores its topic pattern as the metadata of an offset
 /// commit for this name. That commit keeps the mirror's group alive even if all mirrored topics are deleted.
-const PATTERN_TOPIC: &str = "__mirror_pattern";
+const PSEUDO_TOPIC_FOR_STORED_PATTERN: &str = "__mirror_pattern";
 
 /// The offset commit metadata that marks a mirror's position as only assumed (the log start), and not confirmed by the
 /// cluster.
-const GUESSED: &str = "guessed";
+const GUESSED_OFFSET_COMMIT_METADATA: &str = "guessed";
 
 /// A mirror's position in one local partition.
 #[derive(Debug)]
@@ -43,26 +43,26 @@ struct MirrorPosition {
     offset: Offset,
     /// Whether `offset` is only an assumption: the mirror found no committed offset and used the log start. The
     /// checkpoint stored on the cluster may be lower.
-    is_guess: bool,
+    is_offset_guessed: bool,
 }
 
 /// The positions of a running mirror in all of its partitions.
 #[derive(Debug)]
-pub(super) struct Backlog {
+pub(super) struct ReplicationBacklog {
     group: String,
     positions: HashMap<TopicPartition, MirrorPosition>,
     /// When the positions were last committed, or `None` if one has changed since.
-    committed: Option<Instant>,
+    last_committed_at: Option<Instant>,
 }
 
-impl Backlog {
+impl ReplicationBacklog {
     /// Creates an empty backlog. The group name includes the cluster's address, because mirrors to two clusters have
     /// the same id by default.
     pub(super) fn new(config: &MirrorConfig, id: &str) -> Self {
-        Backlog {
+        ReplicationBacklog {
             group: format!("{MIRROR_PREFIX}{id}@{}", config.address()),
             positions: HashMap::new(),
-            committed: None,
+            last_committed_at: None,
         }
     }
 
@@ -86,14 +86,14 @@ impl Backlog {
         for partition in topics.iter().flat_map(|topic| topic.partitions()) {
             let known = former.remove(partition.name()).filter(|known| Arc::ptr_eq(&known.partition, partition));
             let position = known.unwrap_or_else(|| {
-                self.committed = None;
+                self.last_committed_at = None;
                 let (committed, has_pattern) = &*group;
-                let (offset, is_guess) = match committed.get(partition.name()) {
-                    Some(entry) => (entry.offset(), entry.metadata() == GUESSED),
+                let (offset, is_offset_guessed) = match committed.get(partition.name()) {
+                    Some(entry) => (entry.offset(), entry.metadata() == GUESSED_OFFSET_COMMIT_METADATA),
                     None if *has_pattern => (0, false), // created after the mirror, so all of it is needed
                     None => (partition.log_start().unwrap_or(0), true),
                 };
-                MirrorPosition { partition: Arc::clone(partition), offset, is_guess }
+                MirrorPosition { partition: Arc::clone(partition), offset, is_offset_guessed }
             });
             self.positions.insert(partition.name().clone(), position);
         }
@@ -103,20 +103,27 @@ impl Backlog {
     /// Updates the positions to the offsets that a session has replicated.
     pub(super) fn update_positions(&mut self, source: &MirrorSource) {
         for (name, part) in &source.partitions {
-            let position =
-                MirrorPosition { partition: Arc::clone(&part.partition), offset: part.replicated, is_guess: false };
+            let position = MirrorPosition {
+                partition: Arc::clone(&part.partition),
+                offset: part.replicated_end_offset,
+                is_offset_guessed: false,
+            };
             let former = self.positions.insert(name.clone(), position);
-            if former.is_none_or(|former| former.is_guess || former.offset != part.replicated) {
-                self.committed = None;
+            if former.is_none_or(|former| former.is_offset_guessed || former.offset != part.replicated_end_offset) {
+                self.last_committed_at = None;
             }
         }
     }
 
     /// Returns the offset below which every record has been replicated, has been counted as lost, or predates the
     /// mirror. `checkpoint` is the offset stored on the cluster.
-    pub(super) fn accounted_offset(&self, partition: &Arc<Partition>, checkpoint: Option<Offset>) -> Offset {
+    pub(super) fn first_offset_still_to_replicate(
+        &self,
+        partition: &Arc<Partition>,
+        checkpoint: Option<Offset>,
+    ) -> Offset {
         match self.positions.get(partition.name()).filter(|position| Arc::ptr_eq(&position.partition, partition)) {
-            Some(position) if position.is_guess => checkpoint.unwrap_or(position.offset),
+            Some(position) if position.is_offset_guessed => checkpoint.unwrap_or(position.offset),
             Some(position) => position.offset.max(checkpoint.unwrap_or(0)),
             None => checkpoint.unwrap_or(0), // created since the last topic scan
         }
@@ -127,17 +134,22 @@ impl Backlog {
     /// full disk the mirror must keep running to free space.
     pub(super) fn commit(&mut self, engine: &Engine, config: &MirrorConfig) {
         let now = engine.clock.instant();
-        if config.is_from_cluster || self.committed.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
+        if config.is_from_cluster || self.last_committed_at.is_some_and(|then| now < then + RECOMMIT_INTERVAL) {
             return;
         }
         let pattern = if config.topics.len() <= MAX_PATTERN_BYTES { config.topics.as_str() } else { ".*" };
-        let pattern_key = TopicPartition::new(PATTERN_TOPIC, 0);
+        let pattern_key = TopicPartition::new(PSEUDO_TOPIC_FOR_STORED_PATTERN, 0);
         let positions = self.positions.iter().map(|(name, position)| {
-            (name, Some(position.partition.topic_id()), position.offset, if position.is_guess { GUESSED } else { "" })
+            (
+                name,
+                Some(position.partition.topic_id()),
+                position.offset,
+                if position.is_offset_guessed { GUESSED_OFFSET_COMMIT_METADATA } else { "" },
+            )
         });
         let positions: Vec<_> = positions.chain([(&pattern_key, None, 0, pattern)]).collect();
         match engine.coordinator.commit_mirror_offsets(&self.group, &positions) {
-            Ok(()) => self.committed = Some(now),
+            Ok(()) => self.last_committed_at = Some(now),
             Err(_) if engine.check_open().is_err() => {}
             Err(error) => tracing::warn!(
                 "could not commit the mirror's positions to its local group, so other mirrors may delete \
@@ -153,7 +165,7 @@ impl Backlog {
 
     /// Returns the advice for an error after which the mirror can never continue under its id. The group is not deleted
     /// automatically, because other mirrors would then delete its records.
-    pub(super) fn advise_new_id(&self) -> String {
+    pub(super) fn new_mirror_id_advice(&self) -> String {
         format!(
             "To replicate the remaining local records again, give the mirror a new id. Once the new mirror is \
              running, delete the local group {}, which keeps those records from being deleted",
@@ -163,7 +175,7 @@ impl Backlog {
 
     /// Returns the number of unreplicated offsets, and the earliest timestamp among the first unreplicated record of
     /// each partition.
-    pub(super) fn measure(&self) -> (u64, Option<Timestamp>) {
+    pub(super) fn unreplicated_count_and_oldest_timestamp(&self) -> (u64, Option<Timestamp>) {
         let (mut count, mut oldest) = (0, None);
         for MirrorPosition { partition, offset, .. } in self.positions.values() {
             let (Ok(start), Ok(end)) = (partition.log_start(), partition.high_watermark()) else { continue };
@@ -184,7 +196,7 @@ pub(super) fn pattern_of(group: &GroupDescription) -> Option<TopicPattern> {
 }
 
 fn committed_pattern(group: &GroupDescription) -> Option<&str> {
-    let offset = group.offsets.iter().find(|offset| offset.partition.topic() == PATTERN_TOPIC)?;
+    let offset = group.offsets.iter().find(|offset| offset.partition.topic() == PSEUDO_TOPIC_FOR_STORED_PATTERN)?;
     Some(offset.committed.as_ref()?.metadata())
 }
 

@@ -24,24 +24,24 @@ use crate::topic::{FetchOptions, Partition};
 use crate::types::{Offset, TopicPartition};
 
 /// Minimum number of offsets to read when searching backwards from the end of a partition.
-const MIN_SEARCH_WINDOW: i64 = 10_000;
+const MIN_BACKWARD_SEARCH_OFFSETS: i64 = 10_000;
 
 /// The result of translating the offsets of all groups.
 #[derive(Default)]
-pub(super) struct GroupTranslation {
-    pub(super) count: u64,
+pub(super) struct GroupOffsetTranslationSummary {
+    pub(super) translated_group_count: u64,
     /// Groups that were not changed, because they are already further ahead on the target.
-    pub(super) ahead: Vec<String>,
+    pub(super) groups_already_ahead_on_target: Vec<String>,
 }
 
 /// Commits offsets on the cluster that correspond to the local groups' committed offsets.
-pub(super) fn to_cluster(
+pub(super) fn translate_group_offsets_to_cluster(
     engine: &Engine,
     config: &MirrorConfig,
     session: &mut OutboundSession,
     source: &MirrorSource,
-) -> ClusterResult<GroupTranslation> {
-    let mut translated = GroupTranslation::default();
+) -> ClusterResult<GroupOffsetTranslationSummary> {
+    let mut translated = GroupOffsetTranslationSummary::default();
     for group in
         engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(MIRROR_PREFIX))
     {
@@ -59,13 +59,13 @@ pub(super) fn to_cluster(
             let at = if is_compacted(engine, &offset.partition) {
                 KafkaOffset::Beginning
             } else {
-                let unread = local_digests(&part.partition, committed.offset(), part.replicated)
+                let unread = local_digests(&part.partition, committed.offset(), part.replicated_end_offset)
                     .map_err(ClusterFailure::Permanent)?;
                 finished.extend(unread.is_empty().then_some(part));
-                let at = offset_from_end(cluster, &part.target, number, &unread)?;
+                let at = find_offset_of_matching_tail(cluster, &part.target_topic, number, &unread)?;
                 KafkaOffset::Offset(at.ok_or_else(|| records_differ_error(name, &offset.partition))?)
             };
-            offsets.add_partition_offset(&part.target, number, at).map_err(to_failure)?;
+            offsets.add_partition_offset(&part.target_topic, number, at).map_err(to_failure)?;
         }
         if offsets.count() == 0 {
             continue;
@@ -90,12 +90,12 @@ pub(super) fn to_cluster(
         let mut is_ahead =
             offsets.elements().iter().any(|at| at.offset().to_raw() < remote(at.topic(), at.partition()));
         for part in finished {
-            if let Some(at) = remote(&part.target, part.partition.name().partition()) {
-                is_ahead = is_ahead || has_foreign_records(cluster, part, at)?;
+            if let Some(at) = remote(&part.target_topic, part.partition.name().partition()) {
+                is_ahead = is_ahead || cluster_has_records_from_other_sources(cluster, part, at)?;
             }
         }
         if is_ahead {
-            translated.ahead.push(name.clone());
+            translated.groups_already_ahead_on_target.push(name.clone());
             continue;
         }
         // Commit the offsets twice. This plain commit fails if the group has active members, which serves as a check.
@@ -105,20 +105,26 @@ pub(super) fn to_cluster(
             ClusterFailure::Transient(cluster_error(format!("could not commit offsets for group {name}"), true))
         })?;
         session.commit_offsets(&offsets, &metadata)?;
-        translated.count += 1;
+        translated.translated_group_count += 1;
     }
     Ok(translated)
 }
 
 /// Returns whether the cluster has records at or after `from` that did not come from the local partition. Moving a
 /// group to the end would skip them.
-fn has_foreign_records(cluster: &ClusterAdmin, part: &SourcePartition, from: Offset) -> ClusterResult<bool> {
-    let remote = TopicPartition::new(part.target.as_str(), part.partition.name().partition());
+fn cluster_has_records_from_other_sources(
+    cluster: &ClusterAdmin,
+    part: &SourcePartition,
+    from: Offset,
+) -> ClusterResult<bool> {
+    let remote = TopicPartition::new(part.target_topic.as_str(), part.partition.name().partition());
     let (start, end) = cluster.watermarks(remote.topic(), remote.partition())?;
     let unread = cluster_digests(cluster, &remote, from.max(start).min(end))?;
     let unread: Vec<_> = unread.into_iter().map(|(_, digest)| digest).collect();
     Ok(!unread.is_empty()
-        && !local_digests(&part.partition, 0, part.replicated).map_err(ClusterFailure::Permanent)?.ends_with(&unread))
+        && !local_digests(&part.partition, 0, part.replicated_end_offset)
+            .map_err(ClusterFailure::Permanent)?
+            .ends_with(&unread))
 }
 
 fn active_members_error(group: &str) -> ClusterFailure {
@@ -152,15 +158,15 @@ fn is_compacted(engine: &Engine, partition: &TopicPartition) -> bool {
 }
 
 /// Commits local offsets that correspond to the committed offsets of the cluster's groups.
-pub(super) fn from_cluster(
+pub(super) fn translate_group_offsets_from_cluster(
     engine: &Engine,
     config: &MirrorConfig,
     inbound: &InboundSession<'_>,
-) -> ClusterResult<GroupTranslation> {
+) -> ClusterResult<GroupOffsetTranslationSummary> {
     let cluster = &inbound.cluster;
     let groups = cluster.consumer.fetch_group_list(None, REQUEST_TIMEOUT);
     let groups = groups.map_err(|error| cluster.classify_error("list groups", &error))?;
-    let mut translated = GroupTranslation::default();
+    let mut translated = GroupOffsetTranslationSummary::default();
     for group in groups.groups().iter().filter(|group| ["", "consumer"].contains(&group.protocol_type())) {
         let failed =
             |error: KafkaError| cluster.classify_error(&format!("read the offsets of group {}", group.name()), &error);
@@ -205,7 +211,7 @@ pub(super) fn from_cluster(
             local.is_some_and(|local| position.offset() < local.offset())
         };
         if offsets.iter().any(is_ahead) {
-            translated.ahead.push(group.name().to_owned());
+            translated.groups_already_ahead_on_target.push(group.name().to_owned());
             continue;
         }
         if !group.members().is_empty() {
@@ -216,7 +222,7 @@ pub(super) fn from_cluster(
         // translated, so they must survive a power cut.
         let offsets = engine.coordinator.offsets_partition(group.name()).map_err(ClusterFailure::Permanent)?;
         offsets.sync_to(Offset::MAX).map_err(ClusterFailure::Permanent)?;
-        translated.count += 1;
+        translated.translated_group_count += 1;
     }
     Ok(translated)
 }
@@ -238,19 +244,25 @@ fn local_digests(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<
 }
 
 /// Returns the offset in the cluster's partition at which its last `unread.len()` records start, if their checksums
-/// equal `unread`. Returns `None` if the partition ends with other records.
-fn offset_from_end(cluster: &ClusterAdmin, topic: &str, number: i32, unread: &[u32]) -> ClusterResult<Option<Offset>> {
-    let (start, end) = cluster.watermarks(topic, number)?;
-    if unread.is_empty() {
+/// equal `tail_digests`. Returns `None` if the partition ends with other records.
+fn find_offset_of_matching_tail(
+    cluster: &ClusterAdmin,
+    topic: &str,
+    partition: i32,
+    tail_digests: &[u32],
+) -> ClusterResult<Option<Offset>> {
+    let (start, end) = cluster.watermarks(topic, partition)?;
+    if tail_digests.is_empty() {
         return Ok(Some(end));
     }
-    let mut back = MIN_SEARCH_WINDOW.max(i64::try_from(unread.len()).unwrap_or(i64::MAX).saturating_mul(2));
+    let mut back =
+        MIN_BACKWARD_SEARCH_OFFSETS.max(i64::try_from(tail_digests.len()).unwrap_or(i64::MAX).saturating_mul(2));
     loop {
         let from = end.saturating_sub(back).max(start);
-        let found = cluster_digests(cluster, &TopicPartition::new(topic, number), from)?;
-        match found.len().checked_sub(unread.len()).and_then(|at| found.get(at..)) {
+        let found = cluster_digests(cluster, &TopicPartition::new(topic, partition), from)?;
+        match found.len().checked_sub(tail_digests.len()).and_then(|at| found.get(at..)) {
             Some(last) => {
-                let is_same = last.iter().map(|(_, digest)| digest).eq(unread);
+                let is_same = last.iter().map(|(_, digest)| digest).eq(tail_digests);
                 return Ok(last.first().map(|(offset, _)| *offset).filter(|_| is_same));
             }
             None if from == start => return Ok(None),

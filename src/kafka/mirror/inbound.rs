@@ -21,7 +21,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::{Acks, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT, STALE_METADATA_TIMEOUT};
-use crate::kafka::corruption::is_unreadable;
+use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
 use crate::kafka::headers::headers_of;
 use crate::kafka::threads::retry_until;
@@ -49,31 +49,31 @@ pub(super) struct InboundSession<'a> {
     pub(super) cluster: ClusterAdmin,
     copies: HashMap<TopicPartition, PartitionCopy>,
     /// Offsets that were deleted on the cluster before they were copied.
-    pub(super) lost: u64,
+    pub(super) offsets_deleted_before_copy: u64,
 }
 
 /// The local copy of one cluster partition.
 struct PartitionCopy {
     partition: Arc<Partition>,
     /// The cluster offset after the last record that was appended locally.
-    next: Offset,
+    next_cluster_offset: Offset,
     /// Records that have been received but not appended yet.
     buffered: Vec<BufferedRecord>,
-    bytes: usize,
+    buffered_bytes: usize,
     /// The partition's end offset on the cluster, as last measured.
-    end: Offset,
+    cluster_end_offset: Offset,
     /// The timestamp of the last record received since the partition's end offset was last fetched from the cluster.
-    time: Option<Timestamp>,
+    last_received_timestamp: Option<Timestamp>,
     /// Whether `next` has changed since the last checkpoint.
     needs_checkpoint: bool,
     /// Set while the batch at `next` is corrupt. The partition is not read meanwhile.
-    blocked: Option<Error>,
+    blocking_error: Option<Error>,
 }
 
 /// A record that has been received from the cluster but not appended yet.
 struct BufferedRecord {
     offset: Offset,
-    time: Timestamp,
+    timestamp: Timestamp,
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Vec<(String, Option<Vec<u8>>)>,
@@ -82,7 +82,7 @@ struct BufferedRecord {
 impl<'a> InboundSession<'a> {
     pub(super) fn open(engine: &'a Engine, config: &'a MirrorConfig, id: &str) -> ClusterResult<Self> {
         let (cluster, group) = (ClusterAdmin::connect(&config.properties)?, format!("{MIRROR_PREFIX}{id}"));
-        Ok(InboundSession { engine, config, group, cluster, copies: HashMap::new(), lost: 0 })
+        Ok(InboundSession { engine, config, group, cluster, copies: HashMap::new(), offsets_deleted_before_copy: 0 })
     }
 
     /// Starts copying new topics and partitions that match the pattern. Returns whether there were any.
@@ -114,13 +114,13 @@ impl<'a> InboundSession<'a> {
                     let partition = Arc::clone(partition);
                     let copy = PartitionCopy {
                         partition,
-                        next,
+                        next_cluster_offset: next,
                         buffered: Vec::new(),
-                        bytes: 0,
-                        end: next,
-                        time: None,
+                        buffered_bytes: 0,
+                        cluster_end_offset: next,
+                        last_received_timestamp: None,
                         needs_checkpoint: true,
-                        blocked: None,
+                        blocking_error: None,
                     };
                     self.copies.insert(remote, copy);
                     has_new = true;
@@ -131,26 +131,28 @@ impl<'a> InboundSession<'a> {
     }
 
     /// Returns the local copy of a topic, creating the topic or missing partitions if necessary.
-    fn local_topic(&self, name: &str, count: i32) -> ClusterResult<Arc<Topic>> {
+    fn local_topic(&self, name: &str, partition_count: i32) -> ClusterResult<Arc<Topic>> {
         let (target, topics) = (self.config.target_topic(name), &self.engine.topics);
         let mut topic = match topics.get(&target) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-                let created = topics.create(&target, count, self.settings(name)?).map_err(ClusterFailure::Permanent)?;
-                self.engine.coordinator.commit_start_offsets(&created);
+                let created = topics
+                    .create(&target, partition_count, self.config_for_local_copy(name)?)
+                    .map_err(ClusterFailure::Permanent)?;
+                self.engine.coordinator.commit_start_offsets_for_new_partitions(&created);
                 created
             }
             topic => topic.map_err(ClusterFailure::Permanent)?,
         };
-        if topic.partition_count() < count {
-            topic = topics.create_partitions(&target, count).map_err(ClusterFailure::Permanent)?;
+        if topic.partition_count() < partition_count {
+            topic = topics.create_partitions(&target, partition_count).map_err(ClusterFailure::Permanent)?;
         }
         Ok(topic)
     }
 
     /// Returns the configuration for a new copy. It accepts any batch size and future timestamps, because the cluster
     /// has already validated the records.
-    fn settings(&self, name: &str) -> ClusterResult<TopicConfig> {
-        let known = self.cluster.settings(name)?;
+    fn config_for_local_copy(&self, name: &str) -> ClusterResult<TopicConfig> {
+        let known = self.cluster.describe_topic_config_with_retry(name)?;
         let mut settings =
             vec![("message.timestamp.after.max.ms", i64::MAX.to_string()), ("max.message.bytes", i32::MAX.to_string())];
         for key in ["cleanup.policy", "retention.ms", "retention.bytes"] {
@@ -176,7 +178,7 @@ impl<'a> InboundSession<'a> {
              recreated. Delete the local copy, or give it another name";
             return Err(ClusterFailure::Permanent(Error::illegal_state(text).in_partition(partition.name())));
         }
-        self.lost += (start - known).max(0).unsigned_abs();
+        self.offsets_deleted_before_copy += (start - known).max(0).unsigned_abs();
         Ok(known.max(start))
     }
 
@@ -218,7 +220,7 @@ impl<'a> InboundSession<'a> {
         let failed = |error: KafkaError| self.cluster.classify_error("assign partitions", &error);
         let mut all = TopicPartitionList::new();
         for name in partitions {
-            let next = self.copies.get(name).map_or(0, |copy| copy.next);
+            let next = self.copies.get(name).map_or(0, |copy| copy.next_cluster_offset);
             all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::Offset(next)).map_err(failed)?;
         }
         self.cluster.consumer.assign(&all).map_err(failed)
@@ -226,7 +228,7 @@ impl<'a> InboundSession<'a> {
 
     /// Fetches the end offsets. Returns the number of offsets left to copy, and the earliest timestamp among the last
     /// records received from partitions that have a backlog.
-    pub(super) fn measure(&mut self) -> ClusterResult<(u64, Option<Timestamp>)> {
+    pub(super) fn uncopied_count_and_oldest_timestamp(&mut self) -> ClusterResult<(u64, Option<Timestamp>)> {
         if self.copies.is_empty() {
             return Ok((0, None));
         }
@@ -243,11 +245,11 @@ impl<'a> InboundSession<'a> {
             let offset = |list: &HashMap<_, KafkaOffset>| {
                 list.get(&key).and_then(|index| index.to_raw()).filter(|index| 0 <= *index)
             };
-            copy.end = offset(&ends).unwrap_or(Offset::MAX);
-            let position = offset(&positions).unwrap_or(0).max(copy.next);
+            copy.cluster_end_offset = offset(&ends).unwrap_or(Offset::MAX);
+            let position = offset(&positions).unwrap_or(0).max(copy.next_cluster_offset);
             let left = offset(&ends).map_or(0, |end| (end - position).max(0).unsigned_abs());
             count += left;
-            oldest = oldest.into_iter().chain(copy.time.take().filter(|_| 0 < left)).min();
+            oldest = oldest.into_iter().chain(copy.last_received_timestamp.take().filter(|_| 0 < left)).min();
         }
         Ok((count, oldest))
     }
@@ -262,22 +264,22 @@ impl<'a> InboundSession<'a> {
         topics.sort();
         topics.dedup();
         for topic in topics {
-            let mut open = self.assign_topic(&topic)?;
-            while !open.is_empty() {
+            let mut open_partitions = self.assign_topic(&topic)?;
+            while !open_partitions.is_empty() {
                 let (end, count) = match self.poll_record(REQUEST_TIMEOUT)? {
-                    InboundPoll::Nothing => {
+                    InboundPollOutcome::Nothing => {
                         return Err(ClusterFailure::Transient(cluster_error("timed out while reading a topic", true)));
                     }
-                    InboundPoll::End(partition) => (Some(partition), 0),
-                    InboundPoll::Record(end, stored) => (end, stored),
-                    InboundPoll::Unreadable => {
-                        let stored = self.block_unreadable(|name| name.topic() == topic)?;
-                        open = self.assign_topic(&topic)?;
+                    InboundPollOutcome::End(partition) => (Some(partition), 0),
+                    InboundPollOutcome::Record(end, stored) => (end, stored),
+                    InboundPollOutcome::Unreadable => {
+                        let stored = self.block_partitions_with_unreadable_batch(|name| name.topic() == topic)?;
+                        open_partitions = self.assign_topic(&topic)?;
                         (None, stored)
                     }
                 };
                 if let Some(end) = end {
-                    open.remove(&end);
+                    open_partitions.remove(&end);
                 }
                 if !on_progress(count) {
                     return Ok(false);
@@ -291,25 +293,30 @@ impl<'a> InboundSession<'a> {
 
     /// Starts reading the partitions of a topic that are not blocked, and returns their numbers.
     fn assign_topic(&self, topic: &str) -> ClusterResult<HashSet<i32>> {
-        let partitions = || self.readable().filter(|name| name.topic() == topic);
+        let partitions = || self.unblocked_partitions().filter(|name| name.topic() == topic);
         self.assign(partitions())?;
         Ok(partitions().map(TopicPartition::partition).collect())
     }
 
-    fn readable(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.copies.iter().filter(|(_, copy)| copy.blocked.is_none()).map(|(name, _)| name)
+    fn unblocked_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.copies.iter().filter(|(_, copy)| copy.blocking_error.is_none()).map(|(name, _)| name)
     }
 
     /// Handles an unreadable batch from the cluster. Appends the records received before that batch, and then stops
-    /// copying each partition selected by `among` whose next batch is unreadable. Returns the number of appended
+    /// copying each partition selected by `is_candidate` whose next batch is unreadable. Returns the number of appended
     /// records. The consumer is left with no assigned partitions.
-    fn block_unreadable(&mut self, among: impl Fn(&TopicPartition) -> bool) -> ClusterResult<u64> {
+    fn block_partitions_with_unreadable_batch(
+        &mut self,
+        is_candidate: impl Fn(&TopicPartition) -> bool,
+    ) -> ClusterResult<u64> {
         let stored = self.append_all_buffered()?;
         self.cluster.unassign()?;
         let mut is_found = false;
-        for (name, copy) in self.copies.iter_mut().filter(|(name, copy)| copy.blocked.is_none() && among(name)) {
-            copy.blocked = self.cluster.check_readable(name, copy.next)?;
-            is_found |= copy.blocked.is_some();
+        for (name, copy) in
+            self.copies.iter_mut().filter(|(name, copy)| copy.blocking_error.is_none() && is_candidate(name))
+        {
+            copy.blocking_error = self.cluster.check_readable(name, copy.next_cluster_offset)?;
+            is_found |= copy.blocking_error.is_some();
         }
         if is_found {
             Ok(stored)
@@ -320,38 +327,42 @@ impl<'a> InboundSession<'a> {
 
     /// Resumes copying the partitions that were stopped at an unreadable batch and are readable now. Returns whether
     /// any partition was stopped before the call. If so, the consumer is left with no assigned partitions.
-    pub(super) fn retry_blocked(&mut self) -> ClusterResult<bool> {
-        let Some(error) = self.blocked() else { return Ok(false) };
+    pub(super) fn retry_blocked_partitions(&mut self) -> ClusterResult<bool> {
+        let Some(error) = self.blocking_error() else { return Ok(false) };
         tracing::warn!("the mirror is retrying an unreadable partition: {error}");
         self.cluster.unassign()?;
-        for (name, copy) in self.copies.iter_mut().filter(|(_, copy)| copy.blocked.is_some()) {
-            copy.blocked = self.cluster.check_readable(name, copy.next)?;
+        for (name, copy) in self.copies.iter_mut().filter(|(_, copy)| copy.blocking_error.is_some()) {
+            copy.blocking_error = self.cluster.check_readable(name, copy.next_cluster_offset)?;
         }
         Ok(true)
     }
 
     /// Returns the error of the first blocked partition.
-    pub(super) fn blocked(&self) -> Option<Error> {
-        self.copies.values().filter_map(|copy| copy.blocked.as_ref()).min_by_key(|error| error.partition()).cloned()
+    pub(super) fn blocking_error(&self) -> Option<Error> {
+        self.copies
+            .values()
+            .filter_map(|copy| copy.blocking_error.as_ref())
+            .min_by_key(|error| error.partition())
+            .cloned()
     }
 
-    /// Assigns all readable partitions, in preparation for [`copy_some`](InboundSession::copy_some).
+    /// Assigns all readable partitions, in preparation for [`copy_until_linger_or_idle`](InboundSession::copy_until_linger_or_idle).
     pub(super) fn assign_all(&mut self) -> ClusterResult<()> {
         self.append_all_buffered()?;
         self.cluster.unassign()?;
-        self.assign(self.readable())
+        self.assign(self.unblocked_partitions())
     }
 
     /// Copies records for up to `LINGER`, or until none arrives within `wait`. Returns the number of appended records.
-    pub(super) fn copy_some(&mut self, wait: Duration) -> ClusterResult<u64> {
+    pub(super) fn copy_until_linger_or_idle(&mut self, wait: Duration) -> ClusterResult<u64> {
         let (mut stored, until) = (0, SystemClock.instant() + LINGER);
         while SystemClock.instant() < until {
             match self.poll_record(wait)? {
-                InboundPoll::Nothing => break,
-                InboundPoll::End(_) => {}
-                InboundPoll::Record(_, count) => stored += count,
-                InboundPoll::Unreadable => {
-                    stored += self.block_unreadable(|_| true)?;
+                InboundPollOutcome::Nothing => break,
+                InboundPollOutcome::End(_) => {}
+                InboundPollOutcome::Record(_, count) => stored += count,
+                InboundPollOutcome::Unreadable => {
+                    stored += self.block_partitions_with_unreadable_batch(|_| true)?;
                     self.assign_all()?;
                 }
             }
@@ -359,18 +370,21 @@ impl<'a> InboundSession<'a> {
         Ok(stored + self.append_all_buffered()?)
     }
 
-    fn poll_record(&mut self, wait: Duration) -> ClusterResult<InboundPoll> {
+    fn poll_record(&mut self, wait: Duration) -> ClusterResult<InboundPollOutcome> {
         let message = match self.cluster.consumer.poll(wait) {
-            None => return Ok(InboundPoll::Nothing),
-            Some(Err(KafkaError::PartitionEOF(partition))) => return Ok(InboundPoll::End(partition)),
-            Some(Err(error)) if is_unreadable(&error) => return Ok(InboundPoll::Unreadable),
+            None => return Ok(InboundPollOutcome::Nothing),
+            Some(Err(KafkaError::PartitionEOF(partition))) => return Ok(InboundPollOutcome::End(partition)),
+            Some(Err(error)) if is_unreadable_batch_error(&error) => return Ok(InboundPollOutcome::Unreadable),
             Some(message) => message.map_err(|error| self.cluster.classify_error("read", &error))?,
         };
         let name = TopicPartition::new(message.topic(), message.partition());
-        let Some(copy) = self.copies.get_mut(&name) else { return Ok(InboundPoll::Record(None, 0)) };
+        let Some(copy) = self.copies.get_mut(&name) else { return Ok(InboundPollOutcome::Record(None, 0)) };
         copy.buffer(&message);
-        let end = (copy.end - 1 <= message.offset()).then_some(message.partition());
-        Ok(InboundPoll::Record(end, if TARGET_BATCH_BYTES <= copy.bytes { copy.append_buffered()? } else { 0 }))
+        let end = (copy.cluster_end_offset - 1 <= message.offset()).then_some(message.partition());
+        Ok(InboundPollOutcome::Record(
+            end,
+            if TARGET_BATCH_BYTES <= copy.buffered_bytes { copy.append_buffered()? } else { 0 },
+        ))
     }
 
     fn append_all_buffered(&mut self) -> ClusterResult<u64> {
@@ -378,13 +392,17 @@ impl<'a> InboundSession<'a> {
     }
 
     /// Commits the resume offsets to the local group, in case retention deletes the records that carry them. With
-    /// `all`, unchanged offsets are committed too, because idle commits expire after a week.
-    pub(super) fn commit_checkpoints(&mut self, all: bool) -> Result<()> {
+    /// `include_unchanged`, unchanged offsets are committed too, because idle commits expire after a week.
+    pub(super) fn commit_checkpoints(&mut self, include_unchanged: bool) -> Result<()> {
         let mut checkpoints = Vec::new();
-        for copy in self.copies.values_mut().filter(|copy| (all || copy.needs_checkpoint) && copy.buffered.is_empty()) {
+        for copy in self
+            .copies
+            .values_mut()
+            .filter(|copy| (include_unchanged || copy.needs_checkpoint) && copy.buffered.is_empty())
+        {
             let end = copy.partition.log_end()?;
             copy.partition.sync_to(end)?; // the checkpoint must not be durable before its records
-            let checkpoint = OffsetAndMetadata::new(end).with_metadata(copy.next.to_string());
+            let checkpoint = OffsetAndMetadata::new(end).with_metadata(copy.next_cluster_offset.to_string());
             checkpoints.push((copy.partition.name().clone(), checkpoint));
             copy.needs_checkpoint = false;
         }
@@ -393,7 +411,7 @@ impl<'a> InboundSession<'a> {
 
     /// Returns each cluster partition with its local copy and its resume offset.
     pub(super) fn partitions(&self) -> impl Iterator<Item = (&TopicPartition, &Arc<Partition>, Offset)> {
-        self.copies.iter().map(|(remote, copy)| (remote, &copy.partition, copy.next))
+        self.copies.iter().map(|(remote, copy)| (remote, &copy.partition, copy.next_cluster_offset))
     }
 }
 
@@ -430,7 +448,7 @@ pub(super) fn is_copy_of(
 }
 
 /// The result of one poll of the cluster.
-enum InboundPoll {
+enum InboundPollOutcome {
     Nothing,
     /// The consumer reached the end of the partition with this number.
     End(i32),
@@ -444,11 +462,11 @@ enum InboundPoll {
 
 impl PartitionCopy {
     fn buffer(&mut self, message: &BorrowedMessage<'_>) {
-        self.bytes += message.payload_len() + message.key_len() + 64;
-        self.time = message.timestamp().to_millis();
+        self.buffered_bytes += message.payload_len() + message.key_len() + 64;
+        self.last_received_timestamp = message.timestamp().to_millis();
         self.buffered.push(BufferedRecord {
             offset: message.offset(),
-            time: self.time.unwrap_or(NO_TIMESTAMP),
+            timestamp: self.last_received_timestamp.unwrap_or(NO_TIMESTAMP),
             key: message.key().map(<[u8]>::to_vec),
             value: message.payload().map(<[u8]>::to_vec),
             headers: headers_of(message),
@@ -458,7 +476,7 @@ impl PartitionCopy {
     /// Appends the buffered records as one batch, and returns their number.
     fn append_buffered(&mut self) -> ClusterResult<u64> {
         let messages = std::mem::take(&mut self.buffered);
-        self.bytes = 0;
+        self.buffered_bytes = 0;
         let Some(last) = messages.last() else { return Ok(0) };
         let next = last.offset + 1;
         let (resume_offset, mut batch) = (next.to_string(), BatchBuilder::new());
@@ -468,7 +486,7 @@ impl PartitionCopy {
             let is_last = index + 1 == messages.len();
             let headers: Vec<_> =
                 own.chain(is_last.then_some((RESUME_OFFSET_HEADER, Some(resume_offset.as_bytes())))).collect();
-            batch.push(message.time, message.key.as_deref(), message.value.as_deref(), headers.iter().copied());
+            batch.push(message.timestamp, message.key.as_deref(), message.value.as_deref(), headers.iter().copied());
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
             let reason = "the copied records cannot be encoded as one batch";
@@ -478,7 +496,7 @@ impl PartitionCopy {
             true => ClusterFailure::Transient(error),
             false => ClusterFailure::Permanent(error),
         })?;
-        (self.next, self.needs_checkpoint) = (next, true);
+        (self.next_cluster_offset, self.needs_checkpoint) = (next, true);
         Ok(messages.len() as u64)
     }
 }

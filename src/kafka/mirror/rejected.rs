@@ -18,7 +18,7 @@ pub(super) const DEFAULT_BATCH_BYTES: i64 = 1_000_000;
 
 /// After a rejection, the mirror limits a partition's records per transaction, and doubles that limit after each
 /// success. The limit is lifted once it reaches this value.
-const MAX_RECORD_LIMIT: usize = 100_000;
+const RECORDS_PER_TRANSACTION_LIMIT_MAX: usize = 100_000;
 
 /// Tracks rejected records across transactions.
 ///
@@ -27,11 +27,11 @@ const MAX_RECORD_LIMIT: usize = 100_000;
 #[derive(Debug)]
 pub(super) struct RejectionTracker {
     /// Maximum batch size in bytes that all target topics accept.
-    pub(super) batch_bytes: i64,
+    pub(super) max_batch_bytes: i64,
     /// Maximum number of records per transaction, for each partition that has a limit.
-    limits: HashMap<TopicPartition, usize>,
+    records_per_transaction_limits: HashMap<TopicPartition, usize>,
     /// Records that were rejected individually, with the number of attempts and the last reason.
-    attempts: HashMap<(TopicPartition, Offset), (u32, String)>,
+    attempt_counts_and_reasons: HashMap<(TopicPartition, Offset), (u32, String)>,
     /// Records that are in the dead-letter topic but not yet covered by a checkpoint on the cluster.
     dead_lettered: HashSet<(TopicPartition, Offset)>,
 }
@@ -39,19 +39,24 @@ pub(super) struct RejectionTracker {
 impl Default for RejectionTracker {
     fn default() -> Self {
         let (limits, attempts, dead_lettered) = (HashMap::new(), HashMap::new(), HashSet::new());
-        RejectionTracker { batch_bytes: DEFAULT_BATCH_BYTES, limits, attempts, dead_lettered }
+        RejectionTracker {
+            max_batch_bytes: DEFAULT_BATCH_BYTES,
+            records_per_transaction_limits: limits,
+            attempt_counts_and_reasons: attempts,
+            dead_lettered,
+        }
     }
 }
 
 impl RejectionTracker {
     /// Returns the maximum number of records that `partition` may contribute to one transaction.
-    pub(super) fn limit(&self, partition: &TopicPartition) -> usize {
-        self.limits.get(partition).copied().unwrap_or(usize::MAX)
+    pub(super) fn records_per_transaction_limit(&self, partition: &TopicPartition) -> usize {
+        self.records_per_transaction_limits.get(partition).copied().unwrap_or(usize::MAX)
     }
 
     /// Counts a rejection of the record at `offset`.
     pub(super) fn on_record_rejected(&mut self, partition: &TopicPartition, offset: Offset, why: &str) {
-        let (tries, reason) = self.attempts.entry((partition.clone(), offset)).or_default();
+        let (tries, reason) = self.attempt_counts_and_reasons.entry((partition.clone(), offset)).or_default();
         *tries += 1;
         why.clone_into(reason);
     }
@@ -59,20 +64,20 @@ impl RejectionTracker {
     /// Halves the number of records that `partition` may send per transaction, after the cluster rejected a batch of
     /// `count` records without identifying the invalid one.
     pub(super) fn on_batch_rejected(&mut self, partition: &TopicPartition, count: usize) {
-        self.limits.insert(partition.clone(), (count / 2).max(1));
+        self.records_per_transaction_limits.insert(partition.clone(), (count / 2).max(1));
     }
 
     /// Returns the attempt count and the reason if the record has used up its attempts.
-    pub(super) fn exhausted_attempts(
+    pub(super) fn attempts_and_reason_if_exhausted(
         &self,
         config: &MirrorConfig,
         partition: &TopicPartition,
         offset: Offset,
     ) -> Option<(u32, &str)> {
-        if self.attempts.is_empty() {
+        if self.attempt_counts_and_reasons.is_empty() {
             return None;
         }
-        let (count, why) = self.attempts.get(&(partition.clone(), offset))?;
+        let (count, why) = self.attempt_counts_and_reasons.get(&(partition.clone(), offset))?;
         (config.max_attempts <= *count).then_some((*count, why))
     }
 
@@ -89,14 +94,14 @@ impl RejectionTracker {
     /// Handles a committed transaction: doubles the number of records that `partition` may send per transaction, and
     /// forgets rejections below `offset`, since those records are all replicated or dead-lettered.
     pub(super) fn on_commit(&mut self, partition: &TopicPartition, offset: Offset) {
-        if let Some(limit) = self.limits.get_mut(partition) {
+        if let Some(limit) = self.records_per_transaction_limits.get_mut(partition) {
             *limit = limit.saturating_mul(2);
-            if MAX_RECORD_LIMIT <= *limit {
-                self.limits.remove(partition);
+            if RECORDS_PER_TRANSACTION_LIMIT_MAX <= *limit {
+                self.records_per_transaction_limits.remove(partition);
             }
         }
-        if !self.attempts.is_empty() {
-            self.attempts.retain(|(of, at), _| of != partition || offset <= *at);
+        if !self.attempt_counts_and_reasons.is_empty() {
+            self.attempt_counts_and_reasons.retain(|(of, at), _| of != partition || offset <= *at);
             self.dead_lettered.retain(|(of, at)| of != partition || offset <= *at);
         }
     }
@@ -145,7 +150,7 @@ pub(super) fn write_dead_letter(
     }
     let appended = letters.append(batch, Durability::Fsync, true);
     letters.wake_waiters();
-    letters.sync_to(appended?.end)
+    letters.sync_to(appended?.end_offset)
 }
 
 #[cfg(test)]
@@ -158,7 +163,7 @@ mod tests {
         let (mut rejections, mut next, mut transactions) = (RejectionTracker::default(), 0, 0);
         while next < 1000 {
             transactions += 1;
-            if rejections.exhausted_attempts(&config, &partition, next) == Some((2, "large")) {
+            if rejections.attempts_and_reason_if_exhausted(&config, &partition, next) == Some((2, "large")) {
                 assert_eq!(next, bad);
                 assert!(!rejections.is_dead_lettered(&partition, next));
                 rejections.mark_dead_lettered(&partition, next);
@@ -166,9 +171,11 @@ mod tests {
                 next += 1;
                 continue;
             }
-            let count = rejections.limit(&partition).min(1000 - next as usize);
+            let count = rejections.records_per_transaction_limit(&partition).min(1000 - next as usize);
             let end = next + count as Offset;
-            if (next..end).contains(&bad) && rejections.exhausted_attempts(&config, &partition, bad).is_none() {
+            if (next..end).contains(&bad)
+                && rejections.attempts_and_reason_if_exhausted(&config, &partition, bad).is_none()
+            {
                 match count {
                     1 => rejections.on_record_rejected(&partition, bad, "large"),
                     _ => rejections.on_batch_rejected(&partition, count),

@@ -23,13 +23,17 @@ pub(super) fn disable_retention(engine: &Engine, config: &MirrorConfig) -> Resul
 }
 
 /// Deletes the records that are replicated and that every local group reading the topic has consumed. Other mirrors
-/// count as such groups; `own` is this mirror's group. Returns the groups that keep replicated records from being
+/// count as such groups; `mirror_group` is this mirror's group. Returns the groups that keep replicated records from being
 /// deleted.
-pub(super) fn delete_replicated(engine: &Engine, source: &MirrorSource, own: &str) -> Result<Vec<String>> {
-    let (readers, mut blocking_groups) = (readers(engine, own)?, BTreeSet::new());
+pub(super) fn delete_replicated_records(
+    engine: &Engine,
+    source: &MirrorSource,
+    mirror_group: &str,
+) -> Result<Vec<String>> {
+    let (readers, mut blocking_groups) = (group_positions_by_topic(engine, mirror_group)?, BTreeSet::new());
     for (name, part) in &source.partitions {
         let policy = engine.topics.get(name.topic())?.describe().config().get_cleanup_policy();
-        let (start, mut before) = (part.partition.log_start()?, part.replicated);
+        let (start, mut before) = (part.partition.log_start()?, part.replicated_end_offset);
         if !policy.deletes() || before <= start {
             continue;
         }
@@ -37,7 +41,7 @@ pub(super) fn delete_replicated(engine: &Engine, source: &MirrorSource, own: &st
             // If the group reads this topic but has no offset for this partition, assume that it still needs the whole
             // partition.
             let position = offsets.get(&name.partition()).copied().unwrap_or(0);
-            if position < part.replicated {
+            if position < part.replicated_end_offset {
                 before = before.min(position);
                 blocking_groups.insert(group);
             }
@@ -52,10 +56,10 @@ pub(super) fn delete_replicated(engine: &Engine, source: &MirrorSource, own: &st
 /// A group's name and its offset in each partition of one topic.
 type GroupPositions = (String, BTreeMap<i32, Offset>);
 
-/// Returns the groups that read each topic, except the group `own`.
-fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<GroupPositions>>> {
+/// Returns the groups that read each topic, except the group `mirror_group`.
+fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashMap<String, Vec<GroupPositions>>> {
     let mut groups: Vec<(String, Vec<(TopicPartition, Offset)>)> = Vec::new();
-    for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != own) {
+    for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != mirror_group) {
         // If this group belongs to another mirror, treat every topic that matches its pattern as unread from offset 0,
         // because that mirror may not have seen the topic yet. The group's committed offsets, inserted below, override
         // these zeros.
@@ -74,7 +78,7 @@ fn readers(engine: &Engine, own: &str) -> Result<HashMap<String, Vec<GroupPositi
         ));
     }
     for listing in engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
-        let starts = engine.shares.start_offsets(&listing.group);
+        let starts = engine.share_groups.start_offsets(&listing.group);
         groups.push((listing.group, starts));
     }
     let mut readers: HashMap<String, Vec<GroupPositions>> = HashMap::new();

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use super::backlog::{Backlog, timestamp_at};
+use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
 use super::groups;
 use super::inbound::InboundSession;
@@ -53,17 +53,17 @@ pub struct Mirror {
     stats: Mutex<MirrorStats>,
     /// The mirror's position in each local partition. It is empty while the mirror is not running, so that it does not
     /// keep deleted topics alive.
-    backlog: Mutex<Backlog>,
+    backlog: Mutex<ReplicationBacklog>,
     /// When records were last replicated, or else when the run started.
     last_progress: Mutex<Instant>,
     /// The records that the cluster has rejected. The mutex stays locked while the mirror runs, which prevents a second
     /// thread from running the same mirror.
-    running: Mutex<RejectionTracker>,
+    rejections_and_run_lock: Mutex<RejectionTracker>,
     stopped: AtomicBool,
     /// Wakes the thread that waits for records.
     waker: Mutex<Option<Waker>>,
     /// Notified by `stop` to interrupt a backoff. Used with the mutex `waker`.
-    stopping: Condvar,
+    stop_requested: Condvar,
 }
 
 /// A mirror's progress and backlog.
@@ -153,7 +153,7 @@ impl Broker {
             })?,
         };
         self.engine().check_open()?;
-        let mut backlog = Backlog::new(&config, &id);
+        let mut backlog = ReplicationBacklog::new(&config, &id);
         if !config.is_from_cluster {
             backlog.refresh_topics(self.engine(), &config)?;
             backlog.commit(self.engine(), &config);
@@ -166,10 +166,10 @@ impl Broker {
             stats: Mutex::default(),
             backlog: Mutex::new(backlog),
             last_progress: Mutex::new(self.engine().clock.instant()),
-            running: Mutex::default(),
+            rejections_and_run_lock: Mutex::default(),
             stopped: AtomicBool::new(false),
             waker: Mutex::default(),
-            stopping: Condvar::new(),
+            stop_requested: Condvar::new(),
         })
     }
 }
@@ -206,7 +206,7 @@ impl Mirror {
         if let Some(waker) = &*waker {
             waker.wake();
         }
-        self.stopping.notify_all();
+        self.stop_requested.notify_all();
     }
 
     /// Returns the mirror's progress and backlog.
@@ -218,13 +218,13 @@ impl Mirror {
     fn update_stats(&self, change: impl FnOnce(&mut MirrorStats)) {
         let mut stats = self.stats.lock();
         change(&mut stats);
-        let mut mirrors = self.engine.mirrors.lock();
+        let mut mirrors = self.engine.mirror_metrics.lock();
         let former = mirrors.remove(&self.id).and_then(|counts| counts.last_error);
         let counts = MirrorMetrics {
-            mirrored: stats.handed_over,
+            records_mirrored: stats.handed_over,
             backlog: stats.backlog,
             lag: stats.lag,
-            lost: stats.lost,
+            records_lost: stats.lost,
             is_failing: stats.failure.is_some(),
             last_error: stats.failure.clone().map(|error| (error, self.engine.clock.now())).or(former),
         };
@@ -236,7 +236,7 @@ impl Mirror {
     }
 
     fn run_until(&self, mode: RunMode) -> Result<()> {
-        let Some(mut rejections) = self.running.try_lock() else {
+        let Some(mut rejections) = self.rejections_and_run_lock.try_lock() else {
             return Err(Error::illegal_state("the mirror is already running on another thread"));
         };
         self.mark_progress(); // starts the retry timeout
@@ -293,7 +293,7 @@ impl Mirror {
     fn sleep(&self, time: Duration) {
         let mut waker = self.waker.lock();
         if self.should_continue() {
-            self.stopping.wait_for(&mut waker, time);
+            self.stop_requested.wait_for(&mut waker, time);
         }
     }
 
@@ -315,9 +315,9 @@ impl Mirror {
         self.refresh_topics()?;
         self.measure_backlog();
         let should_continue = |_| self.should_continue();
-        let (mut session, places) =
-            OutboundSession::open(&self.config, &self.id, rejections.batch_bytes, should_continue)?;
-        let mut source = MirrorSource::new(places);
+        let (mut session, checkpoints) =
+            OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
+        let mut source = MirrorSource::new(checkpoints);
         *self.waker.lock() = Some(source.waker());
         let mut next_maintenance = self.now();
         while self.should_continue() {
@@ -325,31 +325,35 @@ impl Mirror {
                 self.run_maintenance(&session, &mut source, rejections)?;
                 next_maintenance = self.now() + MAINTENANCE_INTERVAL;
             }
-            if mode == RunMode::Once && source.is_done() {
+            if mode == RunMode::Once && source.are_all_partitions_blocked_or_finished() {
                 break;
             }
-            if source.is_idle() {
+            if source.are_all_partitions_blocked() {
                 self.sleep(MAX_FETCH_WAIT);
             } else {
                 self.replicate_transaction(mode, &mut session, &mut source, rejections)?;
-                self.publish_source_state(&mut source);
+                self.update_stats_from_source(&mut source);
             }
         }
         if mode == RunMode::Continuous || !self.should_continue() {
             return Ok(());
         }
-        self.delete_replicated(&source).map_err(ClusterFailure::Permanent)?;
-        if let Some(error) = source.blocked() {
+        self.delete_replicated_records(&source).map_err(ClusterFailure::Permanent)?;
+        if let Some(error) = source.blocking_error() {
             let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
             return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
         }
         if self.config.groups && !source.partitions.is_empty() {
             // A committed transaction becomes visible only after a short delay. Opening a new session waits for that.
             drop(session);
-            let (mut settled, _) =
-                OutboundSession::open(&self.config, &self.id, rejections.batch_bytes, should_continue)?;
-            let groups = groups::to_cluster(&self.engine, &self.config, &mut settled, &source)?;
-            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
+            let (mut fresh_session, _) =
+                OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
+            let groups =
+                groups::translate_group_offsets_to_cluster(&self.engine, &self.config, &mut fresh_session, &source)?;
+            self.update_stats(|stats| {
+                (stats.groups, stats.groups_ahead) =
+                    (groups.translated_group_count, groups.groups_already_ahead_on_target)
+            });
         }
         Ok(())
     }
@@ -364,8 +368,9 @@ impl Mirror {
         if self.manages_retention() {
             // Only log a failure to disable retention. The topic may just have been deleted, or the disk may be full,
             // in which case the mirror must keep running to free space.
-            let held = retention::disable_retention(&self.engine, &self.config);
-            held.unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
+            let disabled = retention::disable_retention(&self.engine, &self.config);
+            disabled
+                .unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }
         let mut backlog = self.backlog.lock();
         backlog.refresh_topics(&self.engine, &self.config).map_err(ClusterFailure::Permanent)?;
@@ -373,10 +378,11 @@ impl Mirror {
         Ok(())
     }
 
-    fn delete_replicated(&self, source: &MirrorSource) -> Result<()> {
+    fn delete_replicated_records(&self, source: &MirrorSource) -> Result<()> {
         if self.manages_retention() {
-            let holders = retention::delete_replicated(&self.engine, source, self.backlog.lock().group())?;
-            self.update_stats(|stats| stats.held_by = holders);
+            let blocking_groups =
+                retention::delete_replicated_records(&self.engine, source, self.backlog.lock().group())?;
+            self.update_stats(|stats| stats.held_by = blocking_groups);
         }
         Ok(())
     }
@@ -391,24 +397,24 @@ impl Mirror {
     ) -> ClusterResult<()> {
         self.refresh_topics()?;
         source.refresh_topics(&self.engine, &self.config, session.cluster(), &self.backlog.lock())?;
-        if source.batch_bytes < rejections.batch_bytes {
-            rejections.batch_bytes = source.batch_bytes;
+        if source.max_batch_bytes < rejections.max_batch_bytes {
+            rejections.max_batch_bytes = source.max_batch_bytes;
             return Err(ClusterFailure::Rejected(Vec::new())); // restart the session with smaller batches
         }
-        self.delete_replicated(source)
+        self.delete_replicated_records(source)
             .unwrap_or_else(|error| tracing::warn!("the mirror could not delete replicated records: {error}"));
-        self.publish_source_state(source);
-        if let Some(error) = source.blocked() {
+        self.update_stats_from_source(source);
+        if let Some(error) = source.blocking_error() {
             tracing::warn!("the mirror is retrying a blocked partition: {error}");
         }
-        source.retry();
+        source.retry_blocked_partitions();
         Ok(())
     }
 
-    fn publish_source_state(&self, source: &mut MirrorSource) {
+    fn update_stats_from_source(&self, source: &mut MirrorSource) {
         let topics: HashSet<_> = source.partitions.keys().map(|name| name.topic()).collect();
-        let (topics, failure) = (topics.len() as u64, source.blocked());
-        let lost = std::mem::take(&mut source.lost);
+        let (topics, failure) = (topics.len() as u64, source.blocking_error());
+        let lost = std::mem::take(&mut source.offsets_deleted_before_replication);
         self.update_stats(|stats| {
             (stats.topics, stats.failure) = (topics, failure);
             stats.lost += lost;
@@ -418,11 +424,11 @@ impl Mirror {
     }
 
     fn measure_backlog(&self) {
-        let (count, oldest) = self.backlog.lock().measure();
-        self.publish_backlog(count, oldest);
+        let (count, oldest) = self.backlog.lock().unreplicated_count_and_oldest_timestamp();
+        self.update_backlog_stats(count, oldest);
     }
 
-    fn publish_backlog(&self, count: u64, oldest: Option<Timestamp>) {
+    fn update_backlog_stats(&self, count: u64, oldest: Option<Timestamp>) {
         let age_ms = oldest.map_or(0, |time| self.engine.clock.now().saturating_sub(time).max(0));
         self.update_stats(|stats| (stats.backlog, stats.lag) = (count, Duration::from_millis(age_ms.unsigned_abs())));
     }
@@ -445,40 +451,43 @@ impl Mirror {
             if next_maintenance <= self.now() {
                 let has_new = inbound.refresh_topics()?;
                 let topics: HashSet<_> = inbound.partitions().map(|(name, ..)| name.topic().to_owned()).collect();
-                let lost = std::mem::take(&mut inbound.lost);
+                let lost = std::mem::take(&mut inbound.offsets_deleted_before_copy);
                 self.update_stats(|stats| (stats.topics, stats.lost) = (topics.len() as u64, stats.lost + lost));
-                let was_blocked = inbound.retry_blocked()?;
+                let was_blocked = inbound.retry_blocked_partitions()?;
                 if (has_new || was_blocked) && mode == RunMode::Continuous {
                     inbound.assign_all()?;
                 }
                 let is_refresh = next_refresh <= self.now();
                 inbound.commit_checkpoints(is_refresh).map_err(ClusterFailure::Transient)?;
-                let (backlog, oldest) = inbound.measure()?;
-                self.publish_backlog(backlog, oldest);
+                let (backlog, oldest) = inbound.uncopied_count_and_oldest_timestamp()?;
+                self.update_backlog_stats(backlog, oldest);
                 if backlog == 0 || was_blocked {
-                    self.update_stats(|stats| stats.failure = inbound.blocked());
+                    self.update_stats(|stats| stats.failure = inbound.blocking_error());
                 }
                 next_refresh = if is_refresh { self.now() + RECOMMIT_INTERVAL } else { next_refresh };
                 next_maintenance = self.now() + MAINTENANCE_INTERVAL;
             }
             if mode == RunMode::Once {
-                if inbound.copy_to_end(stored)? && inbound.blocked().is_none() {
-                    self.publish_backlog(0, None);
+                if inbound.copy_to_end(stored)? && inbound.blocking_error().is_none() {
+                    self.update_backlog_stats(0, None);
                 }
                 break;
             }
-            stored(inbound.copy_some(POLL_TIMEOUT)?);
-            if let Some(error) = inbound.blocked() {
+            stored(inbound.copy_until_linger_or_idle(POLL_TIMEOUT)?);
+            if let Some(error) = inbound.blocking_error() {
                 self.update_stats(|stats| stats.failure = Some(error));
             }
         }
         inbound.commit_checkpoints(false).map_err(ClusterFailure::Transient)?;
-        if let Some(error) = inbound.blocked().filter(|_| mode == RunMode::Once) {
+        if let Some(error) = inbound.blocking_error().filter(|_| mode == RunMode::Once) {
             return Err(ClusterFailure::Permanent(error));
         }
         if mode == RunMode::Once && self.config.groups && self.should_continue() {
-            let groups = groups::from_cluster(&self.engine, &self.config, &inbound)?;
-            self.update_stats(|stats| (stats.groups, stats.groups_ahead) = (groups.count, groups.ahead));
+            let groups = groups::translate_group_offsets_from_cluster(&self.engine, &self.config, &inbound)?;
+            self.update_stats(|stats| {
+                (stats.groups, stats.groups_ahead) =
+                    (groups.translated_group_count, groups.groups_already_ahead_on_target)
+            });
         }
         Ok(())
     }
@@ -495,19 +504,19 @@ impl Mirror {
         if fetched.is_empty() {
             return Ok(());
         }
-        session.begin()?;
+        session.begin_transaction()?;
         let (began, mut transaction) = (self.now(), MirrorTransaction::default());
         let outcome = (|| {
             while !fetched.is_empty() {
                 for records in &fetched {
-                    self.send(session, source, rejections, &mut transaction, records)?;
+                    self.send_fetched_records(session, source, rejections, &mut transaction, records)?;
                 }
                 let is_old = MAX_TRANSACTION_DURATION <= self.now().duration_since(began);
                 if MAX_TRANSACTION_BYTES <= transaction.bytes || is_old || !self.should_continue() {
                     break;
                 }
                 fetched = source.fetch(false);
-                fetched.retain(|records| 0 < transaction.remaining_records(rejections, records.partition()));
+                fetched.retain(|records| 0 < transaction.remaining_record_allowance(rejections, records.partition()));
             }
             let mut next_maintenance = began + MAINTENANCE_INTERVAL;
             session.commit(
@@ -525,7 +534,7 @@ impl Mirror {
             )
         })();
         if let Err(ClusterFailure::Rejected(records)) = &outcome {
-            source.rewind();
+            source.rewind_to_replicated_offsets();
             transaction.on_rejected(source, rejections, records, self.engine.clock.now());
             session.abort()?;
             if records.is_empty() {
@@ -543,7 +552,7 @@ impl Mirror {
     }
 
     /// Sends the fetched records of one partition, up to the transaction's limits.
-    fn send(
+    fn send_fetched_records(
         &self,
         session: &mut OutboundSession,
         source: &mut MirrorSource,
@@ -554,13 +563,13 @@ impl Mirror {
         let name = fetched.partition();
         let Some(part) = source.partitions.get(name) else { return Ok(()) };
         if let Some(error) = part.replication_loop_error(session.cluster())? {
-            source.block(name, error);
+            source.block_partition(name, error);
             return Ok(());
         }
-        let target = part.target.clone();
+        let target = part.target_topic.clone();
         let (mut next, mut last, mut blocked) = (fetched.offset(), None, None);
         let (mut batches, mut remaining_records) =
-            (fetched.batches(true), transaction.remaining_records(rejections, name));
+            (fetched.batches(true), transaction.remaining_record_allowance(rejections, name));
         let mut is_full = false;
         while !is_full && blocked.is_none() {
             let records = match batches.next_batch() {
@@ -598,7 +607,7 @@ impl Mirror {
         }
         source.mark_sent(name, next, last);
         if let Some(error) = blocked {
-            source.block(name, error);
+            source.block_partition(name, error);
         }
         Ok(())
     }
@@ -611,7 +620,8 @@ impl Mirror {
         name: &TopicPartition,
         record: &Record<'_>,
     ) -> Result<bool> {
-        let Some((attempts, reason)) = rejections.exhausted_attempts(&self.config, name, record.offset()) else {
+        let Some((attempts, reason)) = rejections.attempts_and_reason_if_exhausted(&self.config, name, record.offset())
+        else {
             return Ok(false);
         };
         if !rejections.is_dead_lettered(name, record.offset()) {
@@ -625,7 +635,7 @@ impl Mirror {
 
 impl Drop for Mirror {
     fn drop(&mut self) {
-        self.engine.mirrors.lock().remove(&self.id);
+        self.engine.mirror_metrics.lock().remove(&self.id);
     }
 }
 
@@ -644,8 +654,8 @@ impl MirrorTransaction {
     }
 
     /// Returns how many more records of `partition` the transaction may take.
-    fn remaining_records(&self, rejections: &RejectionTracker, partition: &TopicPartition) -> usize {
-        match rejections.limit(partition) {
+    fn remaining_record_allowance(&self, rejections: &RejectionTracker, partition: &TopicPartition) -> usize {
+        match rejections.records_per_transaction_limit(partition) {
             usize::MAX => usize::MAX,
             limit => limit.saturating_sub(self.sent.iter().filter(|(of, _)| of == partition).count()),
         }
@@ -680,7 +690,7 @@ impl MirrorTransaction {
             let part = source.partitions.get(partition);
             let time = part.and_then(|part| timestamp_at(&part.partition, offset)).unwrap_or(now);
             if rejected.cause != RejectionCause::InvalidTimestamp
-                || !part.is_some_and(|part| part.constraints.may_accept_later(time, now))
+                || !part.is_some_and(|part| part.constraints.may_accept_timestamp_later(time, now))
             {
                 rejections.on_record_rejected(partition, offset, &rejected.reason);
                 continue;
@@ -692,7 +702,7 @@ impl MirrorTransaction {
                          check the clocks. A topic accepts timestamps up to message.timestamp.after.max.ms \
                          ahead of the cluster's clock"
                     );
-                    source.block(partition, cluster_error(text, true).in_partition(partition));
+                    source.block_partition(partition, cluster_error(text, true).in_partition(partition));
                 }
                 before => rejections.on_batch_rejected(partition, 2 * before), // send the earlier records first
             }

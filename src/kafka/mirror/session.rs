@@ -29,16 +29,16 @@ use crate::types::NO_TIMESTAMP;
 /// Poll timeout while waiting for the producer. It bounds how long a stop request goes unnoticed.
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The poll timeout for the first `MAX_FAST_POLLS` polls of a transaction commit. It is short, because waiting too long
+/// The poll timeout for the first `MAX_COMMIT_FAST_POLLS` polls of a transaction commit. It is short, because waiting too long
 /// delays the next transaction. Later polls use the longer `POLL_TIMEOUT`, because a cluster can be down for days.
-const FAST_POLL_TIMEOUT: Duration = Duration::from_millis(2);
-const MAX_FAST_POLLS: u32 = 250;
+const COMMIT_FAST_POLL_TIMEOUT: Duration = Duration::from_millis(2);
+const MAX_COMMIT_FAST_POLLS: u32 = 250;
 
 /// Number of records to send between two polls for delivery reports.
-const RECORDS_PER_POLL: usize = 4096;
+const RECORDS_BETWEEN_DELIVERY_POLLS: usize = 4096;
 
 /// Number of polls to wait for the delivery reports that explain a failed transaction.
-const MAX_FAILURE_POLLS: u32 = 50;
+const MAX_POLLS_FOR_FAILED_DELIVERY_REPORTS: u32 = 50;
 
 /// librdkafka's `message.max.bytes`, set to its maximum so that the cluster's own limit decides.
 const MAX_MESSAGE_BYTES: &str = "1000000000";
@@ -47,7 +47,7 @@ const MAX_MESSAGE_BYTES: &str = "1000000000";
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The key of the marker record that each session writes to the checkpoint topic.
-const SESSION_MARKER_KEY: &str = "session";
+const SESSION_MARKER_RECORD_KEY: &str = "session";
 
 /// An outbound mirror's session with the cluster. Opening it fences all earlier sessions of the same mirror.
 pub(super) struct OutboundSession {
@@ -57,11 +57,11 @@ pub(super) struct OutboundSession {
     /// transaction would hide the latest records.
     checkpoint_topic: String,
     /// Number of records sent in the current transaction. Delivery reports identify a record by this index.
-    sent: usize,
+    records_sent_in_transaction: usize,
     /// The time after which the cluster aborts an open transaction.
-    timeout: Duration,
+    transaction_timeout: Duration,
     /// When the last transaction began, on the clock that keeps running while the machine is suspended.
-    began: Option<Duration>,
+    transaction_began_at: Option<Duration>,
 }
 
 impl OutboundSession {
@@ -79,7 +79,11 @@ impl OutboundSession {
         let cluster = ClusterAdmin::connect(&config.properties)?;
         let name = format!("{MIRROR_PREFIX}{id}");
         cluster.ensure_topic(&name, 1, &TopicConfig::new().cleanup_policy(CleanupPolicy::Compact))?;
-        if cluster.settings(&name)?.get("cleanup.policy").is_some_and(|policy| policy != "compact") {
+        if cluster
+            .describe_topic_config_with_retry(&name)?
+            .get("cleanup.policy")
+            .is_some_and(|policy| policy != "compact")
+        {
             let text =
                 format!("topic {name} must have cleanup.policy=compact, because it stores the mirror's checkpoints");
             return Err(ClusterFailure::Permanent(cluster_error(text, false)));
@@ -93,7 +97,14 @@ impl OutboundSession {
         let producer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
         let timeout = client.get("transaction.timeout.ms").and_then(|time| time.parse().ok());
         let timeout = timeout.map_or(TRANSACTION_TIMEOUT, Duration::from_millis);
-        let mut session = OutboundSession { producer, cluster, checkpoint_topic: name, sent: 0, timeout, began: None };
+        let mut session = OutboundSession {
+            producer,
+            cluster,
+            checkpoint_topic: name,
+            records_sent_in_transaction: 0,
+            transaction_timeout: timeout,
+            transaction_began_at: None,
+        };
         session.producer.init_transactions(REQUEST_TIMEOUT).map_err(|error| {
             let operation =
                 "initialize transactions (the cluster needs at least transaction.state.log.replication.factor \
@@ -124,7 +135,10 @@ impl OutboundSession {
     fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
         // The cluster aborts a timed-out transaction by fencing its producer, which looks like a takeover by another
         // mirror. Treat it as transient: a permanent failure will recur in the next session.
-        if self.began.is_some_and(|began| self.timeout <= SystemClock.uptime().saturating_sub(began)) {
+        if self
+            .transaction_began_at
+            .is_some_and(|began| self.transaction_timeout <= SystemClock.uptime().saturating_sub(began))
+        {
             let text = format!("could not {operation} within transaction.timeout.ms: {error}");
             return ClusterFailure::Transient(cluster_error(text, true));
         }
@@ -147,14 +161,14 @@ impl OutboundSession {
         should_continue: impl FnMut(Option<String>) -> bool,
     ) -> ClusterResult<HashMap<String, String>> {
         let session = Uuid::new_v4().to_string();
-        self.begin()?;
-        self.commit(&[(SESSION_MARKER_KEY.to_owned(), session.clone())], should_continue)?;
-        let classify_error = |error: KafkaError| self.cluster.classify_error("read the mirror's checkpoints", &error);
+        self.begin_transaction()?;
+        self.commit(&[(SESSION_MARKER_RECORD_KEY.to_owned(), session.clone())], should_continue)?;
+        let to_failure = |error: KafkaError| self.cluster.classify_error("read the mirror's checkpoints", &error);
         let mut all = TopicPartitionList::new();
-        all.add_partition_offset(&self.checkpoint_topic, 0, KafkaOffset::Beginning).map_err(classify_error)?;
-        self.cluster.consumer.assign(&all).map_err(classify_error)?;
+        all.add_partition_offset(&self.checkpoint_topic, 0, KafkaOffset::Beginning).map_err(to_failure)?;
+        self.cluster.consumer.assign(&all).map_err(to_failure)?;
         let mut checkpoints = HashMap::new();
-        while checkpoints.get(SESSION_MARKER_KEY) != Some(&session) {
+        while checkpoints.get(SESSION_MARKER_RECORD_KEY) != Some(&session) {
             match self.cluster.consumer.poll(REQUEST_TIMEOUT) {
                 None => {
                     let text = "timed out while reading the mirror's checkpoints";
@@ -162,7 +176,7 @@ impl OutboundSession {
                 }
                 Some(Err(KafkaError::PartitionEOF(_))) => {}
                 Some(message) => {
-                    let message = message.map_err(classify_error)?;
+                    let message = message.map_err(to_failure)?;
                     let text = |bytes: Option<&[u8]>| String::from_utf8(bytes?.to_vec()).ok();
                     checkpoints.extend(text(message.key()).zip(text(message.payload())));
                 }
@@ -172,8 +186,8 @@ impl OutboundSession {
         Ok(checkpoints)
     }
 
-    pub(super) fn begin(&mut self) -> ClusterResult<()> {
-        (self.sent, self.began) = (0, Some(SystemClock.uptime()));
+    pub(super) fn begin_transaction(&mut self) -> ClusterResult<()> {
+        (self.records_sent_in_transaction, self.transaction_began_at) = (0, Some(SystemClock.uptime()));
         self.producer.context().failed_records.lock().clear();
         *self.producer.context().connection_error.lock() = None;
         self.producer.begin_transaction().map_err(|error| self.classify_error("begin a transaction", &error))
@@ -186,14 +200,14 @@ impl OutboundSession {
         offsets: &TopicPartitionList,
         group: &ConsumerGroupMetadata,
     ) -> ClusterResult<()> {
-        self.begin()?;
+        self.begin_transaction()?;
         self.producer
             .send_offsets_to_transaction(offsets, group, REQUEST_TIMEOUT)
             .and_then(|()| self.producer.commit_transaction(REQUEST_TIMEOUT))
             .map_err(|error| self.classify_error("commit the offsets of a group", &error))
     }
 
-    /// Aborts the transaction started by [`begin`](OutboundSession::begin).
+    /// Aborts the transaction started by [`begin_transaction`](OutboundSession::begin_transaction).
     pub(super) fn abort(&self) -> ClusterResult<()> {
         // Drain all delivery reports first, so that they are not attributed to the next transaction's records. One
         // purge is not enough: a batch that was in flight after a rejected one returns to the queue and stays there.
@@ -207,7 +221,7 @@ impl OutboundSession {
 
     /// Sends a record in the open transaction, tagged with its index in that transaction.
     pub(super) fn send(&mut self, topic: &str, partition: i32, record: &Record<'_>) -> ClusterResult<()> {
-        let mut out = BaseRecord::with_opaque_to(topic, self.sent).partition(partition);
+        let mut out = BaseRecord::with_opaque_to(topic, self.records_sent_in_transaction).partition(partition);
         (out.key, out.payload) = (record.key(), record.value());
         out.timestamp = Some(record.timestamp()).filter(|time| *time != NO_TIMESTAMP);
         let mut headers = record.headers().filter(|header| header.key() != RESUME_OFFSET_HEADER).peekable();
@@ -218,8 +232,8 @@ impl OutboundSession {
             out.headers = Some(all);
         }
         self.enqueue(out)?;
-        self.sent += 1;
-        if self.sent.is_multiple_of(RECORDS_PER_POLL) {
+        self.records_sent_in_transaction += 1;
+        if self.records_sent_in_transaction.is_multiple_of(RECORDS_BETWEEN_DELIVERY_POLLS) {
             self.producer.poll(Duration::ZERO); // otherwise all delivery reports pile up until the commit
         }
         Ok(())
@@ -254,7 +268,7 @@ impl OutboundSession {
                 }
                 error => {
                     // The transaction has failed. The cause arrives with the delivery reports of its records.
-                    for _ in 0..MAX_FAILURE_POLLS {
+                    for _ in 0..MAX_POLLS_FOR_FAILED_DELIVERY_REPORTS {
                         self.producer.poll(POLL_TIMEOUT);
                         self.check_delivery_reports()?;
                     }
@@ -287,12 +301,12 @@ impl OutboundSession {
         };
         let records = rejected.iter().filter_map(|(number, code, has_key)| {
             let why = format!("{} ({code})", why(code)?);
-            let fault = match code {
+            let cause = match code {
                 InvalidRecord if !has_key => RejectionCause::MissingKey,
                 InvalidTimestamp => RejectionCause::InvalidTimestamp,
                 _ => RejectionCause::Other,
             };
-            Some(RejectedRecord { index: *number, reason: why, cause: fault })
+            Some(RejectedRecord { index: *number, reason: why, cause })
         });
         let records: Vec<_> = records.collect();
         if !records.is_empty() {
@@ -319,10 +333,10 @@ impl OutboundSession {
             let record = BaseRecord::with_opaque_to(&self.checkpoint_topic, usize::MAX).partition(0);
             self.enqueue(record.key(key.as_bytes()).payload(checkpoint.as_bytes()))?;
         }
-        let mut fast_polls = 0..MAX_FAST_POLLS;
+        let mut fast_polls = 0..MAX_COMMIT_FAST_POLLS;
         while self.producer.in_flight_count() != 0 {
-            flush(&self.producer, FAST_POLL_TIMEOUT);
-            self.producer.poll(fast_polls.next().map_or(POLL_TIMEOUT, |_| FAST_POLL_TIMEOUT)); // always blocks for the full timeout
+            flush(&self.producer, COMMIT_FAST_POLL_TIMEOUT);
+            self.producer.poll(fast_polls.next().map_or(POLL_TIMEOUT, |_| COMMIT_FAST_POLL_TIMEOUT)); // always blocks for the full timeout
             self.check_delivery_reports()?;
             let connection_error = self.producer.context().connection_error();
             if !should_continue(connection_error.clone()) {

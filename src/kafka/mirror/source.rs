@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::backlog::{Backlog, timestamp_at};
+use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
 use super::inbound::is_copy_of;
 use super::rejected::DEFAULT_BATCH_BYTES;
@@ -29,29 +29,29 @@ pub(super) const MAX_FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// The longest time in milliseconds that the mirror waits for the cluster to accept a record with a future timestamp. A
 /// record that exceeds the cluster's limit by more is dead-lettered.
-const MAX_FUTURE_WAIT_MS: i64 = 24 * 3600 * 1000;
+const MAX_WAIT_FOR_FUTURE_TIMESTAMP_MS: i64 = 24 * 3600 * 1000;
 
 /// The constraints that a target topic places on records.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TargetConstraints {
+pub(super) struct TargetTopicConstraints {
     /// Whether the topic is compacted, and so rejects records without a key.
     pub(super) needs_keys: bool,
-    batch_bytes: i64,
-    /// How far a timestamp may lie in the past, in milliseconds. `after_ms` is the limit for the future.
-    before_ms: i64,
-    after_ms: i64,
+    max_batch_bytes: i64,
+    /// How far a timestamp may lie in the past, in milliseconds. `timestamp_after_max_ms` is the limit for the future.
+    timestamp_before_max_ms: i64,
+    timestamp_after_max_ms: i64,
     retention_ms: i64,
 }
 
-impl TargetConstraints {
+impl TargetTopicConstraints {
     fn of(settings: &HashMap<String, String>) -> Self {
         let limit = |key: &str| settings.get(key)?.parse::<i64>().ok().filter(|limit| 0 <= *limit);
         let time = |key| limit(key).or_else(|| limit("message.timestamp.difference.max.ms")).unwrap_or(i64::MAX);
-        TargetConstraints {
+        TargetTopicConstraints {
             needs_keys: settings.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")),
-            batch_bytes: limit("max.message.bytes").unwrap_or(DEFAULT_BATCH_BYTES),
-            before_ms: time("message.timestamp.before.max.ms"),
-            after_ms: time("message.timestamp.after.max.ms"),
+            max_batch_bytes: limit("max.message.bytes").unwrap_or(DEFAULT_BATCH_BYTES),
+            timestamp_before_max_ms: time("message.timestamp.before.max.ms"),
+            timestamp_after_max_ms: time("message.timestamp.after.max.ms"),
             retention_ms: limit("retention.ms").unwrap_or(i64::MAX),
         }
     }
@@ -59,9 +59,9 @@ impl TargetConstraints {
     /// Returns whether the cluster may later accept a record that it rejected for its timestamp: either the timestamp
     /// is valid by the local clock, so one of the clocks is wrong, or it exceeds the limit for future timestamps by at
     /// most a day.
-    pub(super) fn may_accept_later(self, time: Timestamp, now: Timestamp) -> bool {
-        let latest = now.saturating_add(self.after_ms).saturating_add(MAX_FUTURE_WAIT_MS);
-        (now.saturating_sub(self.before_ms)..=latest).contains(&time)
+    pub(super) fn may_accept_timestamp_later(self, time: Timestamp, now: Timestamp) -> bool {
+        let latest = now.saturating_add(self.timestamp_after_max_ms).saturating_add(MAX_WAIT_FOR_FUTURE_TIMESTAMP_MS);
+        (now.saturating_sub(self.timestamp_before_max_ms)..=latest).contains(&time)
     }
 }
 
@@ -70,31 +70,31 @@ impl TargetConstraints {
 pub(super) struct SourcePartition {
     pub(super) partition: Arc<Partition>,
     /// The name of the target topic on the cluster.
-    pub(super) target: String,
-    pub(super) constraints: TargetConstraints,
+    pub(super) target_topic: String,
+    pub(super) constraints: TargetTopicConstraints,
     /// The key of this partition's checkpoint on the cluster.
     checkpoint_key: String,
     /// All records below this offset are committed on the cluster.
-    pub(super) replicated: Offset,
+    pub(super) replicated_end_offset: Offset,
     /// All records below this offset are committed or in the open transaction.
-    sent: Offset,
+    sent_end_offset: Offset,
     /// The fingerprint of the last record sent.
-    last: Option<RecordFingerprint>,
+    last_sent_record: Option<RecordFingerprint>,
     /// The fingerprint of the last record committed on the cluster.
-    last_replicated: Option<RecordFingerprint>,
+    last_replicated_record: Option<RecordFingerprint>,
     /// The last stable offset when the session added the partition. `run_once` stops there.
     stop_offset: Offset,
     /// The error that blocks this partition until the next retry.
-    blocked: Option<Error>,
+    blocking_error: Option<Error>,
 }
 
 impl SourcePartition {
     /// Returns an error if this partition is a copy of its own target, so that replicating it would duplicate the
     /// target's records.
     pub(super) fn replication_loop_error(&self, cluster: &ClusterAdmin) -> ClusterResult<Option<Error>> {
-        let (name, target) = (self.partition.name(), &self.target);
+        let (name, target) = (self.partition.name(), &self.target_topic);
         let remote = TopicPartition::new(target.as_str(), name.partition());
-        if self.last.is_some() || !is_copy_of(cluster, &remote, &self.partition, self.sent)? {
+        if self.last_sent_record.is_some() || !is_copy_of(cluster, &remote, &self.partition, self.sent_end_offset)? {
             return Ok(None);
         }
         let text = format!(
@@ -134,9 +134,9 @@ pub(super) struct MirrorSource {
     /// The checkpoints that were read from the cluster when the session opened.
     checkpoints: HashMap<String, String>,
     /// The number of offsets that were deleted before they could be replicated.
-    pub(super) lost: u64,
+    pub(super) offsets_deleted_before_replication: u64,
     /// The smallest maximum batch size among the target topics, in bytes.
-    pub(super) batch_bytes: i64,
+    pub(super) max_batch_bytes: i64,
 }
 
 impl MirrorSource {
@@ -149,8 +149,8 @@ impl MirrorSource {
             fetcher,
             no_wait_options,
             checkpoints,
-            lost: 0,
-            batch_bytes: DEFAULT_BATCH_BYTES,
+            offsets_deleted_before_replication: 0,
+            max_batch_bytes: DEFAULT_BATCH_BYTES,
         }
     }
 
@@ -164,7 +164,7 @@ impl MirrorSource {
         engine: &Engine,
         config: &MirrorConfig,
         cluster: &ClusterAdmin,
-        backlog: &Backlog,
+        backlog: &ReplicationBacklog,
     ) -> ClusterResult<()> {
         let topics = config.local_topics(engine).map_err(ClusterFailure::Permanent)?;
         let there: Vec<_> = topics.iter().flat_map(|topic| topic.partitions()).map(Arc::as_ptr).collect();
@@ -181,8 +181,8 @@ impl MirrorSource {
             let (target, described, count) =
                 (config.target_topic(topic.name()), topic.describe(), topic.partition_count());
             let there = cluster.ensure_topic(&target, count, described.config())?;
-            let constraints = TargetConstraints::of(&cluster.settings(&target)?);
-            self.batch_bytes = self.batch_bytes.min(constraints.batch_bytes).max(1);
+            let constraints = TargetTopicConstraints::of(&cluster.describe_topic_config_with_retry(&target)?);
+            self.max_batch_bytes = self.max_batch_bytes.min(constraints.max_batch_bytes).max(1);
             if there < count {
                 let text = format!(
                     "topic {target} has {there} partition{} on the cluster, but the local topic has {count}: \
@@ -194,23 +194,24 @@ impl MirrorSource {
             for partition in topic.partitions() {
                 if !self.partitions.contains_key(partition.name()) {
                     let name = partition.name();
-                    self.add(partition, target.clone(), constraints, described.id(), backlog)
+                    self.add_partition(partition, target.clone(), constraints, described.id(), backlog)
                         .map_err(ClusterFailure::Permanent)?;
                     let Some(part) = self.partitions.get(name) else { continue };
-                    let age = timestamp_at(partition, part.sent).map(|time| engine.clock.now().saturating_sub(time));
+                    let age = timestamp_at(partition, part.sent_end_offset)
+                        .map(|time| engine.clock.now().saturating_sub(time));
                     if age.is_some_and(|age| constraints.retention_ms < age) {
                         tracing::warn!(
                             "{name} has records older than the retention.ms of the target topic {target}: the \
                              cluster will delete them soon after they arrive"
                         );
                     }
-                    if part.last_replicated.is_some() && cluster.watermarks(&target, name.partition())?.1 == 0 {
+                    if part.last_replicated_record.is_some() && cluster.watermarks(&target, name.partition())?.1 == 0 {
                         // Stop, because the mirror would otherwise delete local records that the cluster does not have.
                         let text = format!(
                             "records of {name} were replicated earlier, but topic {target} is empty on the \
                              cluster: either the mirror used a different target name (such as another prefix), \
                              or the topic was deleted. {}",
-                            backlog.advise_new_id()
+                            backlog.new_mirror_id_advice()
                         );
                         return Err(ClusterFailure::Permanent(cluster_error(text, false)));
                     }
@@ -220,13 +221,13 @@ impl MirrorSource {
         Ok(())
     }
 
-    fn add(
+    fn add_partition(
         &mut self,
         partition: &Arc<Partition>,
         target: String,
-        constraints: TargetConstraints,
+        constraints: TargetTopicConstraints,
         topic_id: [u8; 16],
-        backlog: &Backlog,
+        backlog: &ReplicationBacklog,
     ) -> Result<()> {
         let topic: String = topic_id.iter().map(|byte| format!("{byte:02x}")).collect();
         let key = format!("{topic}-{}", partition.name().partition());
@@ -239,12 +240,12 @@ impl MirrorSource {
             let text = format!(
                 "the records that were replicated below offset {checkpoint} do not match the local log: the \
                  data directory is an older copy, or a power cut truncated the log. {}",
-                backlog.advise_new_id()
+                backlog.new_mirror_id_advice()
             );
             return Err(Error::illegal_state(text).in_partition(partition.name()));
         }
-        let accounted = backlog.accounted_offset(partition, stored.map(|(checkpoint, _)| checkpoint));
-        self.lost += (start - accounted).max(0).unsigned_abs();
+        let accounted = backlog.first_offset_still_to_replicate(partition, stored.map(|(checkpoint, _)| checkpoint));
+        self.offsets_deleted_before_replication += (start - accounted).max(0).unsigned_abs();
         let stop_offset = partition.last_stable_offset()?;
         let checkpoint = checkpoint.max(start);
         self.fetcher.add(Arc::clone(partition), checkpoint)?;
@@ -254,27 +255,27 @@ impl MirrorSource {
             name,
             SourcePartition {
                 partition,
-                target,
+                target_topic: target,
                 constraints,
                 checkpoint_key: key,
-                replicated: checkpoint,
-                sent: checkpoint,
-                last,
-                last_replicated: last,
+                replicated_end_offset: checkpoint,
+                sent_end_offset: checkpoint,
+                last_sent_record: last,
+                last_replicated_record: last,
                 stop_offset,
-                blocked: None,
+                blocking_error: None,
             },
         );
         Ok(())
     }
 
-    /// Fetches unsent records from every readable partition. With `waits`, blocks briefly if there are none.
-    pub(super) fn fetch(&mut self, waits: bool) -> Vec<Fetched> {
-        let results = if waits {
+    /// Fetches unsent records from every readable partition. With `may_wait`, blocks briefly if there are none.
+    pub(super) fn fetch(&mut self, may_wait: bool) -> Vec<Fetched> {
+        let results = if may_wait {
             self.fetcher.fetch()
         } else {
-            let open = self.partitions.values().filter(|part| part.blocked.is_none());
-            open.map(|part| part.partition.fetch(part.sent, &self.no_wait_options)).collect()
+            let open = self.partitions.values().filter(|part| part.blocking_error.is_none());
+            open.map(|part| part.partition.fetch(part.sent_end_offset, &self.no_wait_options)).collect()
         };
         let mut found = Vec::new();
         for result in results {
@@ -283,7 +284,7 @@ impl MirrorSource {
                     if self
                         .partitions
                         .get(fetched.partition())
-                        .is_none_or(|part| part.sent == fetched.next_offset()) => {}
+                        .is_none_or(|part| part.sent_end_offset == fetched.next_offset()) => {}
                 Ok(fetched) => found.push(fetched),
                 Err(error) => self.handle_fetch_error(error),
             }
@@ -296,46 +297,46 @@ impl MirrorSource {
         let Some(name) = error.partition().cloned() else { return };
         let Some(part) = self.partitions.get_mut(&name) else { return };
         let start = part.partition.log_start().unwrap_or(0);
-        if part.sent < start && matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) {
+        if part.sent_end_offset < start && matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) {
             // Skip the deleted offsets only if the open transaction has no records of this partition. Otherwise an
             // abort would rewind the position, and the deleted offsets would be counted as lost twice.
-            if part.sent == part.replicated {
-                self.lost += (start - part.sent).unsigned_abs();
-                (part.sent, part.replicated) = (start, start);
+            if part.sent_end_offset == part.replicated_end_offset {
+                self.offsets_deleted_before_replication += (start - part.sent_end_offset).unsigned_abs();
+                (part.sent_end_offset, part.replicated_end_offset) = (start, start);
                 let _ = self.fetcher.seek(&name, start); // the fetcher has this partition
             }
             return;
         }
-        self.block(&name, error);
+        self.block_partition(&name, error);
     }
 
-    /// Stops reading a partition until the next [`retry`](MirrorSource::retry). Its records that were already sent stay in
+    /// Stops reading a partition until the next [`retry_blocked_partitions`](MirrorSource::retry_blocked_partitions). Its records that were already sent stay in
     /// the transaction.
-    pub(super) fn block(&mut self, name: &TopicPartition, error: Error) {
+    pub(super) fn block_partition(&mut self, name: &TopicPartition, error: Error) {
         self.fetcher.remove(name);
         if let Some(part) = self.partitions.get_mut(name) {
-            part.blocked = Some(error);
+            part.blocking_error = Some(error);
         }
     }
 
     /// Unblocks all blocked partitions.
-    pub(super) fn retry(&mut self) {
+    pub(super) fn retry_blocked_partitions(&mut self) {
         for part in self.partitions.values_mut() {
-            if part.blocked.take().is_some() {
-                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // `block` removed it
+            if part.blocking_error.take().is_some() {
+                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent_end_offset); // `block_partition` removed it
             }
         }
     }
 
     /// Returns `true` if there is no partition to read, because all are blocked or there are none.
-    pub(super) fn is_idle(&self) -> bool {
-        self.partitions.values().all(|part| part.blocked.is_some())
+    pub(super) fn are_all_partitions_blocked(&self) -> bool {
+        self.partitions.values().all(|part| part.blocking_error.is_some())
     }
 
     /// Returns the error of the first blocked partition.
-    pub(super) fn blocked(&self) -> Option<Error> {
+    pub(super) fn blocking_error(&self) -> Option<Error> {
         let is_deleted = |error: &&Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
-        let blocked = self.partitions.values().filter_map(|part| part.blocked.as_ref());
+        let blocked = self.partitions.values().filter_map(|part| part.blocking_error.as_ref());
         // Deleted partitions are not an error: the next topic refresh drops them.
         blocked.filter(|error| !is_deleted(error)).min_by_key(|error| error.partition().cloned()).cloned()
     }
@@ -343,7 +344,7 @@ impl MirrorSource {
     /// Records that everything below `offset` has been sent, and the fingerprint of the last sent record.
     pub(super) fn mark_sent(&mut self, name: &TopicPartition, offset: Offset, last: Option<RecordFingerprint>) {
         if let Some(part) = self.partitions.get_mut(name) {
-            (part.sent, part.last) = (offset, last.or(part.last));
+            (part.sent_end_offset, part.last_sent_record) = (offset, last.or(part.last_sent_record));
             let _ = self.fetcher.seek(name, offset); // fails harmlessly for a blocked partition
         }
     }
@@ -352,40 +353,48 @@ impl MirrorSource {
     /// cluster must not commit records that a local power cut can lose: their offsets would be reused, and the new
     /// records skipped.
     pub(super) fn sync_and_collect_checkpoints(&self) -> Result<Vec<(String, String)>> {
-        let sync_and_collect_checkpoints = self.partitions.values().filter(|part| part.replicated < part.sent);
+        let advanced_partitions =
+            self.partitions.values().filter(|part| part.replicated_end_offset < part.sent_end_offset);
         let checkpoint = |part: &SourcePartition| {
-            part.partition.sync_to(part.sent)?;
-            let last =
-                part.last.map_or(String::new(), |RecordFingerprint { offset, crc }| format!(" {offset} {crc:08x}"));
-            Ok((part.checkpoint_key.clone(), format!("{}{last}", part.sent)))
+            part.partition.sync_to(part.sent_end_offset)?;
+            let last = part
+                .last_sent_record
+                .map_or(String::new(), |RecordFingerprint { offset, crc }| format!(" {offset} {crc:08x}"));
+            Ok((part.checkpoint_key.clone(), format!("{}{last}", part.sent_end_offset)))
         };
-        sync_and_collect_checkpoints.map(checkpoint).collect()
+        advanced_partitions.map(checkpoint).collect()
     }
 
     /// Marks all sent records as replicated after a commit. Calls `on_advanced` with each partition of the transaction
     /// and its new offset.
-    pub(super) fn mark_committed(&mut self, mut sync_and_collect_checkpoints: impl FnMut(&TopicPartition, Offset)) {
-        for (name, part) in self.partitions.iter_mut().filter(|(_, part)| part.replicated < part.sent) {
-            (part.replicated, part.last_replicated) = (part.sent, part.last);
-            sync_and_collect_checkpoints(name, part.sent);
+    pub(super) fn mark_committed(&mut self, mut on_partition_committed: impl FnMut(&TopicPartition, Offset)) {
+        for (name, part) in
+            self.partitions.iter_mut().filter(|(_, part)| part.replicated_end_offset < part.sent_end_offset)
+        {
+            (part.replicated_end_offset, part.last_replicated_record) = (part.sent_end_offset, part.last_sent_record);
+            on_partition_committed(name, part.sent_end_offset);
         }
     }
 
     /// Rewinds all partitions to their replicated offsets after an abort, so that the records are sent again.
-    pub(super) fn rewind(&mut self) {
-        for (name, part) in self.partitions.iter_mut().filter(|(_, part)| part.replicated < part.sent) {
-            (part.sent, part.last) = (part.replicated, part.last_replicated);
-            if part.blocked.take().is_some() {
-                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent); // `block` removed it
+    pub(super) fn rewind_to_replicated_offsets(&mut self) {
+        for (name, part) in
+            self.partitions.iter_mut().filter(|(_, part)| part.replicated_end_offset < part.sent_end_offset)
+        {
+            (part.sent_end_offset, part.last_sent_record) = (part.replicated_end_offset, part.last_replicated_record);
+            if part.blocking_error.take().is_some() {
+                let _ = self.fetcher.add(Arc::clone(&part.partition), part.sent_end_offset); // `block_partition` removed it
             } else {
-                let _ = self.fetcher.seek(name, part.sent); // the fetcher has this partition
+                let _ = self.fetcher.seek(name, part.sent_end_offset); // the fetcher has this partition
             }
         }
     }
 
     /// Returns whether every partition is blocked or has reached the offset at which `run_once` stops.
-    pub(super) fn is_done(&self) -> bool {
-        self.partitions.values().all(|part| part.blocked.is_some() || part.stop_offset <= part.replicated)
+    pub(super) fn are_all_partitions_blocked_or_finished(&self) -> bool {
+        self.partitions
+            .values()
+            .all(|part| part.blocking_error.is_some() || part.stop_offset <= part.replicated_end_offset)
     }
 }
 

@@ -16,15 +16,15 @@ use crate::types::{Offset, Timestamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CleanableRange {
     /// The first offset that has not been compacted yet.
-    pub(crate) first_dirty: Offset,
+    pub(crate) first_dirty_offset: Offset,
     /// Base offset of the first segment that must not be compacted.
-    pub(crate) end: Offset,
+    pub(crate) first_uncleanable_offset: Offset,
     /// Bytes of the segments that lie entirely below `first_dirty`.
     pub(crate) clean_bytes: u64,
     /// Bytes of the segments from the one that contains `first_dirty` up to `end`.
     pub(crate) dirty_bytes: u64,
     /// Whether a dirty segment has waited for longer than `max.compaction.lag.ms`.
-    pub(crate) is_overdue: bool,
+    pub(crate) exceeds_max_compaction_lag: bool,
 }
 
 impl CleanableRange {
@@ -42,8 +42,8 @@ impl CleanableRange {
 /// # Errors
 ///
 /// An I/O error if a segment cannot be opened to read its timestamps.
-pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<CleanableRange>> {
-    let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
+pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Option<CleanableRange>> {
+    let is_writable = log.fatal_error.get().is_none() && log.view.damaged_ranges().is_empty();
     if !log.config().get_cleanup_policy().compacts() || !is_writable || log.cleaner_state.is_stopped() {
         return Ok(None);
     }
@@ -51,13 +51,13 @@ pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Clea
     let first_dirty = first_dirty_offset(log, &view);
     let (mut end, mut clean_bytes, mut dirty_bytes) = (first_dirty, 0, 0);
     let mut oldest = Timestamp::MAX;
-    for (segment, next_base) in stable_segments(log, &view) {
-        let bytes = u64::from(segment.written().file_pos);
+    for (segment, next_base) in durable_segments_below_lso(log, &view) {
+        let bytes = u64::from(segment.written_end().file_pos);
         if next_base <= first_dirty {
             clean_bytes += bytes;
             continue;
         }
-        if is_too_young(log, segment, now)? {
+        if is_within_min_compaction_lag(log, segment, now)? {
             break;
         }
         (end, dirty_bytes) = (next_base, dirty_bytes + bytes);
@@ -66,49 +66,55 @@ pub(in crate::log) fn cleanable(log: &Log, now: Timestamp) -> Result<Option<Clea
         }
     }
     let lag_max = log.config().get_max_compaction_lag();
-    let is_overdue = dirty_bytes > 0 && oldest < now.saturating_sub(millis(lag_max));
-    Ok(Some(CleanableRange { first_dirty, end, clean_bytes, dirty_bytes, is_overdue }))
+    let exceeds_max_compaction_lag = dirty_bytes > 0 && oldest < now.saturating_sub(duration_to_millis(lag_max));
+    Ok(Some(CleanableRange {
+        first_dirty_offset: first_dirty,
+        first_uncleanable_offset: end,
+        clean_bytes,
+        dirty_bytes,
+        exceeds_max_compaction_lag,
+    }))
 }
 
 /// Returns the offset at which the last compaction ended, or the log start offset if that lies outside the log.
 fn first_dirty_offset(log: &Log, view: &SegmentList) -> Offset {
-    let offset = log.cleaner_state.offset();
+    let offset = log.cleaner_state.first_dirty_offset();
     let log_start = log.log_start();
     if (log_start..=view.log_end()).contains(&offset) { offset } else { log_start }
 }
 
 /// Returns the sealed segments below both the recovery point and the last stable offset, each with the base offset of
 /// its successor. No append, crash or transaction marker can change them.
-pub(super) fn stable_segments<'a>(
+pub(super) fn durable_segments_below_lso<'a>(
     log: &Log,
     view: &'a SegmentList,
 ) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
-    let stable = log.open_transactions.last_stable_offset(view.high_watermark().1.offset);
+    let stable = log.open_transactions.last_stable_offset(view.high_watermark_segment_and_end().1.offset);
     let end = log.checkpointer.recovery_point().min(stable);
     let next_bases = view.segments().iter().skip(1).map(|next| next.base());
     view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())
 }
 
 /// Returns whether the segment has records that are younger than `min.compaction.lag.ms`.
-fn is_too_young(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<bool> {
+fn is_within_min_compaction_lag(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> Result<bool> {
     let lag_min = log.config().get_min_compaction_lag();
     if lag_min.is_zero() {
         return Ok(false);
     }
-    let now = log.context.usage.expiry_time(now);
-    Ok(now.saturating_sub(millis(lag_min)) < largest_timestamp(segment, now))
+    let now = log.context.disk_usage.retention_clock_time(now);
+    Ok(now.saturating_sub(duration_to_millis(lag_min)) < largest_timestamp(segment, now))
 }
 
 /// Returns the timestamp of the segment's first batch, or `None` if `max.compaction.lag.ms` is unlimited.
 fn first_timestamp(log: &Log, segment: &Arc<Segment>) -> Result<Option<Timestamp>> {
-    if millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
+    if duration_to_millis(log.config().get_max_compaction_lag()) == Timestamp::MAX {
         return Ok(None);
     }
     let io_error = |error: io::Error| log.read_error(segment, segment.base(), SegmentReadError::Io(error));
-    Ok(segment.reader().map_err(io_error)?.first_timestamp(segment.written()))
+    Ok(segment.reader().map_err(io_error)?.first_timestamp(segment.written_end()))
 }
 
 /// Converts a duration to milliseconds, saturating at `Timestamp::MAX`.
-pub(super) fn millis(time: Duration) -> Timestamp {
+pub(super) fn duration_to_millis(time: Duration) -> Timestamp {
     Timestamp::try_from(time.as_millis()).unwrap_or(Timestamp::MAX)
 }

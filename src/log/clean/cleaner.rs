@@ -3,22 +3,22 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use super::cleanable::{cleanable, stable_segments};
+use super::cleanable::{cleanable_range, durable_segments_below_lso};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::fetch::read::SegmentReadError;
 use crate::log::lock_order::RankedGuard;
 use crate::log::log::Log;
 use crate::record::{Batch, Malformed};
-use crate::segment::{Damage, ReadFailure, ScanOffsets, Segment, scan_until};
+use crate::segment::{Damage, ExpectedOffsets, ReadFailure, Segment, scan_until};
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// The memory limit for the offset map of a compaction run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CleanerMemory {
+pub(crate) struct CleanerMemoryLimit {
     /// The value of `log.cleaner.dedupe.buffer.size`.
-    pub(crate) bytes: usize,
+    pub(crate) dedupe_buffer_bytes: usize,
     /// The value of `log.cleaner.io.buffer.load.factor`.
     pub(crate) load_factor: f64,
 }
@@ -79,8 +79,8 @@ pub(in crate::log) struct Cleaner<'a> {
 
 impl<'a> Cleaner<'a> {
     /// Waits for a running cleaner to finish and takes the cleaning lock. Returns `None` if cleaning has been stopped.
-    pub(in crate::log) fn begin(log: &'a Log) -> Option<Self> {
-        log.cleaner_state.begin().map(|busy| Cleaner { log, _busy: busy })
+    pub(in crate::log) fn acquire(log: &'a Log) -> Option<Self> {
+        log.cleaner_state.lock_unless_stopped().map(|busy| Cleaner { log, _busy: busy })
     }
 
     /// Compacts the cleanable range at `now`, and removes expired tombstones from the part that is already clean.
@@ -91,42 +91,43 @@ impl<'a> Cleaner<'a> {
     /// log. `UnsupportedCompression`, or an I/O error. The log stays consistent in every case.
     pub(in crate::log) fn clean(
         &self,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         now: Timestamp,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<CleanerStats> {
         let mut stats = CleanerStats::default();
-        match self.clean_into(&mut stats, memory, now, throttle) {
+        match self.clean_and_update_stats(&mut stats, memory, now, throttle) {
             Ok(()) | Err(CleanerAbort::Cancelled) => Ok(stats),
             Err(CleanerAbort::Failed(error)) => Err(error),
-            Err(CleanerAbort::Malformed(corruption_error)) => Err(self.corruption_error(None, 0, corruption_error)), // unreachable: callees add the location
+            Err(CleanerAbort::Malformed(malformed)) => Err(self.corruption_error(None, 0, malformed)), // unreachable: callees add the location
         }
     }
 
-    fn clean_into(
+    fn clean_and_update_stats(
         &self,
         stats: &mut CleanerStats,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         now: Timestamp,
         throttle: &CleanerThrottle<'_>,
     ) -> std::result::Result<(), CleanerAbort> {
-        self.finish_replacing()?;
-        self.log.seal_rolled()?;
-        let Some(cleanable) = cleanable(self.log, now)? else { return Ok(()) };
+        self.resolve_interrupted_replacement()?;
+        self.log.seal_rolled_segments()?;
+        let Some(cleanable) = cleanable_range(self.log, now)? else { return Ok(()) };
         let key_scan = self.scan_keys(&cleanable, memory, throttle)?;
-        stats.bytes_read += key_scan.bytes;
-        self.allow_gaps_below(key_scan.end)?;
+        stats.bytes_read += key_scan.bytes_read;
+        self.allow_offset_gaps_below(key_scan.end_offset)?;
         let view = self.log.view.load_full();
         let mut filter = self.compaction_filter(key_scan, now)?;
-        let segments = stable_segments(self.log, &view).take_while(|(segment, _)| segment.base() < filter.end());
+        let segments = durable_segments_below_lso(self.log, &view)
+            .take_while(|(segment, _)| segment.base() < filter.key_scan_end_offset());
         let mut segments: Vec<_> = segments.map(|(segment, next_base)| (Arc::clone(segment), next_base)).collect();
         drop(view);
         while !segments.is_empty() {
-            let count = self.clean_group(&segments, &mut filter, stats, throttle)?;
+            let count = self.clean_segment_group(&segments, &mut filter, stats, throttle)?;
             segments.drain(..count); // lets the replaced segments be freed
         }
-        self.log.aborted_transactions.on_compacted(filter.end());
-        self.checkpoint_cleaner_offset(filter.end())?;
+        self.log.aborted_transactions.on_compacted(filter.key_scan_end_offset());
+        self.checkpoint_cleaner_offset(filter.key_scan_end_offset())?;
         Ok(())
     }
 
@@ -136,25 +137,33 @@ impl<'a> Cleaner<'a> {
         !self.log.cleaner_state.is_stopped() && throttle(bytes) && !self.log.cleaner_state.is_stopped()
     }
 
-    /// Opens the file of a sealed segment for [`scan_for_cleaning`](Cleaner::scan_for_cleaning).
+    /// Opens the file of a sealed segment for [`for_each_segment_batch`](Cleaner::for_each_segment_batch).
     pub(super) fn open_for_cleaning(
         &self,
         segment: &Arc<Segment>,
     ) -> std::result::Result<Arc<dyn DiskFile>, CleanerAbort> {
-        self.log.context.disk.open(&segment.path(), OpenMode::Read).map_err(|error| self.on_read_error(segment, error))
+        self.log
+            .context
+            .disk
+            .open(&segment.path(), OpenMode::Read)
+            .map_err(|error| self.abort_from_read_error(segment, error))
     }
 
     /// Calls `visit` with each batch of a sealed segment and its file position, until `visit` breaks. Uses read system
     /// calls instead of the memory map, so that a device error in long-unread data is returned as an error.
-    pub(super) fn scan_for_cleaning(
+    pub(super) fn for_each_segment_batch(
         &self,
         segment: &Arc<Segment>,
         file: &dyn DiskFile,
         throttle: &CleanerThrottle<'_>,
         mut visit: impl FnMut(FilePos, &Batch<'_>) -> std::result::Result<ControlFlow<()>, CleanerAbort>,
     ) -> std::result::Result<(), CleanerAbort> {
-        let end = segment.written().file_pos;
-        let offsets = ScanOffsets { base: segment.base(), from: segment.base(), gaps_below: self.log.gaps_below() };
+        let end = segment.written_end().file_pos;
+        let offsets = ExpectedOffsets {
+            segment_base_offset: segment.base(),
+            first_batch_offset: segment.base(),
+            offset_gaps_allowed_below: self.log.offset_gaps_allowed_below(),
+        };
         let mut abort = None;
         let scan = scan_until(file, 0..end, offsets, |file_pos, batch| {
             if !self.should_continue(throttle, batch.size()) {
@@ -162,15 +171,15 @@ impl<'a> Cleaner<'a> {
                 return ControlFlow::Break(());
             }
             visit(file_pos, batch).unwrap_or_else(|stopped| {
-                abort = Some(self.with_location(segment, file_pos, stopped));
+                abort = Some(self.add_error_location(segment, file_pos, stopped));
                 ControlFlow::Break(())
             })
         });
-        let scan = scan.map_err(|error| self.on_read_error(segment, error))?;
+        let scan = scan.map_err(|error| self.abort_from_read_error(segment, error))?;
         match (abort, scan.damage) {
             (Some(abort), _) => Err(abort),
-            (None, Some(Damage::Malformed(corruption_error))) => {
-                Err(self.corruption_error(Some((segment, scan.next_offset)), scan.valid_end, corruption_error).into())
+            (None, Some(Damage::Malformed(malformed))) => {
+                Err(self.corruption_error(Some((segment, scan.next_offset)), scan.valid_end, malformed).into())
             }
             (None, Some(damage)) => {
                 let corrupt = SegmentReadError::Corrupt(scan.next_offset, scan.valid_end, damage.to_string());
@@ -181,10 +190,15 @@ impl<'a> Cleaner<'a> {
     }
 
     /// Converts a `Malformed` abort into an error that names the segment and file position.
-    pub(super) fn with_location(&self, segment: &Arc<Segment>, file_pos: FilePos, abort: CleanerAbort) -> CleanerAbort {
+    pub(super) fn add_error_location(
+        &self,
+        segment: &Arc<Segment>,
+        file_pos: FilePos,
+        abort: CleanerAbort,
+    ) -> CleanerAbort {
         match abort {
-            CleanerAbort::Malformed(corruption_error) => {
-                CleanerAbort::Failed(self.corruption_error(Some((segment, segment.base())), file_pos, corruption_error))
+            CleanerAbort::Malformed(malformed) => {
+                CleanerAbort::Failed(self.corruption_error(Some((segment, segment.base())), file_pos, malformed))
             }
             abort => abort,
         }
@@ -195,13 +209,13 @@ impl<'a> Cleaner<'a> {
         &self,
         location: Option<(&Arc<Segment>, Offset)>,
         file_pos: FilePos,
-        corruption_error: Malformed,
+        malformed: Malformed,
     ) -> Error {
-        let kind = match corruption_error {
+        let kind = match malformed {
             Malformed::UnsupportedCompression(codec) => ErrorKind::UnsupportedCompression { codec },
-            corruption_error => ErrorKind::CorruptRecord {
+            malformed => ErrorKind::CorruptRecord {
                 offset: location.map_or(0, |(_, offset)| offset),
-                reason: corruption_error.to_string(),
+                reason: malformed.to_string(),
             },
         };
         let error = Error::new(kind).in_partition(self.log.partition());
@@ -213,7 +227,7 @@ impl<'a> Cleaner<'a> {
 
     /// Converts a read error into an abort. If the segment has been deleted meanwhile, the run is cancelled without an
     /// error.
-    pub(super) fn on_read_error(&self, segment: &Arc<Segment>, error: io::Error) -> CleanerAbort {
+    pub(super) fn abort_from_read_error(&self, segment: &Arc<Segment>, error: io::Error) -> CleanerAbort {
         let is_deleted = !self.log.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
         if is_deleted {
             CleanerAbort::Cancelled
@@ -222,10 +236,10 @@ impl<'a> Cleaner<'a> {
         }
     }
 
-    /// Like [`on_read_error`](Cleaner::on_read_error), but for a read that can also fail on corrupt data.
-    pub(super) fn on_read_failure(&self, segment: &Arc<Segment>, failure: ReadFailure) -> CleanerAbort {
+    /// Like [`abort_from_read_error`](Cleaner::abort_from_read_error), but for a read that can also fail on corrupt data.
+    pub(super) fn abort_from_read_failure(&self, segment: &Arc<Segment>, failure: ReadFailure) -> CleanerAbort {
         match failure {
-            ReadFailure::Io(error) => self.on_read_error(segment, error),
+            ReadFailure::Io(error) => self.abort_from_read_error(segment, error),
             damage => self
                 .log
                 .read_error(segment, segment.base(), SegmentReadError::from_failure(damage, segment.base()))

@@ -22,24 +22,26 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
     let disk = SimulatedDisk::new();
     let log = Log::open(context(&data, Arc::new(disk.clone()), config()), LastShutdown::Crash).unwrap().0;
     append_hundred_values(&log);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let view = log.view.load_full();
-    let first_three: Vec<_> = cleanable::stable_segments(&log, &view).take(3).collect();
+    let first_three: Vec<_> = cleanable::durable_segments_below_lso(&log, &view).take(3).collect();
     let segments = first_three.iter().map(|(segment, _)| Arc::clone(segment)).collect();
-    let group = swap::SegmentGroup { segments, next_base: first_three[2].1 };
+    let group = swap::SegmentGroup { segments, next_segment_base_offset: first_three[2].1 };
     drop(first_three);
     drop(view);
-    let cleaner = Cleaner::begin(&log).unwrap();
-    cleaner.allow_gaps_below(group.next_base).unwrap();
-    let group_records = |log: &Log| read(log).into_iter().filter(|row| row.0 < group.next_base).collect::<Vec<_>>();
+    let cleaner = Cleaner::acquire(&log).unwrap();
+    cleaner.allow_offset_gaps_below(group.next_segment_base_offset).unwrap();
+    let group_records =
+        |log: &Log| read(log).into_iter().filter(|row| row.0 < group.next_segment_base_offset).collect::<Vec<_>>();
     let old = group_records(&log);
     let mut replacements = Vec::new();
     for segment in &group.segments {
         let mut replacement =
-            ReplacementSegment::create(log.new_segment_context(segment.base()), &log.context.reserve).unwrap();
+            ReplacementSegment::create(log.new_segment_context(segment.base()), &log.context.disk_space_reserve)
+                .unwrap();
         let file = cleaner.open_for_cleaning(segment).unwrap();
-        let copied = cleaner.scan_for_cleaning(segment, &*file, &|_| true, |_, batch| {
-            if batch.next_offset() == segment.written().offset || batch.base_offset() % 2 == 0 {
+        let copied = cleaner.for_each_segment_batch(segment, &*file, &|_| true, |_, batch| {
+            if batch.next_offset() == segment.written_end().offset || batch.base_offset() % 2 == 0 {
                 replacement.push(batch).unwrap();
             }
             Ok(std::ops::ControlFlow::Continue(()))
@@ -49,7 +51,7 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
         replacements.push(replacement);
     }
     let first_operation = disk.operations();
-    cleaner.replace(&group, replacements, DAY).unwrap();
+    cleaner.replace_segments(&group, replacements, DAY).unwrap();
     drop(cleaner);
     let new = group_records(&log);
     assert!(new.len() < old.len());
@@ -86,14 +88,14 @@ fn compaction_creates_no_offset_gaps_unless_checkpoint_allowing_them_was_written
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
         append_hundred_values(&log);
-        log.seal_rolled().unwrap();
+        log.seal_rolled_segments().unwrap();
         let latest = |log: &Log| read(log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>();
         let all = latest(&log);
-        *faults.next_create.lock() = Some(std::io::ErrorKind::WouldBlock);
+        *faults.next_create_error.lock() = Some(std::io::ErrorKind::WouldBlock);
         let error = log.clean(MEMORY, DAY, &|_| true).unwrap_err();
-        assert!(error.is_retriable() && log.check_failure().is_ok(), "{error}");
+        assert!(error.is_retriable() && log.check_not_failed().is_ok(), "{error}");
         faults.keeps_failing.store(true, Ordering::SeqCst);
-        *faults.changes_left.lock() = Some(changes);
+        *faults.mutations_until_failure.lock() = Some(changes);
         let _ = log.clean(MEMORY, DAY, &|_| true);
         drop(log);
         let opened = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), LastShutdown::Crash);
@@ -116,7 +118,7 @@ fn checkpoint_written_during_compaction_does_not_mark_newly_rolled_segments_seal
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     append_hundred_values(&log);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let once = std::cell::Cell::new(false);
     log.clean(MEMORY, DAY, &|_| {
         if !once.replace(true) {
@@ -126,7 +128,7 @@ fn checkpoint_written_during_compaction_does_not_mark_newly_rolled_segments_seal
     })
     .unwrap();
     let checkpoint = Checkpoint::load(&RealDisk::default(), dir.path()).unwrap().0.unwrap();
-    assert!(checkpoint.active_base <= checkpoint.recovery_point, "{checkpoint:?}");
+    assert!(checkpoint.active_segment_base_offset <= checkpoint.recovery_point, "{checkpoint:?}");
 }
 
 #[test]
@@ -135,7 +137,7 @@ fn read_only_log_ignores_preallocated_zeros_of_segment_rolled_during_compaction(
     let config = config().internal_segment_bytes(200_000).preallocate(true);
     let log = open(dir.path(), config.clone());
     (0..50).for_each(|_| put(&log, "key", &"x".repeat(90_000)));
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let once = std::cell::Cell::new(false);
     let more = || (0..25).for_each(|_| put(&log, "key", &"y".repeat(90_000)));
     log.clean(MEMORY, DAY, &|_| {
@@ -149,9 +151,9 @@ fn read_only_log_ignores_preallocated_zeros_of_segment_rolled_during_compaction(
     let reader = Log::open_read_only(context).unwrap();
     let sizes = |log: &Log| {
         let view = log.view.load_full();
-        view.segments().iter().map(|segment| (segment.base(), segment.written().file_pos)).collect::<Vec<_>>()
+        view.segments().iter().map(|segment| (segment.base(), segment.written_end().file_pos)).collect::<Vec<_>>()
     };
-    log.seal_rolled().unwrap(); // trims the preallocated tail
+    log.seal_rolled_segments().unwrap(); // trims the preallocated tail
     assert_eq!(read(&reader), read(&log));
     assert_eq!(sizes(&log), sizes(&reader));
 }

@@ -5,100 +5,102 @@ use std::ops::ControlFlow;
 
 use foldhash::fast::RandomState;
 
-use super::cleanable::millis;
+use super::cleanable::duration_to_millis;
 use super::cleaner::{Cleaner, CleanerAbort, CleanerStats, CleanerThrottle};
-use super::finished_jobs::UnfinishedOffsets;
-use super::key_scan::KeyScan;
+use super::finished_jobs::UnfinishedJobOffsets;
+use super::key_scan::CompactionKeyScan;
 use super::offset_map::OffsetMap;
 use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
-use crate::log::producer::aborted_txns::{BatchDisposition, read_marker};
+use crate::log::producer::aborted_txns::{BatchCompactionDisposition, read_marker};
 use crate::log::producer::manager::LastProducerBatch;
 use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
-use crate::segment::{Segment, bad_offsets, follows};
+use crate::segment::{Segment, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
 /// The state that decides which records are retained, carried from the first segment of a run to the last.
-pub(super) struct RecordFilter {
-    key_scan: KeyScan,
+pub(super) struct CompactionRecordFilter {
+    key_scan: CompactionKeyScan,
     /// If set, the filter retains exactly these offsets, the unfinished jobs of a queue, regardless of keys and
     /// tombstones.
-    unfinished: Option<UnfinishedOffsets>,
+    unfinished_job_offsets: Option<UnfinishedJobOffsets>,
     /// The sorted offsets of the dirty records to retain, relative to the first dirty offset.
     retained_offsets: Vec<u32>,
     /// Index into `retained_offsets`: the number of its entries that precede the batch being filtered.
-    retained_cursor: usize,
+    retained_offsets_index: usize,
     /// The ordinal (the position in the log, counted in records) of the next record. Used only if the keys did not fit
     /// into memory and were spilled to a file.
-    next_ordinal: u32,
+    next_record_ordinal: u32,
     now: Timestamp,
     /// Tombstones whose delete horizon is not after this time are removed.
-    expiry_time: Timestamp,
+    tombstone_expiry_time: Timestamp,
     /// The delete horizon for tombstones that do not have one yet.
     delete_horizon: Timestamp,
     /// The last batch of each producer.
-    producers: HashMap<i64, LastProducerBatch, RandomState>,
+    last_batch_by_producer: HashMap<i64, LastProducerBatch, RandomState>,
     /// Producers for which a transactional batch has been seen since their last marker.
-    in_transaction: HashSet<i64, RandomState>,
-    thinner: BatchFilter,
+    producers_in_transaction: HashSet<i64, RandomState>,
+    batch_filter: BatchFilter,
 }
 
 /// A batch with its file position, and whether it is the last batch of its segment group.
 struct PositionedBatch<'a> {
     file_pos: FilePos,
     batch: &'a Batch<'a>,
-    is_last: bool,
+    is_last_in_segment_group: bool,
 }
 
-impl RecordFilter {
+impl CompactionRecordFilter {
     /// Returns the end (exclusive) of the offsets whose keys the first pass of compaction has scanned.
-    pub(super) fn end(&self) -> Offset {
-        self.key_scan.end
+    pub(super) fn key_scan_end_offset(&self) -> Offset {
+        self.key_scan.end_offset
     }
 
     /// Estimates the retained bytes of a segment that ends before `next_base`, assuming records of equal size.
-    pub(super) fn expected_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
-        let (base, bytes) = (segment.base(), u64::from(segment.written().file_pos));
+    pub(super) fn estimate_retained_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
+        let (base, bytes) = (segment.base(), u64::from(segment.written_end().file_pos));
         let expected =
             |retained: u64, all: u64| (u128::from(bytes) * u128::from(retained)).div_ceil(u128::from(all)) as u64;
         if let Some(superseded) = &self.key_scan.superseded {
-            let numbers = superseded.ordinals(base);
-            let retained = numbers.clone().filter(|next_ordinal| !superseded.contains(*next_ordinal)).count();
+            let numbers = superseded.record_ordinals_of_segment(base);
+            let retained =
+                numbers.clone().filter(|next_record_ordinal| !superseded.contains(*next_record_ordinal)).count();
             return if numbers.is_empty() { bytes } else { expected(retained as u64, numbers.len() as u64) };
         }
-        if base < self.key_scan.first_dirty {
+        if base < self.key_scan.first_dirty_offset {
             return bytes;
         }
         let before = |offset: Offset| {
-            let relative = u32::try_from(offset.min(self.key_scan.end) - self.key_scan.first_dirty).unwrap_or(u32::MAX);
+            let relative = u32::try_from(offset.min(self.key_scan.end_offset) - self.key_scan.first_dirty_offset)
+                .unwrap_or(u32::MAX);
             self.retained_offsets.partition_point(|survivor| *survivor < relative) as u64
         };
-        let unknown = next_base.saturating_sub(self.key_scan.end).max(0) as u64;
+        let unknown = next_base.saturating_sub(self.key_scan.end_offset).max(0) as u64;
         expected(before(next_base) - before(base) + unknown, (next_base - base).max(1) as u64)
     }
 
     /// Returns whether any dirty offset in `first..=last` is retained. Ranges must be queried in ascending order.
     fn is_any_retained(&mut self, first: Offset, last: Offset) -> bool {
-        if let Some(unfinished) = &self.unfinished {
-            return 0 < unfinished.count(first..last + 1);
+        if let Some(unfinished) = &self.unfinished_job_offsets {
+            return 0 < unfinished.count_in_range(first..last + 1);
         }
-        let relative = |offset: Offset| u32::try_from(offset - self.key_scan.first_dirty).unwrap_or(u32::MAX);
+        let relative = |offset: Offset| u32::try_from(offset - self.key_scan.first_dirty_offset).unwrap_or(u32::MAX);
         let (first, last) = (relative(first), relative(last));
-        while self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor < first) {
-            self.retained_cursor += 1;
+        while self.retained_offsets.get(self.retained_offsets_index).is_some_and(|survivor| *survivor < first) {
+            self.retained_offsets_index += 1;
         }
-        self.retained_offsets.get(self.retained_cursor).is_some_and(|survivor| *survivor <= last)
+        self.retained_offsets.get(self.retained_offsets_index).is_some_and(|survivor| *survivor <= last)
     }
 
-    /// Returns whether no later record has the same key. `next_ordinal` is the record's position in the log, counted in
+    /// Returns whether no later record has the same key. `ordinal` is the record's position in the log, counted in
     /// records. It is used only if the keys were spilled to a file.
-    fn is_latest(&mut self, record: &Record<'_>, next_ordinal: u32) -> bool {
+    fn is_latest_for_key(&mut self, record: &Record<'_>, ordinal: u32) -> bool {
         let Some(key) = record.key() else { return false }; // records without a key are dropped
         if let Some(superseded) = &self.key_scan.superseded {
-            return !superseded.contains(next_ordinal);
+            return !superseded.contains(ordinal);
         }
-        if self.key_scan.first_dirty <= record.offset() {
+        if self.key_scan.first_dirty_offset <= record.offset() {
             return self.is_any_retained(record.offset(), record.offset());
         }
         self.key_scan.offset_map.get(self.key_scan.offset_map.hash(key)).is_none()
@@ -108,9 +110,9 @@ impl RecordFilter {
     /// known producer.
     ///
     /// Follows Kafka's `Cleaner.cleanInto`.
-    fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
-        let last = header.producer_id().and_then(|producer_id| self.producers.get(&producer_id));
-        last.is_some_and(|last| match last.data_offset {
+    fn is_last_batch_of_producer(&self, header: &BatchHeader) -> bool {
+        let last = header.producer_id().and_then(|producer_id| self.last_batch_by_producer.get(&producer_id));
+        last.is_some_and(|last| match last.last_data_offset {
             Some(offset) => header.last_offset() == offset,
             None => header.is_control() && header.producer_epoch() == last.epoch,
         })
@@ -120,21 +122,21 @@ impl RecordFilter {
     fn can_drop_batch(&mut self, header: &BatchHeader, is_last: bool) -> bool {
         let is_plain_and_known = !header.is_control()
             && !header.is_transactional()
-            && self.key_scan.first_dirty <= header.base_offset()
-            && header.last_offset() < self.key_scan.end;
+            && self.key_scan.first_dirty_offset <= header.base_offset()
+            && header.last_offset() < self.key_scan.end_offset;
         is_plain_and_known
             && !is_last
-            && !self.is_last_of_producer(header)
+            && !self.is_last_batch_of_producer(header)
             && !self.is_any_retained(header.base_offset(), header.last_offset())
     }
 
     /// Returns whether a transaction marker is obsolete because no batch of its transaction was seen. Follows Kafka's
     /// `CleanedTransactionMetadata.onControlBatchRead`.
-    fn is_marker_obsolete(&mut self, marker: &Batch<'_>) -> Result<bool, CleanerAbort> {
+    fn is_txn_marker_obsolete(&mut self, marker: &Batch<'_>) -> Result<bool, CleanerAbort> {
         Ok(match read_marker(marker)? {
             None => true,
             Some(ControlType::Abort | ControlType::Commit) => {
-                !marker.producer_id().is_some_and(|producer_id| self.in_transaction.remove(&producer_id))
+                !marker.producer_id().is_some_and(|producer_id| self.producers_in_transaction.remove(&producer_id))
             }
             Some(ControlType::Other(_)) => false,
         })
@@ -142,62 +144,75 @@ impl RecordFilter {
 }
 
 impl Cleaner<'_> {
-    pub(super) fn compaction_filter(&self, key_scan: KeyScan, now: Timestamp) -> Result<RecordFilter, CleanerAbort> {
-        let retained_offsets = key_scan.offset_map.offsets();
-        let delete_horizon = now.saturating_add(millis(self.log.config().get_delete_retention()));
+    pub(super) fn compaction_filter(
+        &self,
+        key_scan: CompactionKeyScan,
+        now: Timestamp,
+    ) -> Result<CompactionRecordFilter, CleanerAbort> {
+        let retained_offsets = key_scan.offset_map.sorted_relative_offsets();
+        let delete_horizon = now.saturating_add(duration_to_millis(self.log.config().get_delete_retention()));
         let producers = self.log.writer.lock().producers().last_batches(self.log, now)?;
-        let (in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
-        Ok(RecordFilter {
+        let (producers_in_transaction, thinner) = (HashSet::default(), BatchFilter::default());
+        Ok(CompactionRecordFilter {
             key_scan,
-            unfinished: None,
+            unfinished_job_offsets: None,
             retained_offsets,
-            retained_cursor: 0,
-            next_ordinal: 0,
+            retained_offsets_index: 0,
+            next_record_ordinal: 0,
             now,
-            expiry_time: self.log.context.usage.expiry_time(now),
+            tombstone_expiry_time: self.log.context.disk_usage.retention_clock_time(now),
             delete_horizon,
-            producers,
-            in_transaction,
-            thinner,
+            last_batch_by_producer: producers,
+            producers_in_transaction,
+            batch_filter: thinner,
         })
     }
 
     /// Creates a filter that retains only the `unfinished` records below `end`.
     pub(super) fn finished_jobs_filter(
         &self,
-        unfinished: &UnfinishedOffsets,
+        unfinished: &UnfinishedJobOffsets,
         end: Offset,
         now: Timestamp,
-    ) -> Result<RecordFilter, CleanerAbort> {
-        let key_scan =
-            KeyScan { offset_map: OffsetMap::new(0, 0, 0.5), first_dirty: 0, end, bytes: 0, superseded: None };
-        Ok(RecordFilter { unfinished: Some(unfinished.clone()), ..self.compaction_filter(key_scan, now)? })
+    ) -> Result<CompactionRecordFilter, CleanerAbort> {
+        let key_scan = CompactionKeyScan {
+            offset_map: OffsetMap::new(0, 0, 0.5),
+            first_dirty_offset: 0,
+            end_offset: end,
+            bytes_read: 0,
+            superseded: None,
+        };
+        Ok(CompactionRecordFilter {
+            unfinished_job_offsets: Some(unfinished.clone()),
+            ..self.compaction_filter(key_scan, now)?
+        })
     }
 
     /// Compacts as many leading `segments` as are expected to fit into one segment, replaces them, and returns their
     /// number. Each segment is paired with the base offset of its successor.
     ///
     /// Corresponds to Kafka's `Cleaner.groupSegmentsBySize`, which groups by the size before compaction instead.
-    pub(super) fn clean_group(
+    pub(super) fn clean_segment_group(
         &self,
         segments: &[(Arc<Segment>, Offset)],
-        filter: &mut RecordFilter,
+        filter: &mut CompactionRecordFilter,
         stats: &mut CleanerStats,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<usize, CleanerAbort> {
         let Some((first, _)) = segments.first() else { return Ok(0) };
         let mut output = CleanerOutput::new(self, first, throttle);
         let before = *stats;
-        let mut group = SegmentGroup { segments: Vec::new(), next_base: first.base() };
+        let mut group = SegmentGroup { segments: Vec::new(), next_segment_base_offset: first.base() };
         for (number, (segment, next_base)) in segments.iter().enumerate() {
             if number > 0 {
-                output.skip()?; // only a single segment can be left unchanged
+                output.drop_batch()?; // only a single segment can be left unchanged
             }
             group.segments.push(Arc::clone(segment));
-            group.next_base = *next_base;
+            group.next_segment_base_offset = *next_base;
             let next = segments.get(number + 1).filter(|(next, end)| {
-                let expected = filter.expected_bytes(segment, *next_base) + filter.expected_bytes(next, *end);
-                let has_batches = next.written().file_pos > 0; // the last batch marks the end of the group
+                let expected =
+                    filter.estimate_retained_bytes(segment, *next_base) + filter.estimate_retained_bytes(next, *end);
+                let has_batches = next.written_end().file_pos > 0; // the last batch marks the end of the group
                 has_batches
                     && output.len() + expected <= u64::from(self.log.segment_bytes())
                     && end - 1 - first.base() <= Offset::from(i32::MAX)
@@ -213,7 +228,7 @@ impl Cleaner<'_> {
             *stats = CleanerStats { bytes_read: stats.bytes_read, ..before };
             return Ok(count);
         }
-        let (before, after) = self.replace(&group, replacements, filter.now)?;
+        let (before, after) = self.replace_segments(&group, replacements, filter.now)?;
         stats.bytes_written += after;
         stats.bytes_removed += before.saturating_sub(after);
         Ok(count)
@@ -223,25 +238,30 @@ impl Cleaner<'_> {
         &self,
         segment: &Arc<Segment>,
         is_last: bool,
-        filter: &mut RecordFilter,
+        filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<(), CleanerAbort> {
-        if filter.key_scan.first_dirty <= segment.base() {
-            output.is_cold = false;
+        if filter.key_scan.first_dirty_offset <= segment.base() {
+            output.should_drop_from_page_cache = false;
             return self.filter_dirty_segment(segment, is_last, filter, output, stats, throttle);
         }
         if let Some(superseded) = &filter.key_scan.superseded {
-            filter.next_ordinal = superseded.ordinals(segment.base()).start;
+            filter.next_record_ordinal = superseded.record_ordinals_of_segment(segment.base()).start;
         }
-        let (end, file) = (segment.written().file_pos, self.open_for_cleaning(segment)?);
-        let is_cold = file.is_cold();
-        output.is_cold &= is_cold;
-        self.scan_for_cleaning(segment, &*file, throttle, |file_pos, batch| {
+        let (end, file) = (segment.written_end().file_pos, self.open_for_cleaning(segment)?);
+        let is_cold = file.is_mostly_uncached();
+        output.should_drop_from_page_cache &= is_cold;
+        self.for_each_segment_batch(segment, &*file, throttle, |file_pos, batch| {
             stats.bytes_read += batch.size() as u64;
             let is_last = is_last && file_pos + batch.size() as FilePos == end;
-            self.filter_batch(PositionedBatch { file_pos, batch, is_last }, filter, output, stats)?;
+            self.filter_batch(
+                PositionedBatch { file_pos, batch, is_last_in_segment_group: is_last },
+                filter,
+                output,
+                stats,
+            )?;
             Ok(ControlFlow::Continue(()))
         })?;
         if is_cold {
@@ -258,24 +278,26 @@ impl Cleaner<'_> {
         &self,
         segment: &Arc<Segment>,
         is_last: bool,
-        filter: &mut RecordFilter,
+        filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,
         throttle: &CleanerThrottle<'_>,
     ) -> Result<(), CleanerAbort> {
-        let end = segment.written();
-        let reader = segment.reader().map_err(|error| self.on_read_error(segment, error))?;
+        let end = segment.written_end();
+        let reader = segment.reader().map_err(|error| self.abort_from_read_error(segment, error))?;
         let (mut headers, mut file_pos, mut expected) = (reader.headers(end), 0, segment.base());
-        while let Some(header) = headers.at(file_pos).map_err(|failure| self.on_read_failure(segment, failure))? {
-            if !follows(header, expected, self.log.gaps_below()) {
-                return Err(self.with_location(segment, file_pos, bad_offsets(header).into()));
+        while let Some(header) =
+            headers.header_at(file_pos).map_err(|failure| self.abort_from_read_failure(segment, failure))?
+        {
+            if !has_expected_base_offset(header, expected, self.log.offset_gaps_allowed_below()) {
+                return Err(self.add_error_location(segment, file_pos, bad_offsets_error(header).into()));
             }
             expected = header.next_offset();
             let next = file_pos + header.size() as FilePos;
             let is_last = is_last && next == end.file_pos;
             if filter.can_drop_batch(header, is_last) {
                 stats.records_removed += header.record_count() as u64;
-                output.skip()?;
+                output.drop_batch()?;
                 file_pos = next;
                 continue;
             }
@@ -283,15 +305,16 @@ impl Cleaner<'_> {
                 return Err(CleanerAbort::Cancelled);
             }
             stats.bytes_read += header.size() as u64;
-            let bytes = reader.batch_bytes(file_pos, header).map_err(|error| self.on_read_error(segment, error))?;
-            let batch =
-                Batch::first(&bytes).map_err(|malformed| self.with_location(segment, file_pos, malformed.into()))?;
+            let bytes =
+                reader.batch_bytes(file_pos, header).map_err(|error| self.abort_from_read_error(segment, error))?;
+            let batch = Batch::parse_first(&bytes)
+                .map_err(|malformed| self.add_error_location(segment, file_pos, malformed.into()))?;
             let Some(batch) = batch else { break };
             let checked = batch.verify_crc().map_err(CleanerAbort::from);
-            let positioned = PositionedBatch { file_pos, batch: &batch, is_last };
+            let positioned = PositionedBatch { file_pos, batch: &batch, is_last_in_segment_group: is_last };
             checked
                 .and_then(|()| self.filter_batch(positioned, filter, output, stats))
-                .map_err(|abort| self.with_location(segment, file_pos, abort))?;
+                .map_err(|abort| self.add_error_location(segment, file_pos, abort))?;
             file_pos = next;
         }
         Ok(())
@@ -300,63 +323,72 @@ impl Cleaner<'_> {
     /// Writes the retained records of a batch whose checksum has been verified.
     fn filter_batch(
         &self,
-        PositionedBatch { file_pos, batch, is_last }: PositionedBatch<'_>,
-        filter: &mut RecordFilter,
+        PositionedBatch { file_pos, batch, is_last_in_segment_group: is_last }: PositionedBatch<'_>,
+        filter: &mut CompactionRecordFilter,
         output: &mut CleanerOutput<'_>,
         stats: &mut CleanerStats,
     ) -> Result<(), CleanerAbort> {
-        let mut numbers = filter.next_ordinal..;
-        filter.next_ordinal = filter.next_ordinal.saturating_add(batch.record_count().unsigned_abs());
+        let mut numbers = filter.next_record_ordinal..;
+        filter.next_record_ordinal = filter.next_record_ordinal.saturating_add(batch.record_count().unsigned_abs());
         let disposition = if batch.is_control() {
-            BatchDisposition::Committed
+            BatchCompactionDisposition::Committed
         } else {
-            self.log.aborted_transactions.disposition(self.log, batch)?
+            self.log.aborted_transactions.compaction_disposition(self.log, batch)?
         };
         // Drop aborted records even beyond the range whose keys were scanned, because a rewritten segment has no
         // transaction index that would mark them as aborted.
-        if disposition == BatchDisposition::Undecided
-            || (disposition == BatchDisposition::Committed && filter.end() <= batch.base_offset())
+        if disposition == BatchCompactionDisposition::Undecided
+            || (disposition == BatchCompactionDisposition::Committed
+                && filter.key_scan_end_offset() <= batch.base_offset())
         {
-            return output.keep(file_pos, batch);
+            return output.retain_batch(file_pos, batch);
         }
-        let is_marker_of_nothing = batch.is_control() && filter.is_marker_obsolete(batch)?;
-        let is_due = batch.delete_horizon().is_some_and(|delete_horizon| delete_horizon <= filter.expiry_time);
+        let is_obsolete_marker = batch.is_control() && filter.is_txn_marker_obsolete(batch)?;
+        let is_due =
+            batch.delete_horizon().is_some_and(|delete_horizon| delete_horizon <= filter.tombstone_expiry_time);
         if batch.is_transactional() && !batch.is_control() {
-            filter.in_transaction.extend(batch.producer_id());
+            filter.producers_in_transaction.extend(batch.producer_id());
         }
         // A batch that loses all its records keeps its timestamp only if it is a producer's last batch. Kafka's lookup
         // by timestamp searches only one segment. If a timestamp without a record led it to this segment, it would miss
         // the matching records in later segments.
         let without_time = is_last.then_some(NO_TIMESTAMP);
-        let thinning = FilterOptions {
-            keeps_header: if filter.is_last_of_producer(batch) { Some(batch.max_timestamp()) } else { without_time },
+        let options = FilterOptions {
+            empty_batch_max_timestamp: if filter.is_last_batch_of_producer(batch) {
+                Some(batch.max_timestamp())
+            } else {
+                without_time
+            },
             // Set a delete horizon only within the range whose keys were scanned. Beyond that range, it is not yet
             // known which tombstones are retained.
-            horizon: (batch.last_offset() < filter.end() && (filter.unfinished.is_none() || batch.is_control()))
-                .then_some(filter.delete_horizon),
-            is_obsolete_marker: is_marker_of_nothing,
+            delete_horizon: (batch.last_offset() < filter.key_scan_end_offset()
+                && (filter.unfinished_job_offsets.is_none() || batch.is_control()))
+            .then_some(filter.delete_horizon),
+            is_obsolete_txn_marker: is_obsolete_marker,
         };
-        let mut thinner = std::mem::take(&mut filter.thinner);
+        let mut thinner = std::mem::take(&mut filter.batch_filter);
         let mut count = 0;
-        let thinned = thinner.filter(batch, thinning, |record| {
+        let filtered = thinner.filter(batch, options, |record| {
             let number = numbers.next().unwrap_or(u32::MAX);
             let is_retained = match disposition {
-                _ if batch.is_control() => !(is_marker_of_nothing && is_due),
-                BatchDisposition::Aborted => false,
-                _ if filter.end() <= record.offset() => true,
-                _ if filter.unfinished.is_some() => filter.is_any_retained(record.offset(), record.offset()),
-                _ => filter.is_latest(record, number) && (record.value().is_some() || !is_due),
+                _ if batch.is_control() => !(is_obsolete_marker && is_due),
+                BatchCompactionDisposition::Aborted => false,
+                _ if filter.key_scan_end_offset() <= record.offset() => true,
+                _ if filter.unfinished_job_offsets.is_some() => {
+                    filter.is_any_retained(record.offset(), record.offset())
+                }
+                _ => filter.is_latest_for_key(record, number) && (record.value().is_some() || !is_due),
             };
             count += u64::from(!is_retained);
             is_retained
         });
-        match thinned? {
-            FilteredBatch::Unchanged => output.keep(file_pos, batch)?,
-            FilteredBatch::Rewritten(thinned) => output.write(&thinned)?,
-            FilteredBatch::Dropped => output.skip()?,
+        match filtered? {
+            FilteredBatch::Unchanged => output.retain_batch(file_pos, batch)?,
+            FilteredBatch::Rewritten(filtered) => output.write(&filtered)?,
+            FilteredBatch::Dropped => output.drop_batch()?,
         }
         stats.records_removed += count;
-        filter.thinner = thinner;
+        filter.batch_filter = thinner;
         Ok(())
     }
 }

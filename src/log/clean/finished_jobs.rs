@@ -7,9 +7,9 @@
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
-use super::cleanable::stable_segments;
+use super::cleanable::durable_segments_below_lso;
 use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
-use super::filter::RecordFilter;
+use super::filter::CompactionRecordFilter;
 use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
 use crate::error::{Error, ErrorKind, Result};
@@ -22,24 +22,24 @@ use crate::types::{FilePos, Offset, Timestamp};
 
 /// A segment that would retain at most this many bytes is merged into the rewrite of an adjacent segment, so that tiny
 /// segments do not accumulate.
-const REMNANT_BYTES: u64 = 64 << 10;
+const MERGEABLE_SEGMENT_BYTES_MAX: u64 = 64 << 10;
 
 /// Adjacent segments are merged until the result has this size in bytes. A segment of this size fits into the part of
 /// the default disk space reserve that a rewrite may use.
-const MERGED_BYTES: u64 = 256 << 10;
+const MERGED_SEGMENT_TARGET_BYTES: u64 = 256 << 10;
 
 /// The offsets of a queue's log whose records at least one share group has not finished processing, according to its
 /// durable state.
 #[derive(Clone, Debug)]
-pub(crate) struct UnfinishedOffsets {
+pub(crate) struct UnfinishedJobOffsets {
     /// The ranges, which are sorted, disjoint and not adjacent.
     ranges: Arc<[Range<Offset>]>,
-    /// The value of [`Log::share_rewinds`], the count of share group starts and resets, before the ranges were
+    /// The value of [`Log::share_group_reset_count`], the count of share group starts and resets, before the ranges were
     /// computed. If the count has changed since, the ranges are outdated.
-    pub(in crate::log) rewinds: u64,
+    pub(in crate::log) share_group_reset_count: u64,
 }
 
-impl UnfinishedOffsets {
+impl UnfinishedJobOffsets {
     /// Creates the union of `ranges`.
     pub(crate) fn new(mut ranges: Vec<Range<Offset>>, rewinds: u64) -> Self {
         ranges.sort_unstable_by_key(|range| range.start);
@@ -50,78 +50,79 @@ impl UnfinishedOffsets {
             }
             joins
         });
-        UnfinishedOffsets { ranges: ranges.into(), rewinds }
+        UnfinishedJobOffsets { ranges: ranges.into(), share_group_reset_count: rewinds }
     }
 
     /// Returns the first unfinished offset.
-    pub(in crate::log) fn start(&self) -> Offset {
+    pub(in crate::log) fn first_offset(&self) -> Offset {
         self.ranges.first().map_or(0, |range| range.start)
     }
 
     /// Counts the unfinished offsets in `offsets`.
-    pub(super) fn count(&self, offsets: Range<Offset>) -> Offset {
+    pub(super) fn count_in_range(&self, offsets: Range<Offset>) -> Offset {
         let first = self.ranges.partition_point(|range| range.end <= offsets.start);
         let overlapping = self.ranges.iter().skip(first).take_while(|range| range.start < offsets.end);
         overlapping.map(|range| range.end.min(offsets.end) - range.start.max(offsets.start)).sum()
     }
 
     pub(super) fn contains(&self, offset: Offset) -> bool {
-        0 < self.count(offset..offset.saturating_add(1))
+        0 < self.count_in_range(offset..offset.saturating_add(1))
     }
 }
 
 /// The reason for reclaiming disk space, which determines how much a segment rewrite must free to be worth its I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReclaimUrgency {
+pub(crate) enum SpaceReclaimUrgency {
     /// The periodic retention check.
     Routine,
     /// The disk is full, or the data directory has reached its size limit.
     Full,
 }
 
-impl ReclaimUrgency {
+impl SpaceReclaimUrgency {
     /// Returns whether a rewrite frees enough space. The threshold is proportional to the bytes copied, which bounds
     /// the write amplification.
-    fn is_worthwhile(self, estimate: RewriteEstimate) -> bool {
+    fn is_rewrite_worthwhile(self, estimate: SegmentRewriteEstimate) -> bool {
         let min_freed = match self {
-            ReclaimUrgency::Routine => (estimate.kept / 2).max(64 << 10),
-            ReclaimUrgency::Full => (estimate.kept / 4).max(4 << 10),
+            SpaceReclaimUrgency::Routine => (estimate.retained_bytes / 2).max(64 << 10),
+            SpaceReclaimUrgency::Full => (estimate.retained_bytes / 4).max(4 << 10),
         };
-        min_freed <= estimate.freed
+        min_freed <= estimate.freed_bytes
     }
 }
 
 /// The expected result of a rewrite, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RewriteEstimate {
-    kept: u64,
-    freed: u64,
+pub(super) struct SegmentRewriteEstimate {
+    retained_bytes: u64,
+    freed_bytes: u64,
     has_transactions: bool,
 }
 
 /// A cache of the latest rewrite estimate for each segment, keyed by base offset. Each estimate is stored with the
 /// segment size and the number of unfinished offsets that it was computed from.
-pub(super) type RewriteEstimates = HashMap<Offset, ((FilePos, Offset), RewriteEstimate)>;
+pub(super) type RewriteEstimateCache = HashMap<Offset, ((FilePos, Offset), SegmentRewriteEstimate)>;
 
 /// Adjacent segments that are rewritten into one.
-struct PlannedRewrite {
-    group: SegmentGroup,
-    estimate: RewriteEstimate,
+struct PlannedSegmentRewrite {
+    segment_group: SegmentGroup,
+    estimate: SegmentRewriteEstimate,
 }
 
-impl PlannedRewrite {
+impl PlannedSegmentRewrite {
     /// Appends `next` if it follows directly and the result stays small. Otherwise returns it.
-    fn merge(&mut self, next: PlannedRewrite) -> Option<PlannedRewrite> {
-        let base = |rewrite: &PlannedRewrite| rewrite.group.segments.first().map_or(0, |first| first.base());
-        let fits = self.estimate.kept + next.estimate.kept <= MERGED_BYTES
-            && next.group.next_base - base(self) <= Offset::from(i32::MAX);
-        if self.group.next_base != base(&next) || !fits {
+    fn merge_or_give_back(&mut self, next: PlannedSegmentRewrite) -> Option<PlannedSegmentRewrite> {
+        let base =
+            |rewrite: &PlannedSegmentRewrite| rewrite.segment_group.segments.first().map_or(0, |first| first.base());
+        let fits = self.estimate.retained_bytes + next.estimate.retained_bytes <= MERGED_SEGMENT_TARGET_BYTES
+            && next.segment_group.next_segment_base_offset - base(self) <= Offset::from(i32::MAX);
+        if self.segment_group.next_segment_base_offset != base(&next) || !fits {
             return Some(next);
         }
-        self.group.segments.extend(next.group.segments);
-        self.group.next_base = next.group.next_base;
-        self.estimate.kept += next.estimate.kept;
-        self.estimate.freed += next.estimate.freed;
+        self.segment_group.segments.extend(next.segment_group.segments);
+        self.segment_group.next_segment_base_offset = next.segment_group.next_segment_base_offset;
+        self.estimate.retained_bytes += next.estimate.retained_bytes;
+        self.estimate.freed_bytes += next.estimate.freed_bytes;
         self.estimate.has_transactions |= next.estimate.has_transactions;
         None
     }
@@ -136,45 +137,47 @@ impl PlannedRewrite {
 /// # Errors
 ///
 /// The first corrupt batch or I/O error. Other segments are still rewritten.
-pub(in crate::log) fn remove_finished(
+pub(in crate::log) fn remove_finished_jobs(
     log: &Log,
-    unfinished: &UnfinishedOffsets,
-    urgency: ReclaimUrgency,
+    unfinished: &UnfinishedJobOffsets,
+    urgency: SpaceReclaimUrgency,
     now: Timestamp,
 ) -> Result<u64> {
-    let is_writable = log.failure.get().is_none() && log.view.damaged().is_empty();
+    let is_writable = log.fatal_error.get().is_none() && log.view.damaged_ranges().is_empty();
     let offsets = log.log_start()..log.log_end();
-    let has_finished = unfinished.count(offsets.clone()) < offsets.end - offsets.start;
-    if !log.is_queue() || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
+    let has_finished = unfinished.count_in_range(offsets.clone()) < offsets.end - offsets.start;
+    if !log.is_job_queue() || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
         return Ok(0);
     }
-    let Some(cleaner) = Cleaner::begin(log) else { return Ok(0) };
-    let mut removal = FinishedJobRemoval { log, cleaner: &cleaner, unfinished, urgency, now, freed: 0, failure: None };
+    let Some(cleaner) = Cleaner::acquire(log) else { return Ok(0) };
+    let mut removal =
+        FinishedJobRemoval { log, cleaner: &cleaner, unfinished, urgency, now, freed_bytes: 0, first_error: None };
     if let Err(abort) = removal.run() {
         removal.record_failure(abort);
     }
-    removal.failure.map_or(Ok(removal.freed), Err)
+    removal.first_error.map_or(Ok(removal.freed_bytes), Err)
 }
 
-/// The state of one call of [`Log::remove_finished`].
+/// The state of one call of [`Log::remove_finished_jobs`].
 struct FinishedJobRemoval<'a> {
     log: &'a Log,
     cleaner: &'a Cleaner<'a>,
-    unfinished: &'a UnfinishedOffsets,
-    urgency: ReclaimUrgency,
+    unfinished: &'a UnfinishedJobOffsets,
+    urgency: SpaceReclaimUrgency,
     now: Timestamp,
-    freed: u64,
-    failure: Option<Error>,
+    freed_bytes: u64,
+    first_error: Option<Error>,
 }
 
 impl FinishedJobRemoval<'_> {
     fn run(&mut self) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let active = Arc::clone(log.view.load().active());
-        let estimate =
-            self.estimate(&active).filter(|estimate| self.is_expired(&active, *estimate, self.excess_bytes()));
+        let estimate = self
+            .cached_rewrite_estimate(&active)
+            .filter(|estimate| self.retention_allows_removal(&active, *estimate, self.bytes_over_retention_limit()));
         drop(active);
-        if estimate.is_some_and(|estimate| self.urgency.is_worthwhile(estimate))
+        if estimate.is_some_and(|estimate| self.urgency.is_rewrite_worthwhile(estimate))
             && let Err(error) = log.roll_now()
         {
             self.record_failure(error.into());
@@ -182,24 +185,26 @@ impl FinishedJobRemoval<'_> {
         // Only segments below the high watermark can be rewritten, and the high watermark may not advance until the log
         // is synced.
         let active_base = log.view.load().active().base();
-        if let Err(error) = log.sync_to(active_base).and_then(|()| log.seal_rolled()) {
+        if let Err(error) = log.sync_to(active_base).and_then(|()| log.seal_rolled_segments()) {
             self.record_failure(error.into());
         }
-        let (plain, transactional) = self.plan();
-        let Some(end) = plain.iter().chain(&transactional).map(|rewrite| rewrite.group.next_base).max() else {
+        let (plain, transactional) = self.plan_plain_and_transactional_rewrites();
+        let Some(end) =
+            plain.iter().chain(&transactional).map(|rewrite| rewrite.segment_group.next_segment_base_offset).max()
+        else {
             return Ok(());
         };
-        self.cleaner.finish_replacing()?;
-        self.cleaner.allow_gaps_below(end)?;
+        self.cleaner.resolve_interrupted_replacement()?;
+        self.cleaner.allow_offset_gaps_below(end)?;
         let mut filter = self.cleaner.finished_jobs_filter(self.unfinished, end, self.now)?;
         for rewrite in plain {
-            if let Err(abort) = self.rewrite(&rewrite.group, &mut filter) {
+            if let Err(abort) = self.rewrite(&rewrite.segment_group, &mut filter) {
                 self.record_failure(abort);
             }
         }
         for rewrite in transactional {
-            self.rewrite(&rewrite.group, &mut filter)?;
-            log.aborted_transactions.on_compacted(rewrite.group.next_base);
+            self.rewrite(&rewrite.segment_group, &mut filter)?;
+            log.aborted_transactions.on_compacted(rewrite.segment_group.next_segment_base_offset);
         }
         Ok(())
     }
@@ -209,7 +214,7 @@ impl FinishedJobRemoval<'_> {
         if let CleanerAbort::Failed(error) = abort
             && *error.kind() != ErrorKind::StorageFull
         {
-            self.failure.get_or_insert(error);
+            self.first_error.get_or_insert(error);
         }
     }
 
@@ -218,35 +223,41 @@ impl FinishedJobRemoval<'_> {
     /// Groups without transactions are independent, and are sorted smallest first to free space for the larger ones.
     /// Groups with transactions are in log order with none skipped, because a marker may be dropped only after all
     /// records of its transaction.
-    fn plan(&mut self) -> (Vec<PlannedRewrite>, Vec<PlannedRewrite>) {
+    fn plan_plain_and_transactional_rewrites(&mut self) -> (Vec<PlannedSegmentRewrite>, Vec<PlannedSegmentRewrite>) {
         let (log, urgency) = (self.log, self.urgency);
         let view = log.view.load_full();
         let last_unfinished = self.unfinished.ranges.last().map_or(0, |range| range.start);
-        let (mut rewrites, mut excess) = (Vec::<PlannedRewrite>::new(), self.excess_bytes());
+        let (mut rewrites, mut excess) = (Vec::<PlannedSegmentRewrite>::new(), self.bytes_over_retention_limit());
         let (mut can_merge, mut skipped_from) = (false, Offset::MAX);
         for (segment, next_base) in
-            stable_segments(log, &view).take_while(|(segment, _)| segment.base() < last_unfinished)
+            durable_segments_below_lso(log, &view).take_while(|(segment, _)| segment.base() < last_unfinished)
         {
-            let Some(estimate) = self.estimate(segment) else {
+            let Some(estimate) = self.cached_rewrite_estimate(segment) else {
                 skipped_from = skipped_from.min(segment.base());
                 continue;
             };
-            let is_expired = self.is_expired(segment, estimate, excess);
+            let is_expired = self.retention_allows_removal(segment, estimate, excess);
             if !is_expired && estimate.has_transactions {
                 skipped_from = skipped_from.min(segment.base());
             }
-            if !is_expired || segment.written().file_pos == 0 {
+            if !is_expired || segment.written_end().file_pos == 0 {
                 continue;
             }
-            let is_selected = urgency.is_worthwhile(estimate) || estimate.kept <= REMNANT_BYTES;
+            let is_selected =
+                urgency.is_rewrite_worthwhile(estimate) || estimate.retained_bytes <= MERGEABLE_SEGMENT_BYTES_MAX;
             if is_selected {
-                excess = excess.saturating_sub(estimate.freed);
+                excess = excess.saturating_sub(estimate.freed_bytes);
             }
-            let next =
-                PlannedRewrite { group: SegmentGroup { segments: vec![Arc::clone(segment)], next_base }, estimate };
+            let next = PlannedSegmentRewrite {
+                segment_group: SegmentGroup {
+                    segments: vec![Arc::clone(segment)],
+                    next_segment_base_offset: next_base,
+                },
+                estimate,
+            };
             match rewrites.last_mut().filter(|_| can_merge && is_selected) {
                 Some(last) => {
-                    let unmerged = last.merge(next);
+                    let unmerged = last.merge_or_give_back(next);
                     rewrites.extend(unmerged);
                 }
                 None => rewrites.push(next),
@@ -254,64 +265,70 @@ impl FinishedJobRemoval<'_> {
             can_merge = is_selected;
         }
         let bases: Vec<_> = view.segments().iter().map(|segment| segment.base()).collect();
-        log.cleaner_state.estimates().retain(|base, _| bases.binary_search(base).is_ok());
+        log.cleaner_state.rewrite_estimates().retain(|base, _| bases.binary_search(base).is_ok());
 
         let (mut transactional, mut plain): (Vec<_>, Vec<_>) =
             rewrites.into_iter().partition(|rewrite| rewrite.estimate.has_transactions);
-        plain.retain(|rewrite| urgency.is_worthwhile(rewrite.estimate));
-        plain.sort_by_key(|rewrite| rewrite.estimate.kept);
-        transactional.retain(|rewrite| rewrite.group.next_base <= skipped_from);
-        let last = transactional.iter().rposition(|rewrite| urgency.is_worthwhile(rewrite.estimate));
+        plain.retain(|rewrite| urgency.is_rewrite_worthwhile(rewrite.estimate));
+        plain.sort_by_key(|rewrite| rewrite.estimate.retained_bytes);
+        transactional.retain(|rewrite| rewrite.segment_group.next_segment_base_offset <= skipped_from);
+        let last = transactional.iter().rposition(|rewrite| urgency.is_rewrite_worthwhile(rewrite.estimate));
         transactional.truncate(last.map_or(0, |last| last + 1));
         (plain, transactional)
     }
 
     /// Returns the bytes by which the log exceeds `retention.bytes`.
-    fn excess_bytes(&self) -> u64 {
+    fn bytes_over_retention_limit(&self) -> u64 {
         self.log.config().get_retention_bytes().map_or(0, |limit| self.log.size().saturating_sub(limit))
     }
 
     /// Returns whether the retention settings allow deleting the finished records of a segment.
-    fn is_expired(&self, segment: &Arc<Segment>, estimate: RewriteEstimate, excess: u64) -> bool {
-        (0 < excess && estimate.freed <= excess) || is_past_retention(self.log, segment, self.now)
+    fn retention_allows_removal(&self, segment: &Arc<Segment>, estimate: SegmentRewriteEstimate, excess: u64) -> bool {
+        (0 < excess && estimate.freed_bytes <= excess) || is_past_retention(self.log, segment, self.now)
     }
 
     /// Returns the estimate for a segment, or `None` if it cannot be read.
-    fn estimate(&mut self, segment: &Arc<Segment>) -> Option<RewriteEstimate> {
-        let end = segment.written();
-        let version = (end.file_pos, self.unfinished.count(segment.base()..end.offset));
+    fn cached_rewrite_estimate(&mut self, segment: &Arc<Segment>) -> Option<SegmentRewriteEstimate> {
+        let end = segment.written_end();
+        let version = (end.file_pos, self.unfinished.count_in_range(segment.base()..end.offset));
         let cleaning = &self.log.cleaner_state;
-        if let Some((_, estimate)) = cleaning.estimates().get(&segment.base()).filter(|(known, _)| *known == version) {
+        if let Some((_, estimate)) =
+            cleaning.rewrite_estimates().get(&segment.base()).filter(|(known, _)| *known == version)
+        {
             return Some(*estimate);
         }
-        let estimate = self.measure(segment).map_err(|abort| self.record_failure(abort)).ok()?;
-        cleaning.estimates().insert(segment.base(), (version, estimate));
+        let estimate = self.compute_rewrite_estimate(segment).map_err(|abort| self.record_failure(abort)).ok()?;
+        cleaning.rewrite_estimates().insert(segment.base(), (version, estimate));
         Some(estimate)
     }
 
     /// Estimates a rewrite from the batch headers of a segment. Only batches that are partly finished are read in full.
-    fn measure(&self, segment: &Arc<Segment>) -> std::result::Result<RewriteEstimate, CleanerAbort> {
-        let reader = segment.reader().map_err(|error| self.cleaner.on_read_error(segment, error))?;
-        let (mut headers, mut file_pos) = (reader.headers(segment.written()), 0);
-        let (mut estimate, mut decompressor) = (RewriteEstimate::default(), Decompressor::default());
+    fn compute_rewrite_estimate(
+        &self,
+        segment: &Arc<Segment>,
+    ) -> std::result::Result<SegmentRewriteEstimate, CleanerAbort> {
+        let reader = segment.reader().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+        let (mut headers, mut file_pos) = (reader.headers(segment.written_end()), 0);
+        let (mut estimate, mut decompressor) = (SegmentRewriteEstimate::default(), Decompressor::default());
         while let Some(header) =
-            headers.at(file_pos).map_err(|failure| self.cleaner.on_read_failure(segment, failure))?
+            headers.header_at(file_pos).map_err(|failure| self.cleaner.abort_from_read_failure(segment, failure))?
         {
             let size = header.size() as u64;
-            let unfinished = self.unfinished.count(header.base_offset()..header.next_offset());
+            let unfinished = self.unfinished.count_in_range(header.base_offset()..header.next_offset());
             let is_whole = Offset::from(header.record_count()) <= unfinished;
             let kept = if header.is_control() || is_whole {
                 size
             } else if unfinished == 0 {
                 0
             } else {
-                let bytes =
-                    reader.batch_bytes(file_pos, header).map_err(|error| self.cleaner.on_read_error(segment, error))?;
-                self.retained_bytes(&bytes, header, &mut decompressor)
-                    .map_err(|abort| self.cleaner.with_location(segment, file_pos, abort))?
+                let bytes = reader
+                    .batch_bytes(file_pos, header)
+                    .map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+                self.unfinished_bytes_in_batch(&bytes, header, &mut decompressor)
+                    .map_err(|abort| self.cleaner.add_error_location(segment, file_pos, abort))?
             };
-            estimate.kept += kept;
-            estimate.freed += size - kept;
+            estimate.retained_bytes += kept;
+            estimate.freed_bytes += size - kept;
             estimate.has_transactions |= header.is_transactional() || header.is_control();
             file_pos += header.size() as FilePos;
         }
@@ -319,14 +336,14 @@ impl FinishedJobRemoval<'_> {
     }
 
     /// Returns the share of a batch's size that its unfinished records account for.
-    fn retained_bytes(
+    fn unfinished_bytes_in_batch(
         &self,
         bytes: &[u8],
         header: &BatchHeader,
         decompressor: &mut Decompressor,
     ) -> std::result::Result<u64, CleanerAbort> {
         let size = header.size() as u64;
-        let Some(batch) = Batch::first(bytes)? else { return Ok(size) };
+        let Some(batch) = Batch::parse_first(bytes)? else { return Ok(size) };
         batch.verify_crc()?;
         let (mut kept, mut all) = (0_u64, 0_u64);
         batch.for_each_record(decompressor, |record| {
@@ -340,16 +357,20 @@ impl FinishedJobRemoval<'_> {
         Ok(size.saturating_mul(kept).checked_div(all).map_or(size, |kept| kept.min(size)))
     }
 
-    fn rewrite(&mut self, group: &SegmentGroup, filter: &mut RecordFilter) -> std::result::Result<(), CleanerAbort> {
+    fn rewrite(
+        &mut self,
+        group: &SegmentGroup,
+        filter: &mut CompactionRecordFilter,
+    ) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
         // If a share group starts or is reset during the rewrite, it may need records that this rewrite treats as
         // finished, so check that none has.
-        let is_current = |_| log.share_rewinds() == self.unfinished.rewinds;
+        let is_current = |_| log.share_group_reset_count() == self.unfinished.share_group_reset_count;
         let mut output = CleanerOutput::new(self.cleaner, first, &is_current);
         for segment in &group.segments {
             if !Arc::ptr_eq(segment, first) {
-                output.skip()?; // only a single segment can be left unchanged
+                output.drop_batch()?; // only a single segment can be left unchanged
             }
             let is_last = Arc::ptr_eq(segment, last);
             self.cleaner.clean_segment(
@@ -371,8 +392,8 @@ impl FinishedJobRemoval<'_> {
             }
             return Err(CleanerAbort::Cancelled);
         }
-        let (before, after) = self.cleaner.replace(group, replacements, self.now)?;
-        self.freed += before.saturating_sub(after);
+        let (before, after) = self.cleaner.replace_segments(group, replacements, self.now)?;
+        self.freed_bytes += before.saturating_sub(after);
         Ok(())
     }
 }
@@ -383,11 +404,14 @@ mod tests {
 
     #[test]
     fn offsets_in_overlapping_unfinished_ranges_are_counted_once() {
-        let unfinished = UnfinishedOffsets::new(vec![20..Offset::MAX, 3..6, 4..5, 6..8, 12..13, 25..Offset::MAX], 0);
-        assert_eq!(unfinished.start(), 3);
+        let unfinished = UnfinishedJobOffsets::new(vec![20..Offset::MAX, 3..6, 4..5, 6..8, 12..13, 25..Offset::MAX], 0);
+        assert_eq!(unfinished.first_offset(), 3);
         let expected = |offset| matches!(offset, 3..8 | 12 | 20..);
         for (from, to) in (0..30).flat_map(|from| (from..30).map(move |to| (from, to))) {
-            assert_eq!(unfinished.count(from..to), (from..to).filter(|offset| expected(*offset)).count() as Offset);
+            assert_eq!(
+                unfinished.count_in_range(from..to),
+                (from..to).filter(|offset| expected(*offset)).count() as Offset
+            );
         }
     }
 }

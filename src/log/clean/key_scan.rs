@@ -2,25 +2,25 @@
 
 use std::ops::ControlFlow;
 
-use super::cleanable::{CleanableRange, stable_segments};
-use super::cleaner::{Cleaner, CleanerAbort, CleanerMemory, CleanerThrottle};
+use super::cleanable::{CleanableRange, durable_segments_below_lso};
+use super::cleaner::{Cleaner, CleanerAbort, CleanerMemoryLimit, CleanerThrottle};
 use super::offset_map::{OffsetMap, OffsetMapFull};
 use super::spilled_keys::{SpilledKeys, SupersededRecords};
-use crate::log::producer::aborted_txns::BatchDisposition;
+use crate::log::producer::aborted_txns::BatchCompactionDisposition;
 use crate::record::{Batch, Decompressor, Record};
-use crate::segment::{CLEANED, SegmentFile, with_suffix};
+use crate::segment::{CLEANED_SUFFIX, SegmentFile, with_suffix};
 use crate::types::Offset;
 
 /// The result of the first pass of compaction.
 #[derive(Debug)]
-pub(super) struct KeyScan {
+pub(super) struct CompactionKeyScan {
     /// The latest offset of every key from `first_dirty` to `end`.
     pub(super) offset_map: OffsetMap,
-    pub(super) first_dirty: Offset,
+    pub(super) first_dirty_offset: Offset,
     /// End (exclusive) of the scanned offsets. Later records are not deduplicated.
-    pub(super) end: Offset,
+    pub(super) end_offset: Offset,
     /// Bytes that were read.
-    pub(super) bytes: u64,
+    pub(super) bytes_read: u64,
     /// The records that a later record with the same key supersedes. Used instead of the offset map if the keys did not
     /// fit into memory; `first_dirty` then equals `end`.
     pub(super) superseded: Option<SupersededRecords>,
@@ -34,39 +34,45 @@ impl Cleaner<'_> {
     pub(super) fn scan_keys(
         &self,
         cleanable: &CleanableRange,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         throttle: &CleanerThrottle<'_>,
-    ) -> Result<KeyScan, CleanerAbort> {
+    ) -> Result<CompactionKeyScan, CleanerAbort> {
         let scan = self.scan_keys_in_memory(cleanable, memory, throttle)?;
-        if scan.end == cleanable.end {
+        if scan.end_offset == cleanable.first_uncleanable_offset {
             return Ok(scan);
         }
-        let (end, bytes) = (scan.end, scan.bytes);
+        let (end, bytes) = (scan.end_offset, scan.bytes_read);
         drop(scan); // frees the offset map for the next scan
         let scan = match self.scan_keys_with_spill(cleanable, memory, throttle)? {
-            Some(scan) if end < scan.end => scan,
+            Some(scan) if end < scan.end_offset => scan,
             _ => self.scan_keys_in_memory(cleanable, memory, throttle)?,
         };
-        Ok(KeyScan { bytes: scan.bytes + bytes, ..scan })
+        Ok(CompactionKeyScan { bytes_read: scan.bytes_read + bytes, ..scan })
     }
 
     fn scan_keys_in_memory(
         &self,
         cleanable: &CleanableRange,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         throttle: &CleanerThrottle<'_>,
-    ) -> Result<KeyScan, CleanerAbort> {
-        let CleanableRange { first_dirty, end, .. } = *cleanable;
-        let last = OffsetMap::new(first_dirty, memory.bytes, memory.load_factor);
-        let mut scan = KeyScan { offset_map: last, first_dirty, end, bytes: 0, superseded: None };
+    ) -> Result<CompactionKeyScan, CleanerAbort> {
+        let CleanableRange { first_dirty_offset: first_dirty, first_uncleanable_offset: end, .. } = *cleanable;
+        let last = OffsetMap::new(first_dirty, memory.dedupe_buffer_bytes, memory.load_factor);
+        let mut scan = CompactionKeyScan {
+            offset_map: last,
+            first_dirty_offset: first_dirty,
+            end_offset: end,
+            bytes_read: 0,
+            superseded: None,
+        };
         let mut decompressor = Decompressor::default();
         let view = self.log.view.load_full();
-        for (segment, _) in
-            stable_segments(self.log, &view).filter(|(segment, next)| first_dirty < *next && segment.base() < end)
+        for (segment, _) in durable_segments_below_lso(self.log, &view)
+            .filter(|(segment, next)| first_dirty < *next && segment.base() < end)
         {
             let (mut full, file) = (None, self.open_for_cleaning(segment)?);
-            self.scan_for_cleaning(segment, &*file, throttle, |_, batch| {
-                scan.bytes += batch.size() as u64;
+            self.for_each_segment_batch(segment, &*file, throttle, |_, batch| {
+                scan.bytes_read += batch.size() as u64;
                 if batch.last_offset() < first_dirty {
                     return Ok(ControlFlow::Continue(()));
                 }
@@ -80,7 +86,7 @@ impl Cleaner<'_> {
             })?;
             full = full.or_else(|| scan.offset_map.flush_pending().err());
             if let Some(OffsetMapFull(offset)) = full {
-                scan.end = offset;
+                scan.end_offset = offset;
                 break;
             }
         }
@@ -92,24 +98,26 @@ impl Cleaner<'_> {
     fn scan_keys_with_spill(
         &self,
         cleanable: &CleanableRange,
-        memory: CleanerMemory,
+        memory: CleanerMemoryLimit,
         throttle: &CleanerThrottle<'_>,
-    ) -> Result<Option<KeyScan>, CleanerAbort> {
+    ) -> Result<Option<CompactionKeyScan>, CleanerAbort> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
         // Use the name of a `.cleaned` file for the temporary key file. No such file exists yet, and if a crash leaves
         // it behind, the next open deletes it.
-        let path = with_suffix(&self.log.context.segment(first.base()).path(SegmentFile::Log), CLEANED);
+        let path = with_suffix(&self.log.context.segment_context(first.base()).path(SegmentFile::Log), CLEANED_SUFFIX);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
-        let (mut end, mut bytes, mut decompressor) = (cleanable.end, 0, Decompressor::default());
+        let (mut end, mut bytes, mut decompressor) = (cleanable.first_uncleanable_offset, 0, Decompressor::default());
         let mut written = Ok(());
-        for (segment, _) in stable_segments(self.log, &view).take_while(|(segment, _)| segment.base() < cleanable.end) {
+        for (segment, _) in durable_segments_below_lso(self.log, &view)
+            .take_while(|(segment, _)| segment.base() < cleanable.first_uncleanable_offset)
+        {
             let file = self.open_for_cleaning(segment)?;
-            let is_cold = file.is_cold();
+            let is_cold = file.is_mostly_uncached();
             keys.begin_segment(segment.base());
-            self.scan_for_cleaning(segment, &*file, throttle, |_, batch| {
+            self.for_each_segment_batch(segment, &*file, throttle, |_, batch| {
                 bytes += batch.size() as u64;
-                let Some(first) = keys.assign_ordinals(batch.record_count()) else {
+                let Some(first) = keys.assign_record_ordinals(batch.record_count()) else {
                     end = batch.base_offset();
                     return Ok(ControlFlow::Break(()));
                 };
@@ -123,17 +131,18 @@ impl Cleaner<'_> {
             if is_cold {
                 let _ = file.drop_cache(); // keeps cold data out of the page cache
             }
-            if written.is_err() || end < cleanable.end {
+            if written.is_err() || end < cleanable.first_uncleanable_offset {
                 break;
             }
         }
-        let compared = written.and_then(|()| keys.compare(|bytes| self.should_continue(throttle, bytes)));
+        let compared =
+            written.and_then(|()| keys.find_superseded_records(|bytes| self.should_continue(throttle, bytes)));
         let last = OffsetMap::new(end, 0, memory.load_factor);
-        Ok(compared.ok().map(|superseded| KeyScan {
+        Ok(compared.ok().map(|superseded| CompactionKeyScan {
             offset_map: last,
-            first_dirty: end,
-            end,
-            bytes,
+            first_dirty_offset: end,
+            end_offset: end,
+            bytes_read: bytes,
             superseded: Some(superseded),
         }))
     }
@@ -148,7 +157,8 @@ impl Cleaner<'_> {
     ) -> Result<ControlFlow<()>, CleanerAbort> {
         let is_committed_data = !batch.is_control()
             && batch.record_count() > 0
-            && self.log.aborted_transactions.disposition(self.log, batch)? == BatchDisposition::Committed;
+            && self.log.aborted_transactions.compaction_disposition(self.log, batch)?
+                == BatchCompactionDisposition::Committed;
         if !is_committed_data {
             return Ok(ControlFlow::Continue(()));
         }

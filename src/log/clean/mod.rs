@@ -48,10 +48,10 @@ mod swap;
 mod tests;
 
 pub(crate) use cleanable::CleanableRange;
-pub(super) use cleanable::cleanable;
+pub(super) use cleanable::cleanable_range;
 pub(super) use cleaner::Cleaner;
-pub(crate) use cleaner::{CleanerMemory, CleanerStats, CleanerThrottle};
-pub(super) use finished_jobs::remove_finished;
-pub(crate) use finished_jobs::{ReclaimUrgency, UnfinishedOffsets};
+pub(crate) use cleaner::{CleanerMemoryLimit, CleanerStats, CleanerThrottle};
+pub(super) use finished_jobs::remove_finished_jobs;
+pub(crate) use finished_jobs::{SpaceReclaimUrgency, UnfinishedJobOffsets};
 pub(super) use state::CleanerState;
-pub(super) use swap::complete_swaps;
+pub(super) use swap::complete_segment_swaps;

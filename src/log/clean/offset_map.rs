@@ -9,16 +9,16 @@ use crate::types::Offset;
 
 /// A table entry: four words of the key's hash, then the offset relative to the map's first offset, plus one. An offset
 /// word of 0 marks an empty slot.
-pub(super) type OffsetSlot = [u32; 5];
+pub(super) type OffsetMapSlot = [u32; 5];
 
 /// Size of a slot in bytes.
-pub(super) const SLOT_LEN: usize = size_of::<OffsetSlot>();
+pub(super) const SLOT_BYTES: usize = size_of::<OffsetMapSlot>();
 
 /// Minimum number of slots in the initial table, unless the memory limit allows fewer.
-const SLOTS_MIN: usize = 1 << 10;
+const INITIAL_SLOTS_MIN: usize = 1 << 10;
 
 /// Number of keys that are inserted together, so that all their slots are prefetched before the first is probed.
-const INSERT_BATCH_LEN: usize = 16;
+const KEYS_PER_INSERT_BATCH: usize = 16;
 
 /// The latest offset of every key in a range of a log.
 ///
@@ -29,15 +29,15 @@ const INSERT_BATCH_LEN: usize = 16;
 pub(super) struct OffsetMap {
     hasher: KeyHasher,
     /// The smallest offset that the map can store.
-    first: Offset,
-    slots: Vec<OffsetSlot>,
+    base_offset: Offset,
+    slots: Vec<OffsetMapSlot>,
     /// Number of slots in the largest table that the memory limit allows.
     slots_max: usize,
     /// Maximum load factor of the largest table.
     load_factor: f64,
-    entries: usize,
+    entry_count: usize,
     /// Entries that have been added but not yet inserted into the table.
-    pending: Vec<(KeyHash, u32)>,
+    pending_inserts: Vec<(KeyHash, u32)>,
 }
 
 /// SipHash with a random hash key.
@@ -61,7 +61,7 @@ pub(super) struct KeyHash(u64, u64);
 
 impl KeyHash {
     /// Maps the hash to one of `count` buckets, independently of its position in an [`OffsetMap`].
-    pub(super) fn bucket(self, count: usize) -> usize {
+    pub(super) fn bucket_index(self, count: usize) -> usize {
         ((u128::from(self.1) * count as u128) >> 64) as usize
     }
 }
@@ -75,17 +75,17 @@ impl OffsetMap {
     pub(super) fn new(first: Offset, bytes: usize, load_factor: f64) -> Self {
         // The largest table gets two thirds of the memory, because during rehashing it coexists with the previous
         // table, which is half its size.
-        let slots_max = (bytes / SLOT_LEN / 3 * 2).max(2);
-        let doublings = (slots_max / SLOTS_MIN).checked_ilog2().unwrap_or(0);
+        let slots_max = (bytes / SLOT_BYTES / 3 * 2).max(2);
+        let doublings = (slots_max / INITIAL_SLOTS_MIN).checked_ilog2().unwrap_or(0);
         let slots_max = slots_max >> doublings << doublings;
         OffsetMap {
             hasher: KeyHasher::new(),
-            first,
+            base_offset: first,
             slots: vec![[0; 5]; slots_max >> doublings],
             slots_max,
             load_factor,
-            entries: 0,
-            pending: Vec::with_capacity(INSERT_BATCH_LEN),
+            entry_count: 0,
+            pending_inserts: Vec::with_capacity(KEYS_PER_INSERT_BATCH),
         }
     }
 
@@ -98,42 +98,42 @@ impl OffsetMap {
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> Result<(), OffsetMapFull> {
         // An offset that is too far above the map's first offset to fit into a `u32` is left for the next compaction
         // run.
-        let Some(relative) = u32::try_from(offset - self.first).ok().and_then(|relative| relative.checked_add(1))
+        let Some(relative) = u32::try_from(offset - self.base_offset).ok().and_then(|relative| relative.checked_add(1))
         else {
             self.flush_pending()?;
             return Err(OffsetMapFull(offset));
         };
         let hash = self.hash(key);
-        if let Some(slot) = self.slots.get(self.home_slot(hash)) {
+        if let Some(slot) = self.slots.get(self.probe_start_index(hash)) {
             prefetch(slot.as_bytes());
         }
-        self.pending.push((hash, relative));
-        if self.pending.len() == INSERT_BATCH_LEN { self.flush_pending() } else { Ok(()) }
+        self.pending_inserts.push((hash, relative));
+        if self.pending_inserts.len() == KEYS_PER_INSERT_BATCH { self.flush_pending() } else { Ok(()) }
     }
 
     /// Inserts the pending entries into the table.
     pub(super) fn flush_pending(&mut self) -> Result<(), OffsetMapFull> {
-        let pending = std::mem::take(&mut self.pending);
+        let pending = std::mem::take(&mut self.pending_inserts);
         let result = pending.iter().try_for_each(|(hash, relative)| self.insert(*hash, *relative).map(drop));
-        self.pending = pending;
-        self.pending.clear();
+        self.pending_inserts = pending;
+        self.pending_inserts.clear();
         result
     }
 
     /// Stores the encoded offset `relative` for a hash. Returns the previous encoded offset, or 0 if the key is new.
     pub(super) fn insert(&mut self, hash: KeyHash, relative: u32) -> Result<u32, OffsetMapFull> {
-        let index = self.find(hash);
+        let index = self.find_slot_index(hash);
         let previous = self.slots.get(index).map_or(0, |slot| slot[4]);
         if previous == 0 && !self.has_capacity() {
             if self.slots.len() >= self.slots_max {
-                return Err(OffsetMapFull(self.offset_of(relative)));
+                return Err(OffsetMapFull(self.absolute_offset(relative)));
             }
             self.grow();
             return self.insert(hash, relative);
         }
-        self.entries += usize::from(previous == 0);
+        self.entry_count += usize::from(previous == 0);
         if let Some(slot) = self.slots.get_mut(index) {
-            *slot = slot_of(hash, relative);
+            *slot = encode_slot(hash, relative);
         }
         Ok(previous)
     }
@@ -143,14 +143,14 @@ impl OffsetMap {
         let load_factor = if self.slots.len() < self.slots_max { GROWTH_LOAD_FACTOR } else { self.load_factor };
         // One slot stays empty, so that probing terminates.
         let capacity = (self.slots.len() as f64 * load_factor) as usize;
-        self.entries < capacity.clamp(1, self.slots.len() - 1)
+        self.entry_count < capacity.clamp(1, self.slots.len() - 1)
     }
 
     fn grow(&mut self) {
         let len = (self.slots.len() * 2).min(self.slots_max);
         let previous = std::mem::replace(&mut self.slots, vec![[0; 5]; len]);
         for slot in previous.into_iter().filter(|slot| slot[4] != 0) {
-            let index = self.find(hash_of(&slot));
+            let index = self.find_slot_index(key_hash_of_slot(&slot));
             if let Some(free) = self.slots.get_mut(index) {
                 *free = slot;
             }
@@ -159,43 +159,43 @@ impl OffsetMap {
 
     /// Returns the latest offset of the key with this hash, if the map contains it.
     pub(super) fn get(&self, hash: KeyHash) -> Option<Offset> {
-        let slot = self.slots.get(self.find(hash))?;
-        (slot[4] != 0).then(|| self.offset_of(slot[4]))
+        let slot = self.slots.get(self.find_slot_index(hash))?;
+        (slot[4] != 0).then(|| self.absolute_offset(slot[4]))
     }
 
     /// Returns all offsets in ascending order, relative to the map's first offset.
-    pub(super) fn offsets(&self) -> Vec<u32> {
-        let mut offsets = Vec::with_capacity(self.entries);
+    pub(super) fn sorted_relative_offsets(&self) -> Vec<u32> {
+        let mut offsets = Vec::with_capacity(self.entry_count);
         offsets.extend(self.slots.iter().map(|slot| slot[4]).filter(|relative| *relative != 0).map(|at| at - 1));
         offsets.sort_unstable();
         offsets
     }
 
-    fn offset_of(&self, relative: u32) -> Offset {
-        self.first + Offset::from(relative) - 1
+    fn absolute_offset(&self, relative: u32) -> Offset {
+        self.base_offset + Offset::from(relative) - 1
     }
 
     /// Returns the slot at which probing starts. The mapping preserves hash order, so rehashing writes the new table
     /// sequentially.
-    fn home_slot(&self, hash: KeyHash) -> usize {
+    fn probe_start_index(&self, hash: KeyHash) -> usize {
         ((u128::from(hash.0) * self.slots.len() as u128) >> 64) as usize
     }
 
     /// Returns the index of the slot that holds the hash, or of the empty slot where it would be inserted.
-    fn find(&self, hash: KeyHash) -> usize {
-        let mut index = self.home_slot(hash);
-        while self.slots.get(index).is_some_and(|slot| slot[4] != 0 && hash_of(slot) != hash) {
+    fn find_slot_index(&self, hash: KeyHash) -> usize {
+        let mut index = self.probe_start_index(hash);
+        while self.slots.get(index).is_some_and(|slot| slot[4] != 0 && key_hash_of_slot(slot) != hash) {
             index = if index + 1 == self.slots.len() { 0 } else { index + 1 };
         }
         index
     }
 }
 
-pub(super) fn slot_of(KeyHash(high, low): KeyHash, relative: u32) -> OffsetSlot {
+pub(super) fn encode_slot(KeyHash(high, low): KeyHash, relative: u32) -> OffsetMapSlot {
     [(high >> 32) as u32, high as u32, (low >> 32) as u32, low as u32, relative]
 }
 
-pub(super) fn hash_of([a, b, c, d, _]: &OffsetSlot) -> KeyHash {
+pub(super) fn key_hash_of_slot([a, b, c, d, _]: &OffsetMapSlot) -> KeyHash {
     let pair = |high: &u32, low: &u32| u64::from(*high) << 32 | u64::from(*low);
     KeyHash(pair(a, b), pair(c, d))
 }
@@ -221,7 +221,7 @@ mod tests {
         }
         let mut offsets: Vec<_> = model.values().map(|offset| (offset - 1000) as u32).collect();
         offsets.sort_unstable();
-        assert_eq!(map.offsets(), offsets);
+        assert_eq!(map.sorted_relative_offsets(), offsets);
     }
 
     #[test]
@@ -231,8 +231,8 @@ mod tests {
             let put = (7..).find_map(|offset: Offset| map.put(&offset.to_be_bytes(), offset).err());
             let OffsetMapFull(end) = put.unwrap();
             assert!(7 < end, "at least one key should fit");
-            assert!(map.slots.len() * SLOT_LEN * 3 / 2 <= bytes.max(60), "{bytes}: {}", map.slots.len());
-            assert!(end as usize >= bytes / SLOT_LEN / 2, "{bytes}: {end}");
+            assert!(map.slots.len() * SLOT_BYTES * 3 / 2 <= bytes.max(60), "{bytes}: {}", map.slots.len());
+            assert!(end as usize >= bytes / SLOT_BYTES / 2, "{bytes}: {end}");
             for offset in 7..end + 100 {
                 let found = map.get(map.hash(&offset.to_be_bytes()));
                 assert_eq!(found, (offset < end).then_some(offset));

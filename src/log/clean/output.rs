@@ -15,15 +15,15 @@ pub(super) struct CleanerOutput<'a> {
     cleaner: &'a Cleaner<'a>,
     throttle: &'a CleanerThrottle<'a>,
     /// The first segment of the group.
-    first: &'a Arc<Segment>,
+    first_input_segment: &'a Arc<Segment>,
     /// Length in bytes of the prefix of the first input segment that compaction has left unchanged so far. That prefix
     /// is copied only when the output first differs from the input, and this field then becomes `None`.
-    unchanged_len: Option<FilePos>,
+    unchanged_prefix_len: Option<FilePos>,
     /// Whether to drop the output from the page cache, because none of the input was cached.
-    pub(super) is_cold: bool,
+    pub(super) should_drop_from_page_cache: bool,
     replacements: Vec<ReplacementSegment>,
     /// The offset after the last batch written, or the base of the group.
-    end: Offset,
+    end_offset: Offset,
 }
 
 impl<'a> CleanerOutput<'a> {
@@ -32,73 +32,75 @@ impl<'a> CleanerOutput<'a> {
         CleanerOutput {
             cleaner,
             throttle,
-            first,
-            unchanged_len: Some(0),
-            is_cold: true,
+            first_input_segment: first,
+            unchanged_prefix_len: Some(0),
+            should_drop_from_page_cache: true,
             replacements: Vec::new(),
-            end: first.base(),
+            end_offset: first.base(),
         }
     }
 
     /// Returns the bytes retained so far.
     pub(super) fn len(&self) -> u64 {
         let written: u64 = self.replacements.iter().map(|replacement| u64::from(replacement.len())).sum();
-        written + u64::from(self.unchanged_len.unwrap_or(0))
+        written + u64::from(self.unchanged_prefix_len.unwrap_or(0))
     }
 
     /// Retains the batch at `file_pos` unchanged.
-    pub(super) fn keep(&mut self, file_pos: FilePos, batch: &Batch<'_>) -> Result<(), CleanerAbort> {
-        if self.unchanged_len == Some(file_pos) {
-            self.unchanged_len = Some(file_pos + batch.size() as FilePos);
+    pub(super) fn retain_batch(&mut self, file_pos: FilePos, batch: &Batch<'_>) -> Result<(), CleanerAbort> {
+        if self.unchanged_prefix_len == Some(file_pos) {
+            self.unchanged_prefix_len = Some(file_pos + batch.size() as FilePos);
             return Ok(());
         }
         self.write(batch)
     }
 
     /// Drops a batch. The output differs from the input from here on, so the unchanged prefix is copied.
-    pub(super) fn skip(&mut self) -> Result<(), CleanerAbort> {
-        match self.unchanged_len.take() {
-            Some(end) => self.write_unchanged(end),
+    pub(super) fn drop_batch(&mut self) -> Result<(), CleanerAbort> {
+        match self.unchanged_prefix_len.take() {
+            Some(end) => self.copy_unchanged_prefix(end),
             None => Ok(()),
         }
     }
 
     /// Appends a batch to the output, starting a new segment if necessary.
     pub(super) fn write(&mut self, batch: &Batch<'_>) -> Result<(), CleanerAbort> {
-        self.skip()?;
+        self.drop_batch()?;
         let has_room = |replacement: &ReplacementSegment| replacement.fits(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
             // Start each new segment where the previous one ends, because recovery treats replacement segments with an
             // offset gap between them as outdated.
-            let base = self.end;
+            let base = self.end_offset;
             let replacement = ReplacementSegment::create(
                 self.cleaner.log.new_segment_context(base),
-                &self.cleaner.log.context.reserve,
+                &self.cleaner.log.context.disk_space_reserve,
             );
             self.replacements.push(replacement.map_err(|error| self.write_error(base, error))?);
         }
         let Some(replacement) = self.replacements.last_mut() else { return Ok(()) };
         let base = replacement.base();
         replacement.push(batch).map_err(|error| self.write_error(base, error))?;
-        self.end = batch.next_offset();
+        self.end_offset = batch.next_offset();
         if self.cleaner.should_continue(self.throttle, batch.size()) { Ok(()) } else { Err(CleanerAbort::Cancelled) }
     }
 
     /// Copies the first `end` bytes of the group's first segment, which have already been verified.
-    fn write_unchanged(&mut self, end: FilePos) -> Result<(), CleanerAbort> {
-        let segment = self.first;
-        let reader = segment.reader().map_err(|error| self.cleaner.on_read_error(segment, error))?;
-        let (mut headers, mut position) = (reader.headers(segment.written()), 0);
+    fn copy_unchanged_prefix(&mut self, end: FilePos) -> Result<(), CleanerAbort> {
+        let segment = self.first_input_segment;
+        let reader = segment.reader().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+        let (mut headers, mut position) = (reader.headers(segment.written_end()), 0);
         while position < end {
-            let Some(header) =
-                headers.at(position).map_err(|failure| self.cleaner.on_read_failure(segment, failure))?
+            let Some(header) = headers
+                .header_at(position)
+                .map_err(|failure| self.cleaner.abort_from_read_failure(segment, failure))?
             else {
                 break;
             };
-            let bytes =
-                reader.batch_bytes(position, header).map_err(|error| self.cleaner.on_read_error(segment, error))?;
-            if let Some(batch) = Batch::first(&bytes)
-                .map_err(|malformed| self.cleaner.with_location(segment, position, malformed.into()))?
+            let bytes = reader
+                .batch_bytes(position, header)
+                .map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
+            if let Some(batch) = Batch::parse_first(&bytes)
+                .map_err(|malformed| self.cleaner.add_error_location(segment, position, malformed.into()))?
             {
                 self.write(&batch)?;
             }
@@ -110,10 +112,10 @@ impl<'a> CleanerOutput<'a> {
     /// Finishes and returns the new segments of a group that ends with `last`. They are durable, except for their
     /// directory entries. Returns none if the group is unchanged.
     pub(super) fn finish(mut self, last: &Segment) -> Result<Vec<ReplacementSegment>, CleanerAbort> {
-        let modified = last.modified().unwrap_or(0);
+        let modified = last.modification_time().unwrap_or(0);
         for replacement in &mut self.replacements {
             let base = replacement.base();
-            let finished = replacement.finish(modified, self.is_cold);
+            let finished = replacement.finish(modified, self.should_drop_from_page_cache);
             finished.map_err(|error| write_error(self.cleaner.log, base, error))?;
         }
         Ok(std::mem::take(&mut self.replacements))
@@ -134,7 +136,7 @@ impl Drop for CleanerOutput<'_> {
 }
 
 fn write_error(log: &Log, base: Offset, error: io::Error) -> CleanerAbort {
-    let path = log.context.segment(base).path(SegmentFile::Log);
+    let path = log.context.segment_context(base).path(SegmentFile::Log);
     CleanerAbort::Failed(
         crate::error::Error::io("write the compacted copy of", &path, error).in_partition(log.partition()),
     )

@@ -18,35 +18,35 @@ use std::path::Path;
 
 use zerocopy::IntoBytes;
 
-use super::cleaner::CleanerMemory;
-use super::offset_map::{KeyHasher, OffsetMap, OffsetSlot, SLOT_LEN, hash_of, slot_of};
+use super::cleaner::CleanerMemoryLimit;
+use super::offset_map::{KeyHasher, OffsetMap, OffsetMapSlot, SLOT_BYTES, encode_slot, key_hash_of_slot};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
 use crate::types::Offset;
 
 /// Maximum number of buckets, and of keys per block. Larger values gain nothing.
 const BUCKETS_MAX: usize = 512;
-const BLOCK_KEYS_MAX: usize = 1024;
+const KEYS_PER_BLOCK_MAX: usize = 1024;
 
 /// The writer of the temporary file of key hashes.
 pub(super) struct SpilledKeys {
     file: Arc<dyn DiskFile>,
     hasher: KeyHasher,
     /// For each bucket, the hashes and ordinals that have not been written yet. Always less than a block.
-    pending: Vec<Vec<OffsetSlot>>,
+    unwritten_by_bucket: Vec<Vec<OffsetMapSlot>>,
     /// Number of keys per block.
-    block_len: usize,
+    keys_per_block: usize,
     /// The bucket of each block in the file.
-    blocks: Vec<u16>,
-    /// Number of ordinals assigned so far. It cannot exceed `count_max`.
-    count: u32,
-    count_max: u32,
+    bucket_of_each_block: Vec<u16>,
+    /// Number of ordinals assigned so far. It cannot exceed `record_count_max`.
+    record_count: u32,
+    record_count_max: u32,
     /// The base offset and first ordinal of each segment.
-    segments: Vec<(Offset, u32)>,
+    first_ordinal_by_segment: Vec<(Offset, u32)>,
     /// Maximum size of the file in bytes.
-    bytes_max: u64,
+    file_bytes_max: u64,
     /// Memory limit in bytes for the map of one bucket.
-    map_bytes: usize,
+    offset_map_bytes_max: usize,
     load_factor: f64,
 }
 
@@ -54,87 +54,93 @@ pub(super) struct SpilledKeys {
 #[derive(Debug)]
 pub(super) struct SupersededRecords {
     /// One bit per record ordinal.
-    bits: Vec<u64>,
-    segments: Vec<(Offset, u32)>,
-    count: u32,
+    bitmap: Vec<u64>,
+    first_ordinal_by_segment: Vec<(Offset, u32)>,
+    record_count: u32,
 }
 
 impl SpilledKeys {
     /// Creates an empty temporary file at `path`, and unlinks it.
-    pub(super) fn create(disk: &dyn Disk, path: &Path, memory: CleanerMemory) -> io::Result<Self> {
-        let slots = memory.bytes / 2 / SLOT_LEN;
+    pub(super) fn create(disk: &dyn Disk, path: &Path, memory: CleanerMemoryLimit) -> io::Result<Self> {
+        let slots = memory.dedupe_buffer_bytes / 2 / SLOT_BYTES;
         let buckets = slots.clamp(1, BUCKETS_MAX);
-        let (bits_bytes, map_bytes) = (memory.bytes / 8 * 3, memory.bytes / 8 * 3);
+        let (bits_bytes, offset_map_bytes_max) =
+            (memory.dedupe_buffer_bytes / 8 * 3, memory.dedupe_buffer_bytes / 8 * 3);
         // Estimate conservatively, because keys are spread unevenly over the buckets. With an even spread, the maps
         // could hold twice as many keys.
-        let keys_max = (map_bytes / SLOT_LEN / 3) as f64 * memory.load_factor * buckets as f64;
-        let count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
+        let keys_max = (offset_map_bytes_max / SLOT_BYTES / 3) as f64 * memory.load_factor * buckets as f64;
+        let record_count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
         let file = disk.open(path, OpenMode::Create)?;
         disk.remove_file(path)?;
         Ok(SpilledKeys {
-            bytes_max: free_bytes(file.as_file()).map_or(u64::MAX, |free| free / 2), // leaves space for concurrent appends
+            file_bytes_max: free_bytes(file.as_file()).map_or(u64::MAX, |free| free / 2), // leaves space for concurrent appends
             file,
             hasher: KeyHasher::new(),
-            pending: vec![Vec::new(); buckets],
-            block_len: (slots / buckets).clamp(1, BLOCK_KEYS_MAX),
-            blocks: Vec::new(),
-            count: 0,
-            count_max,
-            segments: Vec::new(),
-            map_bytes,
+            unwritten_by_bucket: vec![Vec::new(); buckets],
+            keys_per_block: (slots / buckets).clamp(1, KEYS_PER_BLOCK_MAX),
+            bucket_of_each_block: Vec::new(),
+            record_count: 0,
+            record_count_max,
+            first_ordinal_by_segment: Vec::new(),
+            offset_map_bytes_max,
             load_factor: memory.load_factor,
         })
     }
 
     /// Notes that the keys added from now on come from the segment with base offset `base`.
     pub(super) fn begin_segment(&mut self, base: Offset) {
-        self.segments.push((base, self.count));
+        self.first_ordinal_by_segment.push((base, self.record_count));
     }
 
     /// Assigns ordinals to the next `count` records and returns the first, or `None` if that exceeds the limit.
-    pub(super) fn assign_ordinals(&mut self, count: i32) -> Option<u32> {
-        let first = self.count;
+    pub(super) fn assign_record_ordinals(&mut self, count: i32) -> Option<u32> {
+        let first = self.record_count;
         let end = u32::try_from(count).ok().and_then(|count| first.checked_add(count));
-        self.count = end.filter(|end| *end <= self.count_max)?;
+        self.record_count = end.filter(|end| *end <= self.record_count_max)?;
         Some(first)
     }
 
     /// Adds the key of the record with the given ordinal. Records must be added in log order.
-    pub(super) fn put(&mut self, key: &[u8], assign_ordinals: u32) -> io::Result<()> {
+    pub(super) fn put(&mut self, key: &[u8], ordinal: u32) -> io::Result<()> {
         let hash = self.hasher.hash(key);
-        let bucket = hash.bucket(self.pending.len());
-        let Some(pending) = self.pending.get_mut(bucket) else { return Ok(()) }; // the index is always in range
+        let bucket = hash.bucket_index(self.unwritten_by_bucket.len());
+        let Some(pending) = self.unwritten_by_bucket.get_mut(bucket) else { return Ok(()) }; // the index is always in range
         if pending.capacity() == 0 {
-            pending.reserve_exact(self.block_len);
+            pending.reserve_exact(self.keys_per_block);
         }
-        pending.push(slot_of(hash, assign_ordinals + 1));
-        if pending.len() == self.block_len { self.write(bucket) } else { Ok(()) }
+        pending.push(encode_slot(hash, ordinal + 1));
+        if pending.len() == self.keys_per_block { self.write_bucket_block(bucket) } else { Ok(()) }
     }
 
     /// Writes the pending keys of a bucket as one block, padded with empty slots.
-    fn write(&mut self, bucket: usize) -> io::Result<()> {
-        let Some(pending) = self.pending.get_mut(bucket).filter(|pending| !pending.is_empty()) else { return Ok(()) };
-        pending.resize(self.block_len, [0; 5]);
-        let pos = (self.blocks.len() * self.block_len * SLOT_LEN) as u64;
-        if self.bytes_max < pos + pending.as_bytes().len() as u64 {
+    fn write_bucket_block(&mut self, bucket: usize) -> io::Result<()> {
+        let Some(pending) = self.unwritten_by_bucket.get_mut(bucket).filter(|pending| !pending.is_empty()) else {
+            return Ok(());
+        };
+        pending.resize(self.keys_per_block, [0; 5]);
+        let pos = (self.bucket_of_each_block.len() * self.keys_per_block * SLOT_BYTES) as u64;
+        if self.file_bytes_max < pos + pending.as_bytes().len() as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.file.write_at(pending.as_bytes(), pos)?;
-        self.blocks.push(bucket as u16);
+        self.bucket_of_each_block.push(bucket as u16);
         pending.clear();
         Ok(())
     }
 
     /// Reads each bucket back to find the superseded records. Reports the bytes written and read to `throttle`.
-    pub(super) fn compare(mut self, mut throttle: impl FnMut(usize) -> bool) -> io::Result<SupersededRecords> {
-        let buckets = self.pending.len();
-        (0..buckets).try_for_each(|bucket| self.write(bucket))?;
-        self.pending = Vec::new();
-        let mut bits = vec![0_u64; self.count.div_ceil(64) as usize];
-        let mut block: Vec<OffsetSlot> = vec![[0; 5]; self.block_len];
+    pub(super) fn find_superseded_records(
+        mut self,
+        mut throttle: impl FnMut(usize) -> bool,
+    ) -> io::Result<SupersededRecords> {
+        let buckets = self.unwritten_by_bucket.len();
+        (0..buckets).try_for_each(|bucket| self.write_bucket_block(bucket))?;
+        self.unwritten_by_bucket = Vec::new();
+        let mut bits = vec![0_u64; self.record_count.div_ceil(64) as usize];
+        let mut block: Vec<OffsetMapSlot> = vec![[0; 5]; self.keys_per_block];
         for bucket in 0..buckets {
-            let mut last = OffsetMap::new(0, self.map_bytes, self.load_factor);
-            let blocks = self.blocks.iter().enumerate().filter(|(_, of)| usize::from(**of) == bucket);
+            let mut last = OffsetMap::new(0, self.offset_map_bytes_max, self.load_factor);
+            let blocks = self.bucket_of_each_block.iter().enumerate().filter(|(_, of)| usize::from(**of) == bucket);
             for (index, _) in blocks {
                 let bytes = block.as_mut_bytes();
                 if !throttle(2 * bytes.len()) {
@@ -144,31 +150,39 @@ impl SpilledKeys {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 for slot in block.iter().filter(|slot| slot[4] != 0) {
-                    let previous = last.insert(hash_of(slot), slot[4]).map_err(|_| io::ErrorKind::OutOfMemory)?;
-                    if let Some(assign_ordinals) = previous.checked_sub(1)
-                        && let Some(word) = bits.get_mut(assign_ordinals as usize / 64)
+                    let previous =
+                        last.insert(key_hash_of_slot(slot), slot[4]).map_err(|_| io::ErrorKind::OutOfMemory)?;
+                    if let Some(ordinal) = previous.checked_sub(1)
+                        && let Some(word) = bits.get_mut(ordinal as usize / 64)
                     {
-                        *word |= 1 << (assign_ordinals % 64);
+                        *word |= 1 << (ordinal % 64);
                     }
                 }
             }
         }
-        Ok(SupersededRecords { bits, segments: self.segments, count: self.count })
+        Ok(SupersededRecords {
+            bitmap: bits,
+            first_ordinal_by_segment: self.first_ordinal_by_segment,
+            record_count: self.record_count,
+        })
     }
 }
 
 impl SupersededRecords {
     /// Returns whether a later record has the same key as the record with this ordinal.
-    pub(super) fn contains(&self, number: u32) -> bool {
-        self.bits.get(number as usize / 64).is_some_and(|word| word >> (number % 64) & 1 == 1)
+    pub(super) fn contains(&self, ordinal: u32) -> bool {
+        self.bitmap.get(ordinal as usize / 64).is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
     }
 
     /// Returns the ordinals of the records in the segment at `base`. The range is empty if the segment was not scanned.
-    pub(super) fn ordinals(&self, base: Offset) -> Range<u32> {
-        let index = self.segments.partition_point(|(known, _)| *known < base);
-        let first =
-            self.segments.get(index).filter(|(known, _)| *known == base).map_or(self.count, |(_, first)| *first);
-        first..self.segments.get(index + 1).map_or(self.count, |(_, next)| *next).max(first)
+    pub(super) fn record_ordinals_of_segment(&self, base: Offset) -> Range<u32> {
+        let index = self.first_ordinal_by_segment.partition_point(|(known, _)| *known < base);
+        let first = self
+            .first_ordinal_by_segment
+            .get(index)
+            .filter(|(known, _)| *known == base)
+            .map_or(self.record_count, |(_, first)| *first);
+        first..self.first_ordinal_by_segment.get(index + 1).map_or(self.record_count, |(_, next)| *next).max(first)
     }
 }
 
@@ -182,17 +196,18 @@ mod tests {
     use crate::sys::RealDisk;
 
     /// Returns for each of `keys` whether it occurs again later, or `None` if the keys exceed the limit.
-    fn compare(keys: &[u32], memory: CleanerMemory) -> Option<Vec<bool>> {
+    fn compare(keys: &[u32], memory: CleanerMemoryLimit) -> Option<Vec<bool>> {
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), memory).unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the spill file should be unlinked");
         for (index, keys) in keys.chunks(100).enumerate() {
             spilled.begin_segment(index as Offset * 1000);
-            let first = spilled.assign_ordinals(keys.len() as i32)?;
+            let first = spilled.assign_record_ordinals(keys.len() as i32)?;
             keys.iter().zip(first..).for_each(|(key, number)| spilled.put(&key.to_be_bytes(), number).unwrap());
         }
-        let superseded = spilled.compare(|_| true).ok()?;
-        let segments = (0..keys.len().div_ceil(100) as Offset).flat_map(|index| superseded.ordinals(index * 1000));
+        let superseded = spilled.find_superseded_records(|_| true).ok()?;
+        let segments = (0..keys.len().div_ceil(100) as Offset)
+            .flat_map(|index| superseded.record_ordinals_of_segment(index * 1000));
         Some(segments.map(|number| superseded.contains(number)).collect())
     }
 
@@ -202,7 +217,10 @@ mod tests {
             let keys: Vec<u32> = (0..count).map(|index: u64| (index * index % (count / 2)) as u32).collect();
             let last: HashMap<_, _> = keys.iter().enumerate().map(|(index, key)| (key, index)).collect();
             let expected: Vec<_> = keys.iter().enumerate().map(|(index, key)| last[key] != index).collect();
-            assert!(compare(&keys, CleanerMemory { bytes, ..MEMORY }) == Some(expected), "{count} in {bytes}");
+            assert!(
+                compare(&keys, CleanerMemoryLimit { dedupe_buffer_bytes: bytes, ..MEMORY }) == Some(expected),
+                "{count} in {bytes}"
+            );
         }
     }
 
@@ -211,23 +229,26 @@ mod tests {
         let memory = CleanerMemory { bytes: MEMORY.bytes / search_size(2, 1), ..MEMORY };
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), memory).unwrap();
-        while let Some(number) = spilled.assign_ordinals(1) {
+        while let Some(number) = spilled.assign_record_ordinals(1) {
             spilled.put(&number.to_be_bytes(), number).unwrap();
         }
-        assert!(spilled.count > search_size(1_000_000, 2_000_000), "{}", spilled.count);
-        let pending: usize = spilled.pending.iter().map(|pending| pending.capacity() * SLOT_LEN).sum();
-        let blocks = spilled.blocks.capacity() * size_of::<u16>();
-        assert!(pending + blocks <= memory.bytes, "{pending} + {blocks}");
-        let (map, bits) = (spilled.map_bytes, spilled.count as usize / 8);
-        assert!(map + bits + blocks + spilled.block_len * SLOT_LEN <= memory.bytes, "{map} + {bits} + {blocks}");
-        assert!(spilled.compare(|_| true).is_ok(), "every bucket should fit into its map");
+        assert!(spilled.record_count > search_size(1_000_000, 2_000_000), "{}", spilled.record_count);
+        let pending: usize = spilled.unwritten_by_bucket.iter().map(|pending| pending.capacity() * SLOT_BYTES).sum();
+        let blocks = spilled.bucket_of_each_block.capacity() * size_of::<u16>();
+        assert!(pending + blocks <= memory.dedupe_buffer_bytes, "{pending} + {blocks}");
+        let (map, bits) = (spilled.offset_map_bytes_max, spilled.record_count as usize / 8);
+        assert!(
+            map + bits + blocks + spilled.keys_per_block * SLOT_BYTES <= memory.dedupe_buffer_bytes,
+            "{map} + {bits} + {blocks}"
+        );
+        assert!(spilled.find_superseded_records(|_| true).is_ok(), "every bucket should fit into its map");
     }
 
     #[test]
     fn too_many_keys_for_memory_limit_are_rejected() {
         let keys: Vec<u32> = (0..100_000).collect();
         for bytes in [0, 100, 1000, 20_000] {
-            assert_eq!(compare(&keys, CleanerMemory { bytes, ..MEMORY }), None);
+            assert_eq!(compare(&keys, CleanerMemoryLimit { dedupe_buffer_bytes: bytes, ..MEMORY }), None);
         }
     }
 }

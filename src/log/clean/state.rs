@@ -2,7 +2,7 @@
 
 use std::thread::{self, ThreadId};
 
-use super::finished_jobs::RewriteEstimates;
+use super::finished_jobs::RewriteEstimateCache;
 use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::sync::{AtomicBool, AtomicI64, Mutex, MutexGuard, Ordering};
 use crate::types::Offset;
@@ -12,7 +12,7 @@ use crate::types::Offset;
 pub(in crate::log) struct CleanerState {
     /// All offsets below this one have been compacted. Set by the cleaner after it has replaced the last segment of a
     /// run.
-    offset: AtomicI64,
+    first_dirty_offset: AtomicI64,
     /// Whether compaction must stop. Set when the log is about to be closed or deleted, and never cleared.
     stopped: AtomicBool,
     /// Held for the duration of a compaction run.
@@ -21,38 +21,38 @@ pub(in crate::log) struct CleanerState {
     cleaner_thread: Mutex<Option<ThreadId>>,
     /// Cached estimates of how much space removing the finished jobs from each segment would free. Locked only by the
     /// thread that holds the compaction lock `busy`.
-    estimates: Mutex<RewriteEstimates>,
+    rewrite_estimates: Mutex<RewriteEstimateCache>,
 }
 
 impl CleanerState {
     pub(in crate::log) fn new(offset: Offset) -> Self {
         CleanerState {
-            offset: AtomicI64::new(offset),
+            first_dirty_offset: AtomicI64::new(offset),
             stopped: AtomicBool::new(false),
             busy: RankedMutex::new(LockRank::Cleaning, ()),
             cleaner_thread: Mutex::default(),
-            estimates: Mutex::default(),
+            rewrite_estimates: Mutex::default(),
         }
     }
 
     /// Returns the first dirty offset.
-    pub(in crate::log) fn offset(&self) -> Offset {
-        self.offset.load(Ordering::Acquire)
+    pub(in crate::log) fn first_dirty_offset(&self) -> Offset {
+        self.first_dirty_offset.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_offset(&self, offset: Offset) {
-        self.offset.store(offset, Ordering::Release);
+    pub(super) fn set_first_dirty_offset(&self, offset: Offset) {
+        self.first_dirty_offset.store(offset, Ordering::Release);
     }
 
     /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.
-    pub(super) fn begin(&self) -> Option<RankedGuard<'_, ()>> {
+    pub(super) fn lock_unless_stopped(&self) -> Option<RankedGuard<'_, ()>> {
         let busy = self.busy.lock();
         *self.cleaner_thread.lock() = Some(thread::current().id());
         (!self.is_stopped()).then_some(busy)
     }
 
-    pub(super) fn estimates(&self) -> MutexGuard<'_, RewriteEstimates> {
-        self.estimates.lock()
+    pub(super) fn rewrite_estimates(&self) -> MutexGuard<'_, RewriteEstimateCache> {
+        self.rewrite_estimates.lock()
     }
 
     pub(super) fn is_stopped(&self) -> bool {

@@ -19,32 +19,36 @@ use std::io;
 use super::cleaner::{Cleaner, CleanerAbort};
 use crate::error::{Error, Result};
 use crate::log::log::Log;
-use crate::log::recovery::swap_files::{covered_files, is_leftover, roll_back_replacement};
-use crate::segment::{CLEANED, ReplacementSegment, SWAP, Segment, SegmentFile, segment_path, with_suffix};
+use crate::log::recovery::swap_files::{
+    is_segment_swap_temp_file, roll_back_segment_replacement, segment_files_in_ranges,
+};
+use crate::segment::{
+    CLEANED_SUFFIX, ReplacementSegment, SWAP_SUFFIX, Segment, SegmentFile, segment_path, with_suffix,
+};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{Offset, Timestamp};
 
 /// The size above which a deleted file is closed in the background.
-const BACKGROUND_CLOSE_BYTES: u64 = 16 << 20;
+const BACKGROUND_CLOSE_FILE_BYTES_MIN: u64 = 16 << 20;
 
 /// Adjacent segments that are replaced together, and the base offset of the segment after them.
 #[derive(Debug)]
 pub(super) struct SegmentGroup {
     pub(super) segments: Vec<Arc<Segment>>,
-    pub(super) next_base: Offset,
+    pub(super) next_segment_base_offset: Offset,
 }
 
 impl Cleaner<'_> {
     /// Replaces the segments of `group` with `replacements`. Returns their sizes in bytes before and after.
-    pub(super) fn replace(
+    pub(super) fn replace_segments(
         &self,
         group: &SegmentGroup,
         replacements: Vec<ReplacementSegment>,
         now: Timestamp,
     ) -> std::result::Result<(u64, u64), CleanerAbort> {
-        let _copying = self.log.copying.lock(); // taken first, because a backup can hold it for long
-        let Ok(_removing) = self.log.retention.lock_removing(self.log) else { return Err(CleanerAbort::Cancelled) };
+        let _copying = self.log.backup_lock.lock(); // taken first, because a backup can hold it for long
+        let Ok(_removing) = self.log.retention.lock_for_deletion(self.log) else { return Err(CleanerAbort::Cancelled) };
         let bases: Vec<_> = replacements.iter().map(ReplacementSegment::base).collect();
         if !self.contains_segments(&group.segments) {
             for replacement in replacements {
@@ -52,28 +56,32 @@ impl Cleaner<'_> {
             }
             return Err(CleanerAbort::Cancelled); // retention has deleted a segment of the group
         }
-        let next_bases = bases.iter().skip(1).copied().chain([group.next_base]);
+        let next_bases = bases.iter().skip(1).copied().chain([group.next_segment_base_offset]);
         let segments =
             replacements.into_iter().zip(next_bases).map(|(replacement, next)| replacement.into_segment(next));
         let committed = segments.collect::<io::Result<Vec<_>>>().and_then(|segments| {
-            self.commit(&bases)?;
+            self.commit_swap_files(&bases)?;
             Ok(segments)
         });
         let segments: Vec<_> = match committed {
             Ok(segments) => segments.into_iter().map(Arc::new).collect(),
             Err(error) => {
-                let _ = roll_back_replacement(&self.log.context); // retried by the next run or the next open
-                return Err(replace_error(self.log, error).into());
+                let _ = roll_back_segment_replacement(&self.log.context); // retried by the next run or the next open
+                return Err(segment_replacement_error(self.log, error).into());
             }
         };
         let bytes =
-            |segments: &[Arc<Segment>]| segments.iter().map(|segment| u64::from(segment.written().file_pos)).sum();
+            |segments: &[Arc<Segment>]| segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum();
         let (before, after) = (bytes(&group.segments), bytes(&segments));
         self.publish_replacement(group, segments, before, after);
         for segment in &group.segments {
-            self.log.context.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
+            self.log.context.disk_usage.track_deleted_segment_in_use(
+                segment.mark_removed(),
+                u64::from(segment.written_end().file_pos),
+                now,
+            );
         }
-        complete_swaps(self.log)?;
+        complete_segment_swaps(self.log)?;
         Ok((before, after))
     }
 
@@ -85,7 +93,7 @@ impl Cleaner<'_> {
     /// Commits a segment replacement by renaming its new files from `.cleaned` to `.swap`. Renaming the file with the
     /// smallest base offset is the commit point: while that file is still named `.cleaned`, recovery discards all the
     /// new files.
-    fn commit(&self, bases: &[Offset]) -> io::Result<()> {
+    fn commit_swap_files(&self, bases: &[Offset]) -> io::Result<()> {
         let disk = &*self.log.context.disk;
         let sync = || disk.sync_dir(&self.log.context.dir, SyncPoint::CleanedSegmentName);
         if bases.len() > 1 {
@@ -96,16 +104,21 @@ impl Cleaner<'_> {
                 sync()?;
             }
             let path = segment_path(&self.log.context.dir, *base, SegmentFile::Log);
-            self.log
-                .context
-                .reserve
-                .with_io(|| disk.rename(&with_suffix(&path, CLEANED), &with_suffix(&path, SWAP)))?;
+            self.log.context.disk_space_reserve.retry_io_releasing_space(|| {
+                disk.rename(&with_suffix(&path, CLEANED_SUFFIX), &with_suffix(&path, SWAP_SUFFIX))
+            })?;
         }
         sync()
     }
 
     /// Publishes a segment list in which `segments` replace the group, and updates the size accounting.
-    fn publish_replacement(&self, group: &SegmentGroup, segments: Vec<Arc<Segment>>, before: u64, after: u64) {
+    fn publish_replacement(
+        &self,
+        group: &SegmentGroup,
+        segments: Vec<Arc<Segment>>,
+        bytes_before: u64,
+        bytes_after: u64,
+    ) {
         let writer = self.log.writer.lock();
         let view = self.log.view.load_full();
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed);
@@ -115,38 +128,43 @@ impl Cleaner<'_> {
         let following = rest.iter().filter(|segment| !is_replaced(segment));
         let sealed = front.iter().chain(&segments).chain(following).cloned().collect();
         self.log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
-        self.log.context.usage.add(after);
-        self.log.context.usage.remove(before);
+        self.log.context.disk_usage.add(bytes_after);
+        self.log.context.disk_usage.remove(bytes_before);
     }
 
     /// Completes or rolls back a replacement that an earlier run left unfinished.
-    pub(super) fn finish_replacing(&self) -> std::result::Result<(), CleanerAbort> {
-        let Ok(_removing) = self.log.retention.lock_removing(self.log) else { return Err(CleanerAbort::Cancelled) };
-        complete_swaps(self.log)?;
-        let names =
-            self.log.context.disk.names(&self.log.context.dir).map_err(|error| replace_error(self.log, error))?;
-        if names.iter().any(|name| is_leftover(name)) {
-            roll_back_replacement(&self.log.context).map_err(|error| replace_error(self.log, error))?;
+    pub(super) fn resolve_interrupted_replacement(&self) -> std::result::Result<(), CleanerAbort> {
+        let Ok(_removing) = self.log.retention.lock_for_deletion(self.log) else { return Err(CleanerAbort::Cancelled) };
+        complete_segment_swaps(self.log)?;
+        let names = self
+            .log
+            .context
+            .disk
+            .names(&self.log.context.dir)
+            .map_err(|error| segment_replacement_error(self.log, error))?;
+        if names.iter().any(|name| is_segment_swap_temp_file(name)) {
+            roll_back_segment_replacement(&self.log.context)
+                .map_err(|error| segment_replacement_error(self.log, error))?;
         }
         Ok(())
     }
 
     /// Records in the checkpoint that offsets below `end` may have gaps. Must be called before any gap is created.
-    pub(super) fn allow_gaps_below(&self, end: Offset) -> Result<()> {
-        let before = self.log.view.allow_gaps_below(end);
+    pub(super) fn allow_offset_gaps_below(&self, end: Offset) -> Result<()> {
+        let before = self.log.view.allow_offset_gaps_below(end);
         if before < end {
             self.log
                 .checkpointer
                 .rewrite_checkpoint(self.log)
-                .inspect_err(|_| self.log.view.forbid_gaps_from(before))?;
+                .inspect_err(|_| self.log.view.forbid_offset_gaps_from(before))?;
         }
         Ok(())
     }
 
     /// Records in the checkpoint that all offsets below `end` have been compacted.
     pub(super) fn checkpoint_cleaner_offset(&self, end: Offset) -> Result<()> {
-        if self.log.cleaner_state.offset() != end {
-            self.log.cleaner_state.set_offset(end);
+        if self.log.cleaner_state.first_dirty_offset() != end {
+            self.log.cleaner_state.set_first_dirty_offset(end);
             self.log.checkpointer.rewrite_checkpoint(self.log)?;
         }
         Ok(())
@@ -155,16 +173,16 @@ impl Cleaner<'_> {
 
 /// Deletes the files of replaced segments, and removes the `.swap` suffix from the new ones. The caller holds the
 /// `removing` lock.
-pub(in crate::log) fn complete_swaps(log: &Log) -> Result<()> {
+pub(in crate::log) fn complete_segment_swaps(log: &Log) -> Result<()> {
     let view = log.view.load_full();
-    let swapped: Vec<_> = view.segments().iter().filter(|segment| segment.is_swap()).collect();
+    let swapped: Vec<_> = view.segments().iter().filter(|segment| segment.has_swap_suffix()).collect();
     if swapped.is_empty() {
         return Ok(());
     }
     let (disk, dir) = (&*log.context.disk, &*log.context.dir);
     let finish = || -> io::Result<()> {
-        let ranges: Vec<_> = swapped.iter().map(|segment| segment.base()..segment.written().offset).collect();
-        for name in covered_files(&disk.names(dir)?, &ranges) {
+        let ranges: Vec<_> = swapped.iter().map(|segment| segment.base()..segment.written_end().offset).collect();
+        for name in segment_files_in_ranges(&disk.names(dir)?, &ranges) {
             let path = dir.join(name);
             // Closing the last handle of a deleted file blocks until its disk blocks are freed, which takes a second
             // per gigabyte on some disks. Open the file before deleting it, so that the close can happen in the
@@ -172,9 +190,9 @@ pub(in crate::log) fn complete_swaps(log: &Log) -> Result<()> {
             let content = disk.open(&path, OpenMode::Read);
             disk.remove_file(&path)?;
             if let Some(content) =
-                content.ok().filter(|content| content.len().is_ok_and(|len| BACKGROUND_CLOSE_BYTES < len))
+                content.ok().filter(|content| content.len().is_ok_and(|len| BACKGROUND_CLOSE_FILE_BYTES_MIN < len))
             {
-                log.context.open_files.drop_queue.defer(Arc::new(content));
+                log.context.open_files.drop_queue.defer_drop(Arc::new(content));
             }
         }
         disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
@@ -184,13 +202,13 @@ pub(in crate::log) fn complete_swaps(log: &Log) -> Result<()> {
             disk.sync_dir(dir, SyncPoint::ReplacementStep)
         })
     };
-    finish().map_err(|error| replace_error(log, error))?;
+    finish().map_err(|error| segment_replacement_error(log, error))?;
     for segment in &swapped {
         segment.write_indexes();
     }
     Ok(())
 }
 
-fn replace_error(log: &Log, error: io::Error) -> Error {
+fn segment_replacement_error(log: &Log, error: io::Error) -> Error {
     Error::io("replace the segments in", &log.context.dir, error).in_partition(log.partition())
 }

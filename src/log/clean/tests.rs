@@ -18,7 +18,7 @@ use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 pub(super) const DAY: Timestamp = 86_400_000;
 
-pub(super) const MEMORY: CleanerMemory = CleanerMemory { bytes: 1 << 20, load_factor: 0.9 };
+pub(super) const MEMORY: CleanerMemoryLimit = CleanerMemoryLimit { dedupe_buffer_bytes: 1 << 20, load_factor: 0.9 };
 
 pub(super) fn config() -> TopicConfig {
     TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).durability(Durability::Os).internal_segment_bytes(500)
@@ -30,11 +30,11 @@ pub(super) fn context(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> L
         dir: dir.into(),
         disk,
         open_files: OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 
@@ -115,8 +115,8 @@ fn compaction_keeps_latest_value_of_each_key_at_its_offset() {
     assert_eq!(cleaned.records_removed as usize, all.len() - expected.len());
     assert!(cleaned.bytes_removed > 0 && cleaned.bytes_written > 0, "{cleaned:?}");
     assert_eq!((log.log_start(), log.log_end()), (0, 100));
-    assert_eq!(log.cleanable(DAY).unwrap().unwrap().dirty_bytes, 0);
-    assert_eq!(log.context.usage.bytes(), log.size());
+    assert_eq!(log.cleanable_range(DAY).unwrap().unwrap().dirty_bytes, 0);
+    assert_eq!(log.context.disk_usage.bytes(), log.size());
     assert!(!files(dir.path()).keys().any(|name| name.contains(".swap") || name.contains(".cleaned")));
     for from in 0..100 {
         assert!(read_from(&log, from).into_iter().eq(expected.iter().filter(|row| from <= row.0).cloned()), "{from}");
@@ -124,7 +124,7 @@ fn compaction_keeps_latest_value_of_each_key_at_its_offset() {
     for left_by in [LastShutdown::Crash, LastShutdown::Close] {
         let (log, recovery) = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), left_by).unwrap();
         assert!(recovery.cut.is_none() && recovery.damage.is_none(), "{recovery:?}");
-        assert_eq!((read(&log), log.cleaner_state.offset()), (expected.clone(), active));
+        assert_eq!((read(&log), log.cleaner_state.first_dirty_offset()), (expected.clone(), active));
         log.close().unwrap();
     }
 }
@@ -152,9 +152,9 @@ fn segment_active_at_close_is_compacted_once_it_has_rolled() {
     let log = Log::open(context(dir.path(), Arc::new(RealDisk::default()), config()), LastShutdown::Close).unwrap().0;
     put(&log, "key", &"x".repeat(200));
     assert_eq!(log.view.load().active().base(), 3);
-    assert!(log.has_unsealed());
+    assert!(log.has_unsealed_rolled_segments());
     assert_eq!(clean(&log, DAY).records_removed, 2);
-    assert!(!log.has_unsealed());
+    assert!(!log.has_unsealed_rolled_segments());
 }
 
 #[test]
@@ -182,14 +182,14 @@ fn compaction_with_tiny_offset_map_makes_progress_over_several_runs() {
         let batch = |key: i32| (format!("key {key}").into_bytes(), Some(format!("{round}").into_bytes()));
         (0..8).for_each(|number| append(&log, &(number * 10..number * 10 + 10).map(batch).collect::<Vec<_>>()));
     }
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let expected: BTreeMap<_, _> = read(&log).into_iter().map(|(_, sent)| sent).collect();
-    let little = CleanerMemory { bytes: 300, load_factor: 0.9 };
+    let little = CleanerMemoryLimit { dedupe_buffer_bytes: 300, load_factor: 0.9 };
     let mut count = 0;
-    while log.cleanable(DAY).unwrap().unwrap().dirty_bytes > 0 {
-        let before = log.cleaner_state.offset();
+    while log.cleanable_range(DAY).unwrap().unwrap().dirty_bytes > 0 {
+        let before = log.cleaner_state.first_dirty_offset();
         log.clean(little, DAY, &|_| true).unwrap();
-        assert!(before < log.cleaner_state.offset());
+        assert!(before < log.cleaner_state.first_dirty_offset());
         assert_eq!(read(&log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>(), expected);
         count += 1;
     }
@@ -201,7 +201,7 @@ fn compaction_with_tiny_offset_map_makes_progress_over_several_runs() {
 #[test]
 fn compaction_with_keys_spilled_to_disk_gives_same_result_as_in_memory() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let [enough, little] = [MEMORY, CleanerMemory { bytes: 10_000, load_factor: 0.9 }];
+    let [enough, little] = [MEMORY, CleanerMemoryLimit { dedupe_buffer_bytes: 10_000, load_factor: 0.9 }];
     let left = [(&dirs[0], enough), (&dirs[1], little)].map(|(dir, memory)| {
         let log = open(dir.path(), config().internal_segment_bytes(20_000));
         let fill = |numbers: std::ops::Range<u32>| {
@@ -209,14 +209,14 @@ fn compaction_with_keys_spilled_to_disk_gives_same_result_as_in_memory() {
                 |number: u32| ((number * number % 997).to_be_bytes().into(), Some(number.to_be_bytes().into()));
             let records: Vec<KeyValue> = numbers.map(record).collect();
             records.chunks(7).for_each(|records| append(&log, records));
-            log.seal_rolled().unwrap();
+            log.seal_rolled_segments().unwrap();
         };
         fill(0..3000);
         clean(&log, DAY); // leaves the log partly clean and partly dirty
         fill(3000..6000);
         let size = log.size();
         let cleaned = log.clean(memory, DAY, &|_| true).unwrap();
-        assert_eq!(log.cleanable(DAY).unwrap().unwrap().dirty_bytes, 0, "one run should be enough");
+        assert_eq!(log.cleanable_range(DAY).unwrap().unwrap().dirty_bytes, 0, "one run should be enough");
         assert!(cleaned.bytes_read < 4 * size, "{cleaned:?} of {size}");
         assert!(log.size() < size / 2, "{} of {size}", log.size());
         read(&log)
@@ -237,7 +237,7 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
         let dir = tempfile::tempdir().unwrap();
         whole.iter().for_each(|(name, content)| std::fs::write(dir.path().join(name), content).unwrap());
         let log = open(dir.path(), config());
-        log.seal_rolled().unwrap();
+        log.seal_rolled_segments().unwrap();
         let mut corrupt = whole[name].clone();
         let at = corrupt.len() - 3;
         corrupt[at] ^= 1;
@@ -261,7 +261,7 @@ fn fetched_slices_stay_readable_during_compaction_and_readers_miss_no_key() {
     let bytes = |fetched: &Fetched| fetched.slices().flat_map(|slice| slice.to_vec()).collect::<Vec<_>>();
     let before: Vec<_> = held.iter().map(bytes).collect();
     clean(&log, DAY);
-    assert!(log.context.usage.pinned(DAY).bytes > 0);
+    assert!(log.context.disk_usage.deleted_space_in_use(DAY).bytes > 0);
     assert!(held.iter().map(bytes).eq(before));
     let mut latest = BTreeMap::new();
     for fetched in held {
@@ -271,7 +271,7 @@ fn fetched_slices_stay_readable_during_compaction_and_readers_miss_no_key() {
         latest = seen.map(|(_, sent)| sent).collect();
         assert_eq!(latest, all.iter().map(|(_, sent)| sent.clone()).collect::<BTreeMap<_, _>>());
     }
-    assert_eq!((latest.len(), log.context.usage.pinned(DAY).bytes), (10, 0));
+    assert_eq!((latest.len(), log.context.disk_usage.deleted_space_in_use(DAY).bytes), (10, 0));
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn compaction_retains_header_of_last_batch_of_each_producer() {
     };
     (0..10).for_each(|sequence| _ = send(1, sequence, "key").unwrap());
     (0..60).for_each(|sequence| _ = send(2, sequence, "key").unwrap());
-    let before = log.known_producers();
+    let before = log.producer_snapshot_entries();
     clean(&log, DAY);
     assert_eq!(read(&log).iter().filter(|(offset, _)| *offset < 50).count(), 0);
     drop(log);
@@ -295,8 +295,8 @@ fn compaction_retains_header_of_last_batch_of_each_producer() {
         std::fs::remove_file(dir.path().join(name)).unwrap();
     }
     let log = open(dir.path(), config());
-    let last = |entry: &crate::log::ProducerEntry| (entry.producer_id, entry.state.batches().last().copied());
-    assert!(log.known_producers().iter().map(last).eq(before.iter().map(last)));
+    let last = |entry: &crate::log::ProducerEntry| (entry.producer_id, entry.state.recent_batches().last().copied());
+    assert!(log.producer_snapshot_entries().iter().map(last).eq(before.iter().map(last)));
     let mut builder = BatchBuilder::new();
     builder.set_producer(1, 0, 10);
     builder.push(1000, Some(b"key"), Some(b"value"), std::iter::empty());
@@ -339,18 +339,18 @@ fn failed_compaction_loses_nothing_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
         append_hundred_values(&log);
-        log.seal_rolled().unwrap();
+        log.seal_rolled_segments().unwrap();
         let all: BTreeMap<_, _> = read(&log).into_iter().map(|(_, sent)| sent).collect();
         let latest = |log: &Log| read(log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>();
         faults.keeps_failing.store(breaks, Ordering::SeqCst);
-        *faults.changes_left.lock() = Some(changes);
+        *faults.mutations_until_failure.lock() = Some(changes);
         let outcome = log.clean(MEMORY, DAY, &|_| true);
-        let is_enough = faults.are_changes_left();
+        let is_enough = faults.has_mutations_left_before_failure();
         assert!(outcome.is_ok() || !is_enough, "{outcome:?}");
         assert_eq!(latest(&log), all, "{breaks} {changes}: {outcome:?}");
         if !breaks {
-            *faults.changes_left.lock() = None;
-            if log.check_failure().is_ok() {
+            *faults.mutations_until_failure.lock() = None;
+            if log.check_not_failed().is_ok() {
                 clean(&log, DAY);
                 assert_eq!(latest(&log), all);
                 assert!(log.size() < 2500, "{}", log.size());
@@ -390,11 +390,11 @@ fn compaction_keeps_cold_segments_out_of_page_cache() {
     let context = context(dir.path(), Arc::new(RealDisk::default()), config);
     let log = Log::open(context, LastShutdown::Close).unwrap().0; // reopened, so that no segment is mapped
     let file =
-        |number: usize| Cleaner::begin(&log).unwrap().open_for_cleaning(&log.view.load().segments()[number]).unwrap();
+        |number: usize| Cleaner::acquire(&log).unwrap().open_for_cleaning(&log.view.load().segments()[number]).unwrap();
     for number in [0, 2] {
         file(number).sync(SyncPoint::Commit).unwrap(); // dirty pages cannot be dropped
         file(number).drop_cache().unwrap();
-        if !file(number).is_cold() {
+        if !file(number).is_mostly_uncached() {
             return println!("skipped: this file system cannot report or drop cached pages");
         }
     }
@@ -402,7 +402,7 @@ fn compaction_keeps_cold_segments_out_of_page_cache() {
     fill(&log, 100..140);
     assert_eq!(clean(&log, DAY).records_removed, 1);
     assert_eq!(
-        [0, 1, 2].map(|number| file(number).is_cold()),
+        [0, 1, 2].map(|number| file(number).is_mostly_uncached()),
         [true, false, true],
         "expected: unchanged and cold, unchanged and cached, rewritten and cold"
     );
@@ -417,7 +417,7 @@ fn compaction_needs_temporary_space_for_about_two_segments() {
         append(&log, &[(format!("large {number}").into(), Some(vec![7; 10_000]))]);
         (0..100).for_each(|_| put(&log, "small", "x"));
     }
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let most = std::cell::Cell::new((0, 0));
     log.clean(MEMORY, DAY, &|_| {
         let entries = std::fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
@@ -440,7 +440,7 @@ fn tombstone_beyond_range_of_full_offset_map_is_not_removed_early() {
     append(&log, &records);
     (0..20).for_each(|_| put(&log, "b", "two"));
     let keys = || read(&log).iter().filter(|(_, (key, _))| key == b"a").map(|row| row.0).collect::<Vec<_>>();
-    log.clean(CleanerMemory { bytes: 300, load_factor: 0.9 }, 1000, &|_| true).unwrap();
+    log.clean(CleanerMemoryLimit { dedupe_buffer_bytes: 300, load_factor: 0.9 }, 1000, &|_| true).unwrap();
     assert_eq!(keys(), [0, 13]);
     clean(&log, 1600);
     assert_eq!(keys(), [13], "a reader that has just seen the value must still see the tombstone");
@@ -466,7 +466,7 @@ fn closing_or_abandoning_log_cancels_compaction() {
             });
             receiver.recv().unwrap();
             if abandons {
-                log.abandon(Error::illegal_state("the log was abandoned"), DAY)
+                log.abandon_before_deletion(Error::illegal_state("the log was abandoned"), DAY)
             } else {
                 log.close().unwrap()
             }
@@ -593,7 +593,8 @@ fn run(steps: &[CompactionStep]) -> Result<(), TestCaseError> {
             CompactionStep::Clean { after, memory } => {
                 now += after;
                 record_tombstones(&mut model, now);
-                log.clean(CleanerMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true).unwrap();
+                log.clean(CleanerMemoryLimit { dedupe_buffer_bytes: *memory, load_factor: 0.9 }, now, &|_| true)
+                    .unwrap();
             }
             CompactionStep::Reopen => {
                 log.close().unwrap();
@@ -603,8 +604,9 @@ fn run(steps: &[CompactionStep]) -> Result<(), TestCaseError> {
             CompactionStep::Crash { changes, memory } => {
                 record_tombstones(&mut model, now);
                 faults.keeps_failing.store(true, Ordering::SeqCst);
-                *faults.changes_left.lock() = Some(*changes);
-                let _ = log.clean(CleanerMemory { bytes: *memory, load_factor: 0.9 }, now, &|_| true);
+                *faults.mutations_until_failure.lock() = Some(*changes);
+                let _ =
+                    log.clean(CleanerMemoryLimit { dedupe_buffer_bytes: *memory, load_factor: 0.9 }, now, &|_| true);
                 drop(log);
                 (log, faults) = open();
             }

@@ -5,13 +5,13 @@ use crate::error::{Error, ErrorKind};
 use crate::log::fetch::read::Fetched;
 use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
 use crate::record::{Batch, Compression, Malformed};
-use crate::segment::{bad_offsets, follows};
+use crate::segment::{bad_offsets_error, has_expected_base_offset};
 use crate::sys::prefetch;
 use crate::types::Offset;
 
 /// Validates the batches of a fetch in order.
 #[derive(Debug)]
-pub(in crate::log) struct BatchCheck<'a> {
+pub(in crate::log) struct BatchValidator<'a> {
     pub(in crate::log) fetched: &'a Fetched,
     check_crcs: bool,
     /// The offset at which the next batch must start. `None` before the first batch, which the fetch itself has
@@ -34,7 +34,7 @@ pub(in crate::log) struct BatchCursor {
 impl BatchCursor {
     /// Returns whether no batch of `fetched` follows this position.
     pub(in crate::log) fn is_end_of(self, fetched: &Fetched) -> bool {
-        let slices = fetched.parts();
+        let slices = fetched.segment_slices();
         slices.get(self.slice).is_none_or(|slice| slice.len() <= self.position) && slices.get(self.slice + 1).is_none()
     }
 }
@@ -67,7 +67,10 @@ impl From<Malformed> for DecodeFailure {
 }
 
 /// Returns the transaction outcome of a batch. Without a transaction list, every batch counts as committed.
-pub(in crate::log) fn outcome(transactions: Option<&UncommittedTransactions>, batch: &Batch<'_>) -> TransactionOutcome {
+pub(in crate::log) fn transaction_outcome(
+    transactions: Option<&UncommittedTransactions>,
+    batch: &Batch<'_>,
+) -> TransactionOutcome {
     match transactions {
         Some(transactions) if batch.is_transactional() && !batch.is_control() => transactions.outcome(batch),
         _ => TransactionOutcome::Committed,
@@ -93,24 +96,24 @@ impl<'a> Prefetcher<'a> {
     }
 }
 
-impl<'a> BatchCheck<'a> {
+impl<'a> BatchValidator<'a> {
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
-        BatchCheck { fetched, check_crcs, expected: None }
+        BatchValidator { fetched, check_crcs, expected: None }
     }
 
     /// Returns the batch at `cursor` and the rest of its slice, or `None` after the last batch. At the end of a slice,
     /// moves `cursor` to the next one.
-    pub(in crate::log) fn batch_at(
+    pub(in crate::log) fn batch_and_rest_at(
         &self,
         cursor: &mut BatchCursor,
     ) -> Result<Option<(Batch<'a>, &'a [u8])>, Malformed> {
-        while let Some(slice) = self.fetched.parts().get(cursor.slice) {
+        while let Some(slice) = self.fetched.segment_slices().get(cursor.slice) {
             let bytes = slice.bytes().get(cursor.position..).unwrap_or_default();
             if bytes.is_empty() {
                 *cursor = BatchCursor { slice: cursor.slice + 1, ..BatchCursor::default() };
                 continue;
             }
-            let batch = Batch::first(bytes)?.ok_or(Malformed::SizeBeyondEnd)?;
+            let batch = Batch::parse_first(bytes)?.ok_or(Malformed::SizeBeyondEnd)?;
             return Ok(Some((batch, bytes.get(batch.size()..).unwrap_or_default())));
         }
         Ok(None)
@@ -118,48 +121,50 @@ impl<'a> BatchCheck<'a> {
 
     /// Returns the chunk (a range of consecutive records) of the batch that contains the fetch offset, if a cached
     /// checksum verifies that chunk.
-    pub(in crate::log) fn cached_chunk(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
-        let may_be_known = self.starts_mid_batch(batch);
-        may_be_known.then(|| crc_cache::find(batch, self.fetched.offset())).flatten()
+    pub(in crate::log) fn verify_chunk_from_crc_cache(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
+        let may_be_known = self.fetch_starts_mid_batch(batch);
+        may_be_known.then(|| crc_cache::find_verified_chunk(batch, self.fetched.offset())).flatten()
     }
 
     /// Adds a fully verified batch to the checksum cache, if the fetch starts in the middle of it.
-    pub(in crate::log) fn record_verified(&self, batch: &Batch<'_>) {
-        if self.starts_mid_batch(batch) {
-            crc_cache::record_access(batch);
+    pub(in crate::log) fn add_to_crc_cache(&self, batch: &Batch<'_>) {
+        if self.fetch_starts_mid_batch(batch) {
+            crc_cache::on_mid_batch_fetch(batch);
         }
     }
 
     /// Returns whether the fetch starts in the middle of this batch, and the batch qualifies for verifying only the
     /// needed records against cached checksums.
-    fn starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
-        self.is_first()
+    fn fetch_starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
+        self.is_first_batch()
             && self.check_crcs
             && batch.base_offset() < self.fetched.offset()
-            && batch.attributes().are_plain()
+            && batch.attributes().is_plain()
     }
 
-    /// Validates the next batch, except for its records. `rest` is the remainder of its slice, and `next` is the index
+    /// Validates the next batch, except for its records. `rest` is the remainder of its slice, and `next_slice_index` is the index
     /// of the following slice. `is_chunk_verified` skips the batch checksum, because the checksum cache has verified
     /// the records to be read.
-    pub(in crate::log) fn check(
+    pub(in crate::log) fn validate_batch(
         &self,
         batch: &Batch<'_>,
         rest: &[u8],
-        next: usize,
+        next_slice_index: usize,
         is_chunk_verified: bool,
     ) -> Result<BatchContent, DecodeFailure> {
-        if self.has_implausible_end(batch, rest, next) {
-            return Err(bad_offsets(batch).into());
+        if self.has_implausible_last_offset(batch, rest, next_slice_index) {
+            return Err(bad_offsets_error(batch).into());
         }
-        let follows = self.expected.is_none_or(|expected| follows(batch, expected, self.fetched.gaps_below()));
+        let follows = self
+            .expected
+            .is_none_or(|expected| has_expected_base_offset(batch, expected, self.fetched.offset_gaps_allowed_below()));
         if !follows || batch.last_offset() < self.fetched.offset() {
-            return Err(bad_offsets(batch).into());
+            return Err(bad_offsets_error(batch).into());
         }
         if self.check_crcs && !is_chunk_verified {
             batch.verify_crc()?;
         }
-        match outcome(self.fetched.transactions.as_deref(), batch) {
+        match transaction_outcome(self.fetched.transactions.as_deref(), batch) {
             TransactionOutcome::Committed => {}
             TransactionOutcome::NotCommitted => return Ok(BatchContent::Skipped),
             TransactionOutcome::Unknown => return Err(DecodeFailure::UnknownOutcome),
@@ -172,13 +177,13 @@ impl<'a> BatchCheck<'a> {
     }
 
     /// Returns whether a batch takes the fast path: it starts at `expected`, is valid, and all its records can be read
-    /// in place. Otherwise the caller uses [`check`](BatchCheck::check).
+    /// in place. Otherwise the caller uses [`validate_batch`](BatchValidator::validate_batch).
     #[inline]
     pub(in crate::log) fn is_fast_path(&self, batch: &Batch<'_>, expected: Offset) -> bool {
         batch.base_offset() == expected
-            && self.fetched.gaps_below() <= expected
+            && self.fetched.offset_gaps_allowed_below() <= expected
             && batch.next_offset() <= self.fetched.high_watermark()
-            && batch.attributes().are_plain()
+            && batch.attributes().is_plain()
             && (!self.check_crcs || batch.verify_crc().is_ok())
     }
 
@@ -187,26 +192,26 @@ impl<'a> BatchCheck<'a> {
     ///
     /// No checksum covers the base offset, so a corrupt base offset can look like a compaction gap and make the reader
     /// skip records. Where gaps are not allowed, the end of the previous batch determines the base offset.
-    fn has_implausible_end(&self, batch: &Batch<'_>, rest: &[u8], next: usize) -> bool {
+    fn has_implausible_last_offset(&self, batch: &Batch<'_>, rest: &[u8], next_slice_index: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
             return true;
         }
         // Use the expected offset, because the batch's own base offset is the value in doubt.
         let begin = self.expected.unwrap_or(self.fetched.offset()).min(batch.base_offset());
-        let may_leave_gap = begin < self.fetched.gaps_below();
-        may_leave_gap && self.next_base_offset(rest, next).is_some_and(|begin| begin < end)
+        let may_leave_gap = begin < self.fetched.offset_gaps_allowed_below();
+        may_leave_gap && self.next_base_offset(rest, next_slice_index).is_some_and(|begin| begin < end)
     }
 
     #[cold]
-    fn next_base_offset(&self, rest: &[u8], next: usize) -> Option<Offset> {
-        let begin = |bytes| Batch::first(bytes).ok().flatten().map(|batch: Batch<'_>| batch.base_offset());
+    fn next_base_offset(&self, rest: &[u8], next_slice_index: usize) -> Option<Offset> {
+        let begin = |bytes| Batch::parse_first(bytes).ok().flatten().map(|batch: Batch<'_>| batch.base_offset());
         if !rest.is_empty() {
             return begin(rest);
         }
-        match self.fetched.parts().get(next) {
+        match self.fetched.segment_slices().get(next_slice_index) {
             Some(slice) => begin(slice.bytes()),
-            None => self.fetched.following_offset(),
+            None => self.fetched.following_batch_base_offset(),
         }
     }
 
@@ -216,7 +221,7 @@ impl<'a> BatchCheck<'a> {
     }
 
     /// Returns whether the current batch is the first one.
-    pub(in crate::log) fn is_first(&self) -> bool {
+    pub(in crate::log) fn is_first_batch(&self) -> bool {
         self.expected.is_none()
     }
 
@@ -242,7 +247,7 @@ impl<'a> BatchCheck<'a> {
             } // never happens for the first batch
         };
         let error = Error::new(kind).in_partition(self.fetched.partition());
-        match self.fetched.parts().get(cursor.slice) {
+        match self.fetched.segment_slices().get(cursor.slice) {
             Some(slice) => {
                 error.at_file(&slice.segment.path()).at_file_pos(u64::from(slice.range.start) + cursor.position as u64)
             }

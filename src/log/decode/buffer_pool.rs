@@ -86,7 +86,7 @@ impl DecompressedBuffer {
     }
 
     /// Returns the content as `Bytes` that keep the buffer alive.
-    pub(in crate::log) fn share(self: &Arc<Self>) -> Bytes {
+    pub(in crate::log) fn to_shared_bytes(self: &Arc<Self>) -> Bytes {
         Bytes::from_owner(DecompressedBytesOwner(Arc::clone(self)))
     }
 }

@@ -15,15 +15,20 @@ pub(crate) struct CompletedFetch {
     fetched: Fetched,
     check_crcs: bool,
     /// Records that have been validated but not yet taken.
-    ready: Records,
+    validated_records: Records,
     /// Position of the first batch that has not been validated.
-    unchecked: BatchCursor,
+    first_unvalidated_batch: BatchCursor,
 }
 
 impl CompletedFetch {
     pub(crate) fn new(fetched: Fetched, check_crcs: bool) -> Self {
         let ready = Records::empty(fetched.partition().clone(), fetched.offset());
-        CompletedFetch { ready, unchecked: BatchCursor::default(), fetched, check_crcs }
+        CompletedFetch {
+            validated_records: ready,
+            first_unvalidated_batch: BatchCursor::default(),
+            fetched,
+            check_crcs,
+        }
     }
 
     /// Takes the next `count` records. Returns fewer at the end of the fetch, before a corrupt batch, or at the
@@ -35,7 +40,7 @@ impl CompletedFetch {
     /// The errors of [`Fetched::decode`], for the next batch.
     pub(crate) fn take(&mut self, count: usize) -> Result<Records> {
         self.decode_up_to(count)?;
-        Ok(self.ready.split_to(count))
+        Ok(self.validated_records.split_to(count))
     }
 
     /// Takes the next `count` records, and the rest of the batch that contains the last of them.
@@ -43,19 +48,20 @@ impl CompletedFetch {
     /// # Errors
     ///
     /// The errors of [`take`](CompletedFetch::take).
-    pub(crate) fn take_batches(&mut self, count: usize) -> Result<Records> {
+    pub(crate) fn take_to_batch_end(&mut self, count: usize) -> Result<Records> {
         self.decode_up_to(count)?;
-        let last = count.checked_sub(1).and_then(|at| self.ready.iter().nth(at)).map(|record| record.offset());
-        let end = last.map_or(0, |last| self.end_of_batch(last));
-        let count = self.ready.iter().take_while(|record| record.offset() < end).count().max(count);
-        Ok(self.ready.split_to(count))
+        let last =
+            count.checked_sub(1).and_then(|at| self.validated_records.iter().nth(at)).map(|record| record.offset());
+        let end = last.map_or(0, |last| self.end_offset_of_batch(last));
+        let count = self.validated_records.iter().take_while(|record| record.offset() < end).count().max(count);
+        Ok(self.validated_records.split_to(count))
     }
 
     /// Returns the offset after the batch that contains `offset`.
-    fn end_of_batch(&self, offset: Offset) -> Offset {
-        for slice in self.fetched.parts().iter() {
+    fn end_offset_of_batch(&self, offset: Offset) -> Offset {
+        for slice in self.fetched.segment_slices().iter() {
             let mut bytes = slice.bytes();
-            while let Ok(Some(batch)) = Batch::first(bytes) {
+            while let Ok(Some(batch)) = Batch::parse_first(bytes) {
                 if offset < batch.next_offset() {
                     return batch.next_offset();
                 }
@@ -67,16 +73,21 @@ impl CompletedFetch {
 
     /// Decodes batches until `count` records are ready, if there are that many.
     fn decode_up_to(&mut self, count: usize) -> Result<()> {
-        if self.ready.len() < count {
-            let decode = FetchDecoder::new(&self.fetched, self.check_crcs, self.unchecked, self.ready.next_offset());
-            self.unchecked = decode.add_to(&mut self.ready, count)?;
+        if self.validated_records.len() < count {
+            let decode = FetchDecoder::new(
+                &self.fetched,
+                self.check_crcs,
+                self.first_unvalidated_batch,
+                self.validated_records.next_offset(),
+            );
+            self.first_unvalidated_batch = decode.decode_into(&mut self.validated_records, count)?;
         }
         Ok(())
     }
 
     /// Returns whether all records have been taken.
     pub(crate) fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.unchecked.is_end_of(&self.fetched)
+        self.validated_records.is_empty() && self.first_unvalidated_batch.is_end_of(&self.fetched)
     }
 
     /// Returns the size of the fetch in bytes.
@@ -105,11 +116,11 @@ mod tests {
             dir: dir.into(),
             disk: Arc::new(RealDisk::default()),
             open_files: OpenFiles::new(4, 4),
-            usage: Arc::default(),
-            reserve: Arc::default(),
-            uses_reserve: false,
+            disk_usage: Arc::default(),
+            disk_space_reserve: Arc::default(),
+            may_use_disk_space_reserve: false,
             config: TopicConfig::new().durability(Durability::Os).internal_segment_bytes(400),
-            gaps_below: 0,
+            offset_gaps_allowed_below: 0,
         };
         let (log, _) = Log::open(context, LastShutdown::Crash).unwrap();
         for (count, compression) in batches {

@@ -16,26 +16,26 @@ use crate::types::Offset;
 const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
 
 /// Maximum number of chunks per batch.
-const CHUNKS_MAX: usize = 64;
+const CHUNKS_PER_BATCH_MAX: usize = 64;
 
 /// Minimum size of a chunk in bytes.
 const CHUNK_BYTES_MIN: usize = 1 << 10;
 
-/// The cache is set-associative, with this many entries in each of `SETS` sets.
-const WAYS: usize = 4;
-const SETS: usize = 4096;
+/// The cache is set-associative, with this many entries in each of `CACHE_SET_COUNT` sets.
+const CACHE_ENTRIES_PER_SET: usize = 4;
+const CACHE_SET_COUNT: usize = 4096;
 
-static CACHE: [Mutex<CacheSet>; SETS] = [const { Mutex::new(CacheSet::new()) }; SETS];
+static CRC_CACHE: [Mutex<CrcCacheSet>; CACHE_SET_COUNT] = [const { Mutex::new(CrcCacheSet::new()) }; CACHE_SET_COUNT];
 
 /// One set of the cache, with the most recent batches that map to it.
-struct CacheSet {
-    entries: [CacheEntry; WAYS],
+struct CrcCacheSet {
+    entries: [CrcCacheEntry; CACHE_ENTRIES_PER_SET],
     /// Index of the entry to evict next.
-    oldest: usize,
+    oldest_entry_index: usize,
 }
 
 /// A cache entry for a large batch. It is created when a fetch starts in the middle of that batch.
-struct CacheEntry {
+struct CrcCacheEntry {
     base_offset: Offset,
     crc: u32,
     /// The checksums of the batch's chunks. They are computed when a fetch starts in the middle of the batch for the
@@ -43,15 +43,18 @@ struct CacheEntry {
     checksums: Option<Box<ChunkChecksums>>,
 }
 
-impl CacheEntry {
+impl CrcCacheEntry {
     fn matches(&self, batch: &Batch<'_>) -> bool {
         self.crc == batch.crc() && self.base_offset == batch.base_offset()
     }
 }
 
-impl CacheSet {
+impl CrcCacheSet {
     const fn new() -> Self {
-        CacheSet { entries: [const { CacheEntry { base_offset: 0, crc: 0, checksums: None } }; WAYS], oldest: 0 }
+        CrcCacheSet {
+            entries: [const { CrcCacheEntry { base_offset: 0, crc: 0, checksums: None } }; CACHE_ENTRIES_PER_SET],
+            oldest_entry_index: 0,
+        }
     }
 }
 
@@ -62,13 +65,17 @@ struct ChunkChecksums {
 }
 
 impl ChunkChecksums {
-    /// Returns the chunk that contains offset delta `delta`, and the chunk after it. The batch spans `deltas` offsets.
-    fn chunk(&self, delta: usize, deltas: usize) -> Option<(ChunkChecksum, Option<ChunkChecksum>)> {
-        let mut at = delta * self.chunks.len() / deltas; // an estimate that is always close
-        while delta < self.chunks.get(at)?.delta as usize {
+    /// Returns the chunk that contains offset delta `delta`, and the chunk after it. The batch spans `offset_count` offsets.
+    fn containing_and_next_chunk(
+        &self,
+        delta: usize,
+        offset_count: usize,
+    ) -> Option<(ChunkChecksum, Option<ChunkChecksum>)> {
+        let mut at = delta * self.chunks.len() / offset_count; // an estimate that is always close
+        while delta < self.chunks.get(at)?.first_offset_delta as usize {
             at = at.checked_sub(1)?;
         }
-        while self.chunks.get(at + 1).is_some_and(|next| next.delta as usize <= delta) {
+        while self.chunks.get(at + 1).is_some_and(|next| next.first_offset_delta as usize <= delta) {
             at += 1;
         }
         Some((*self.chunks.get(at)?, self.chunks.get(at + 1).copied()))
@@ -78,10 +85,10 @@ impl ChunkChecksums {
 #[derive(Clone, Copy)]
 struct ChunkChecksum {
     /// Offset delta of the chunk's first record.
-    delta: u32,
+    first_offset_delta: u32,
     /// Index of the chunk's first record in the batch. `position` is its byte position within the records.
-    index: u32,
-    position: u32,
+    first_record_index: u32,
+    byte_position: u32,
     crc: u32,
 }
 
@@ -99,7 +106,7 @@ pub(in crate::log) struct VerifiedChunk {
 }
 
 /// Returns the chunk of `batch` that contains `offset`, if it is cached and its checksum matches.
-pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
+pub(in crate::log) fn find_verified_chunk(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
     let delta = usize::try_from(offset - batch.base_offset()).ok()?;
     let deltas = usize::try_from(batch.last_offset_delta()).ok()? + 1;
     let (bytes, records) = (batch.records_bytes(), usize::try_from(batch.record_count()).ok()?);
@@ -115,49 +122,49 @@ pub(in crate::log) fn find(batch: &Batch<'_>, offset: Offset) -> Option<Verified
     if checksums.header != **batch {
         return None;
     }
-    let (chunk, next) = checksums.chunk(delta, deltas)?;
+    let (chunk, next) = checksums.containing_and_next_chunk(delta, deltas)?;
     drop(set);
-    let from = chunk.position as usize;
-    let to = next.map_or(bytes.len(), |next| next.position as usize);
-    let end = next.map_or(records, |next| next.index as usize);
+    let from = chunk.byte_position as usize;
+    let to = next.map_or(bytes.len(), |next| next.byte_position as usize);
+    let end = next.map_or(records, |next| next.first_record_index as usize);
     let is_valid = crc32c(bytes.get(from..to)?) == chunk.crc;
     is_valid.then_some(VerifiedChunk {
         position: from,
-        offset: batch.base_offset() + Offset::from(chunk.delta),
-        count: end.checked_sub(chunk.index as usize)?,
+        offset: batch.base_offset() + Offset::from(chunk.first_offset_delta),
+        count: end.checked_sub(chunk.first_record_index as usize)?,
         records_after: records.checked_sub(end)?,
     })
 }
 
 /// Records that a fetch started in the middle of an uncompressed batch whose checksum has just been verified.
 #[cold]
-pub(in crate::log) fn record_access(batch: &Batch<'_>) {
+pub(in crate::log) fn on_mid_batch_fetch(batch: &Batch<'_>) {
     let Some(set) = cache_set(batch).filter(|_| CACHED_BATCH_BYTES_MIN <= batch.records_bytes().len()) else { return };
     let mut set = set.lock();
-    let CacheSet { entries: entered, oldest } = &mut *set;
+    let CrcCacheSet { entries: entered, oldest_entry_index: oldest } = &mut *set;
     match entered.iter_mut().find(|entered| entered.matches(batch)) {
         Some(existing) if existing.checksums.as_ref().is_some_and(|checksums| checksums.header == **batch) => {}
         Some(existing) => {
             // Verify the batch again, because a page may have been evicted and reread with different content in the
             // meantime.
-            let chunks = compute_chunks(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
+            let chunks = compute_chunk_checksums(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
             existing.checksums = Some(Box::new(ChunkChecksums { header: **batch, chunks }));
         }
         None => {
             if let Some(replaced) = entered.get_mut(*oldest) {
-                *replaced = CacheEntry { base_offset: batch.base_offset(), crc: batch.crc(), checksums: None };
+                *replaced = CrcCacheEntry { base_offset: batch.base_offset(), crc: batch.crc(), checksums: None };
             }
-            *oldest = (*oldest + 1) % WAYS;
+            *oldest = (*oldest + 1) % CACHE_ENTRIES_PER_SET;
         }
     }
 }
 
 /// Splits the records of a batch into chunks and computes their checksums. Returns `None` if the records are malformed.
-fn compute_chunks(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
+fn compute_chunk_checksums(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
     let bytes = batch.records_bytes();
-    let chunk_bytes = (bytes.len() / CHUNKS_MAX + 1).max(CHUNK_BYTES_MIN);
+    let chunk_bytes = (bytes.len() / CHUNKS_PER_BATCH_MAX + 1).max(CHUNK_BYTES_MIN);
     let mut records = RecordIter::new(*batch, bytes);
-    let (mut chunks, mut begin, mut index) = (Vec::with_capacity(CHUNKS_MAX), (0, 0), 0);
+    let (mut chunks, mut begin, mut index) = (Vec::with_capacity(CHUNKS_PER_BATCH_MAX), (0, 0), 0);
     let (mut delta, mut previous) = (None, -1);
     while let Some(record) = records.next() {
         let found = record.offset() - batch.base_offset();
@@ -171,7 +178,12 @@ fn compute_chunks(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
         if is_last || begin.1 + chunk_bytes <= end {
             let crc = crc32c(bytes.get(begin.1..end)?);
             let (first, position) = (u32::try_from(first).ok()?, u32::try_from(begin.1).ok()?);
-            chunks.push(ChunkChecksum { delta: first, index: begin.0, position, crc });
+            chunks.push(ChunkChecksum {
+                first_offset_delta: first,
+                first_record_index: begin.0,
+                byte_position: position,
+                crc,
+            });
             (begin, delta) = ((index, end), None);
         }
     }
@@ -179,8 +191,8 @@ fn compute_chunks(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
 }
 
 /// Returns the cache set to which a batch maps.
-fn cache_set(batch: &Batch<'_>) -> Option<&'static Mutex<CacheSet>> {
-    CACHE.get(batch.crc() as usize % SETS)
+fn cache_set(batch: &Batch<'_>) -> Option<&'static Mutex<CrcCacheSet>> {
+    CRC_CACHE.get(batch.crc() as usize % CACHE_SET_COUNT)
 }
 
 #[cfg(test)]
@@ -195,7 +207,7 @@ mod tests {
     }
 
     fn first(bytes: &[u8]) -> Batch<'_> {
-        Batch::first(bytes).unwrap().unwrap()
+        Batch::parse_first(bytes).unwrap().unwrap()
     }
 
     #[test]
@@ -203,38 +215,38 @@ mod tests {
         let bytes = batch_of(200, 500);
         let batch = first(&bytes);
         for is_known in [false, false, true] {
-            assert_eq!(find(&batch, 150).is_some(), is_known);
-            record_access(&batch);
+            assert_eq!(find_verified_chunk(&batch, 150).is_some(), is_known);
+            on_mid_batch_fetch(&batch);
         }
         for offset in 0..200 {
-            let chunk = find(&batch, offset).unwrap();
+            let chunk = find_verified_chunk(&batch, offset).unwrap();
             assert!((chunk.offset..chunk.offset + chunk.count as Offset).contains(&offset));
             assert_eq!(chunk.offset + (chunk.count + chunk.records_after) as Offset, 200);
             let mut records = RecordIter::resume(batch, batch.records_bytes(), chunk.position, chunk.count);
             assert_eq!(records.next().unwrap().offset(), chunk.offset);
             assert!(chunk.count < 20, "{}", chunk.count);
         }
-        assert!(find(&batch, 200).is_none_or(|chunk| chunk.offset < 200));
+        assert!(find_verified_chunk(&batch, 200).is_none_or(|chunk| chunk.offset < 200));
     }
 
     #[test]
     fn modified_chunk_or_header_misses_cache() {
         let bytes = batch_of(150, 600);
-        (0..2).for_each(|_| record_access(&first(&bytes)));
-        assert!(find(&first(&bytes), 100).is_some());
+        (0..2).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
+        assert!(find_verified_chunk(&first(&bytes), 100).is_some());
         let mut changed = bytes.clone();
         changed[61 + 100 * 608] ^= 1;
-        assert!(find(&first(&changed), 100).is_none());
-        assert!(find(&first(&changed), 10).is_some());
+        assert!(find_verified_chunk(&first(&changed), 100).is_none());
+        assert!(find_verified_chunk(&first(&changed), 10).is_some());
         let mut moved = bytes.clone();
         moved[30] ^= 1; // in the base timestamp
-        assert!(find(&first(&moved), 10).is_none());
+        assert!(find_verified_chunk(&first(&moved), 10).is_none());
     }
 
     #[test]
     fn small_batches_are_not_cached() {
         let bytes = batch_of(10, 100);
-        (0..3).for_each(|_| record_access(&first(&bytes)));
-        assert!(find(&first(&bytes), 5).is_none());
+        (0..3).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
+        assert!(find_verified_chunk(&first(&bytes), 5).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! Decoding of a fetch into [`Records`].
 
-use super::batch_check::{BatchCheck, BatchContent, BatchCursor, DecodeFailure, Prefetcher};
+use super::batch_check::{BatchContent, BatchCursor, BatchValidator, DecodeFailure, Prefetcher};
 use super::buffer_pool::{DECOMPRESSED_BYTES_MAX, release_decompressor, take_decompressor};
 use super::records::Records;
 use crate::error::Result;
@@ -10,7 +10,7 @@ use crate::types::Offset;
 
 /// Validates the batches of a fetch in order, and appends their records to a [`Records`].
 pub(in crate::log) struct FetchDecoder<'a> {
-    check: BatchCheck<'a>,
+    check: BatchValidator<'a>,
     /// Position of the next batch.
     cursor: BatchCursor,
     /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
@@ -30,7 +30,7 @@ impl<'a> FetchDecoder<'a> {
         cursor: BatchCursor,
         next_offset: Offset,
     ) -> Self {
-        let mut check = BatchCheck::new(fetched, check_crcs);
+        let mut check = BatchValidator::new(fetched, check_crcs);
         let is_first = cursor == BatchCursor::default();
         if !is_first && !cursor.is_partly_read {
             check.advance_to(next_offset);
@@ -47,13 +47,13 @@ impl<'a> FetchDecoder<'a> {
     ///
     /// The error of the next batch, if no records precede it. Otherwise those records are returned first, and resuming
     /// after them returns the error.
-    pub(in crate::log) fn add_to(mut self, records: &mut Records, count: usize) -> Result<BatchCursor> {
+    pub(in crate::log) fn decode_into(mut self, records: &mut Records, count: usize) -> Result<BatchCursor> {
         let mut is_first = records.is_empty();
         if is_first {
             records.start_at(self.check.fetched, self.cursor);
         }
         while records.len() < count.saturating_add(self.skip_count) || self.decompressor.is_some() {
-            match self.add_next(records) {
+            match self.decode_next_batch(records) {
                 Ok(true) => is_first = false,
                 Ok(false) => break,
                 Err(failure) if is_first => return Err(self.check.error(self.cursor, failure)),
@@ -68,15 +68,17 @@ impl<'a> FetchDecoder<'a> {
     }
 
     /// Validates the next batch and appends its records. Returns whether decoding can continue.
-    fn add_next(&mut self, records: &mut Records) -> std::result::Result<bool, DecodeFailure> {
-        let Some((batch, following)) = self.check.batch_at(&mut self.cursor)? else { return Ok(false) };
-        let record_bytes = match self.check.check(&batch, following, self.cursor.slice + 1, false)? {
+    fn decode_next_batch(&mut self, records: &mut Records) -> std::result::Result<bool, DecodeFailure> {
+        let Some((batch, following)) = self.check.batch_and_rest_at(&mut self.cursor)? else { return Ok(false) };
+        let record_bytes = match self.check.validate_batch(&batch, following, self.cursor.slice + 1, false)? {
             BatchContent::Skipped => None,
             BatchContent::Plain => Some(batch.records_bytes()),
             BatchContent::Compressed(_) if records.has_decompressed() => return Err(DecodeFailure::DecompressionLimit),
-            BatchContent::Compressed(_) if self.cursor.is_partly_read => return self.add_chunk(records, batch),
+            BatchContent::Compressed(_) if self.cursor.is_partly_read => return self.decode_next_chunk(records, batch),
             BatchContent::Compressed(compression) => match decompress(&mut self.decompressor, &batch, compression) {
-                Err(DecodeFailure::Malformed(Malformed::TooLarge { .. })) => return self.add_chunk(records, batch),
+                Err(DecodeFailure::Malformed(Malformed::TooLarge { .. })) => {
+                    return self.decode_next_chunk(records, batch);
+                }
                 record_bytes => Some(record_bytes?),
             },
         };
@@ -84,7 +86,7 @@ impl<'a> FetchDecoder<'a> {
         if let Some(record_bytes) = record_bytes {
             check_records(&batch, record_bytes, following)?;
             count = usize::try_from(batch.record_count()).unwrap_or(0);
-            if self.check.is_first() {
+            if self.check.is_first_batch() {
                 self.skip_count =
                     RecordIter::new(batch, record_bytes).take_while(|record| record.offset() < self.from).count();
             }
@@ -97,17 +99,21 @@ impl<'a> FetchDecoder<'a> {
 
     /// Appends the next chunk of a batch that is too large to decompress at once, and ends this decode. The next decode
     /// decompresses the batch from its start again, and discards the chunks that were already returned.
-    fn add_chunk(&mut self, records: &mut Records, batch: Batch<'_>) -> std::result::Result<bool, DecodeFailure> {
+    fn decode_next_chunk(
+        &mut self,
+        records: &mut Records,
+        batch: Batch<'_>,
+    ) -> std::result::Result<bool, DecodeFailure> {
         let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
         let mut stream = RecordStream::new(batch)?;
-        let mut count = stream.next(&mut decompressor.out)?;
+        let mut count = stream.next_chunk(&mut decompressor.out)?;
         while stream.next_offset() <= self.from && !stream.is_at_end() {
-            count = stream.next(&mut decompressor.out)?;
+            count = stream.next_chunk(&mut decompressor.out)?;
         }
-        if self.check.is_first() {
+        if self.check.is_first_batch() {
             let chunk = RecordIter::resume(batch, decompressor.out.as_slice(), 0, count);
             self.skip_count = chunk.take_while(|record| record.offset() < self.from).count();
-            records.start_with_chunk(count);
+            records.mark_first_batch_partly_decompressed(count);
         }
         self.cursor.is_partly_read = !stream.is_at_end();
         self.cursor.position += if self.cursor.is_partly_read { 0 } else { batch.size() };

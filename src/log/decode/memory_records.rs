@@ -25,7 +25,7 @@ impl Records {
             builder.clear();
             builder.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), headers);
             let batch = builder.finish(Compression::None, None)?;
-            assign_offsets(batch, record.offset, NO_EPOCH);
+            assign_offsets(batch, record.offset, NO_LEADER_EPOCH);
             bytes.extend_from_slice(batch);
         }
         let slice = SegmentSlice::in_memory(bytes).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
@@ -36,19 +36,19 @@ impl Records {
 /// A builder for the records of one partition that arrive one at a time from a Kafka cluster.
 #[cfg(feature = "kafka")]
 #[derive(Debug)]
-pub(crate) struct ReceivedRecords {
+pub(crate) struct ReceivedRecordsBuilder {
     partition: TopicPartition,
-    base: Offset,
-    next: Offset,
+    base_offset: Offset,
+    next_offset: Offset,
     count: usize,
     batch: BatchBuilder,
 }
 
 #[cfg(feature = "kafka")]
-impl ReceivedRecords {
+impl ReceivedRecordsBuilder {
     /// Creates an empty builder whose first record will have offset `base`.
     pub(crate) fn new(partition: TopicPartition, base: Offset) -> Self {
-        ReceivedRecords { partition, base, next: base, count: 0, batch: BatchBuilder::new() }
+        ReceivedRecordsBuilder { partition, base_offset: base, next_offset: base, count: 0, batch: BatchBuilder::new() }
     }
 
     pub(crate) fn partition(&self) -> &TopicPartition {
@@ -56,11 +56,11 @@ impl ReceivedRecords {
     }
 
     /// Returns whether a record with this offset can be appended next.
-    pub(crate) fn accepts(&self, offset: Offset) -> bool {
-        self.next <= offset && offset - self.base <= Offset::from(i32::MAX)
+    pub(crate) fn can_append_offset(&self, offset: Offset) -> bool {
+        self.next_offset <= offset && offset - self.base_offset <= Offset::from(i32::MAX)
     }
 
-    /// Appends a record whose offset [`accepts`](ReceivedRecords::accepts) has accepted.
+    /// Appends a record whose offset [`can_append_offset`](ReceivedRecordsBuilder::can_append_offset) has accepted.
     pub(crate) fn push(
         &mut self,
         offset: Offset,
@@ -69,9 +69,9 @@ impl ReceivedRecords {
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) {
-        let delta = i32::try_from(offset - self.base).unwrap_or(i32::MAX);
+        let delta = i32::try_from(offset - self.base_offset).unwrap_or(i32::MAX);
         self.batch.push_at(delta, timestamp, key, value, headers.iter().copied());
-        (self.next, self.count) = (offset + 1, self.count + 1);
+        (self.next_offset, self.count) = (offset + 1, self.count + 1);
     }
 
     /// Returns the records as if they had been fetched from a log.
@@ -81,14 +81,14 @@ impl ReceivedRecords {
     /// `TooLarge` for 2 GiB or more.
     pub(crate) fn finish(mut self) -> Result<Records, Malformed> {
         let batch = self.batch.finish(Compression::None, None)?;
-        assign_offsets(batch, self.base, NO_EPOCH);
+        assign_offsets(batch, self.base_offset, NO_LEADER_EPOCH);
         let slice = SegmentSlice::in_memory(batch.to_vec()).ok_or(Malformed::TooLarge { limit: u32::MAX as usize })?;
-        Ok(Records::from_slice(self.partition, slice, self.count, self.next))
+        Ok(Records::from_slice(self.partition, slice, self.count, self.next_offset))
     }
 }
 
 /// The leader epoch of a batch that was never appended to a log.
-const NO_EPOCH: i32 = -1;
+const NO_LEADER_EPOCH: i32 = -1;
 
 #[cfg(test)]
 mod tests {

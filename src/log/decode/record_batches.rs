@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::batch_check::{BatchCheck, BatchContent, BatchCursor, DecodeFailure, Prefetcher};
+use super::batch_check::{BatchContent, BatchCursor, BatchValidator, DecodeFailure, Prefetcher};
 use super::buffer_pool::{release_decompressor, take_decompressor};
 use super::crc_cache::VerifiedChunk;
 use crate::error::{Error, Result};
@@ -42,7 +42,7 @@ use crate::types::Offset;
 /// # }
 /// ```
 pub struct RecordBatches<'a> {
-    check: BatchCheck<'a>,
+    validator: BatchValidator<'a>,
     /// Position of the current batch, or of the next one if there is no current batch.
     cursor: BatchCursor,
     /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
@@ -52,9 +52,9 @@ pub struct RecordBatches<'a> {
     next_offset: Offset,
     /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
     /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
-    current: (usize, Offset),
+    current_size_and_next_offset: (usize, Offset),
     /// The bytes after the current batch in its slice. Initially the whole first slice.
-    following: &'a [u8],
+    bytes_after_batch: &'a [u8],
     /// The range of records in the current batch that a cached checksum has verified. Set only if the checksum of the
     /// whole batch has not been verified.
     verified_chunk: Option<VerifiedChunk>,
@@ -67,13 +67,13 @@ pub struct RecordBatches<'a> {
 pub struct BatchRecords<'a> {
     records: RecordIter<'a>,
     /// Offset of the record returned last, or an offset before the first record.
-    previous: Offset,
+    previous_offset: Offset,
     /// The last offset of the batch.
-    last: Offset,
+    last_offset: Offset,
     batch: Batch<'a>,
     /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
     /// the batch was checked.
-    unverified: usize,
+    unverified_record_count: usize,
     prefetcher: Prefetcher<'a>,
     malformed: &'a Cell<Option<Malformed>>,
 }
@@ -83,35 +83,42 @@ struct CurrentBatch<'a> {
     batch: Batch<'a>,
     is_compressed: bool,
     /// Byte position of the first record to return, within the decompressed records.
-    position: usize,
-    left: usize,
+    record_byte_position: usize,
+    remaining_records: usize,
     /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
     /// the batch was checked.
-    unverified: usize,
+    unverified_record_count: usize,
     /// Offset of the preceding record, or the batch's base offset minus one.
-    previous: Offset,
+    previous_offset: Offset,
 }
 
 impl<'a> CurrentBatch<'a> {
     #[inline(always)]
     fn new(batch: Batch<'a>, is_compressed: bool, count: i32) -> Self {
         let left = usize::try_from(count).unwrap_or(0);
-        CurrentBatch { batch, is_compressed, position: 0, left, unverified: 0, previous: batch.base_offset() - 1 }
+        CurrentBatch {
+            batch,
+            is_compressed,
+            record_byte_position: 0,
+            remaining_records: left,
+            unverified_record_count: 0,
+            previous_offset: batch.base_offset() - 1,
+        }
     }
 }
 
 impl<'a> RecordBatches<'a> {
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
         let next_offset = if fetched.is_empty() { fetched.next_offset() } else { fetched.offset() };
-        let check = BatchCheck::new(fetched, check_crcs);
+        let check = BatchValidator::new(fetched, check_crcs);
         RecordBatches {
-            check,
+            validator: check,
             cursor: BatchCursor::default(),
             decompressor: None,
             stream: None,
             next_offset,
-            current: (0, next_offset),
-            following: fetched.parts().get(0).map_or(&[], SegmentSlice::bytes),
+            current_size_and_next_offset: (0, next_offset),
+            bytes_after_batch: fetched.segment_slices().get(0).map_or(&[], SegmentSlice::bytes),
             verified_chunk: None,
             malformed: Cell::new(None),
         }
@@ -135,19 +142,20 @@ impl<'a> RecordBatches<'a> {
     }
 
     /// Advances to the next batch if it takes the fast path. `None` leaves the state unchanged, and means only that
-    /// [`open_batch`](Self::open_batch) must handle the batch.
+    /// [`validate_next_batch`](Self::validate_next_batch) must handle the batch.
     #[inline(always)]
     fn advance_fast(&mut self) -> Option<Batch<'a>> {
-        let (size, next_offset) = self.current;
-        let batch = Batch::first(self.following).ok()??;
-        if self.stream.is_some() || self.malformed.get().is_some() || !self.check.is_fast_path(&batch, next_offset) {
+        let (size, next_offset) = self.current_size_and_next_offset;
+        let batch = Batch::parse_first(self.bytes_after_batch).ok()??;
+        if self.stream.is_some() || self.malformed.get().is_some() || !self.validator.is_fast_path(&batch, next_offset)
+        {
             return None;
         }
-        self.check.advance_to(next_offset);
+        self.validator.advance_to(next_offset);
         self.cursor.position += size;
         self.next_offset = next_offset;
-        self.current = (batch.size(), batch.next_offset());
-        self.following = self.following.get(batch.size()..).unwrap_or_default();
+        self.current_size_and_next_offset = (batch.size(), batch.next_offset());
+        self.bytes_after_batch = self.bytes_after_batch.get(batch.size()..).unwrap_or_default();
         Some(batch)
     }
 
@@ -156,27 +164,32 @@ impl<'a> RecordBatches<'a> {
     fn advance_slow(&mut self) -> Result<Option<CurrentBatch<'a>>> {
         let (batch, is_compressed) = loop {
             self.finish_batch()?;
-            match self.open_batch()? {
+            match self.validate_next_batch()? {
                 None => return Ok(None),
                 Some((_, BatchContent::Skipped)) => {}
                 Some((batch, content)) => break (batch, content != BatchContent::Plain),
             }
         };
-        let count = self.next_chunk(&batch)?.unwrap_or(batch.record_count());
+        let count = self.decompress_next_chunk(&batch)?.unwrap_or(batch.record_count());
         let mut batch_state = CurrentBatch::new(batch, is_compressed, count);
-        if self.check.is_first() {
+        if self.validator.is_first_batch() {
             match self.verified_chunk {
                 Some(VerifiedChunk { position, offset, count, records_after: following }) => {
-                    (batch_state.position, batch_state.left, batch_state.unverified, batch_state.previous) =
-                        (position, count, following, offset - 1);
+                    (
+                        batch_state.record_byte_position,
+                        batch_state.remaining_records,
+                        batch_state.unverified_record_count,
+                        batch_state.previous_offset,
+                    ) = (position, count, following, offset - 1);
                 }
-                None => self.check.record_verified(&batch),
+                None => self.validator.add_to_crc_cache(&batch),
             }
             let mut records = self.records_of(&batch_state);
-            records.skip_below(self.check.fetched.offset());
+            records.skip_below(self.validator.fetched.offset());
             let (position, left, previous) =
-                (records.records.position(), records.records.remaining(), records.previous);
-            (batch_state.position, batch_state.left, batch_state.previous) = (position, left, previous);
+                (records.records.position(), records.records.remaining(), records.previous_offset);
+            (batch_state.record_byte_position, batch_state.remaining_records, batch_state.previous_offset) =
+                (position, left, previous);
         }
         Ok(Some(batch_state))
     }
@@ -186,14 +199,19 @@ impl<'a> RecordBatches<'a> {
         let batch = batch_state.batch;
         let (record_bytes, following) = match &self.decompressor {
             Some(decompressor) if batch_state.is_compressed => (decompressor.out.as_slice(), &[][..]),
-            _ => (batch.records_bytes(), self.following),
+            _ => (batch.records_bytes(), self.bytes_after_batch),
         };
         BatchRecords {
-            records: RecordIter::resume(batch, record_bytes, batch_state.position, batch_state.left),
-            previous: batch_state.previous,
-            last: batch.last_offset(),
+            records: RecordIter::resume(
+                batch,
+                record_bytes,
+                batch_state.record_byte_position,
+                batch_state.remaining_records,
+            ),
+            previous_offset: batch_state.previous_offset,
+            last_offset: batch.last_offset(),
             batch,
-            unverified: batch_state.unverified,
+            unverified_record_count: batch_state.unverified_record_count,
             prefetcher: Prefetcher::new(following),
             malformed: &self.malformed,
         }
@@ -204,22 +222,24 @@ impl<'a> RecordBatches<'a> {
         if let Some(malformed) = self.malformed.get() {
             return Err(self.error(malformed.into()));
         }
-        let (size, next_offset) = self.current;
+        let (size, next_offset) = self.current_size_and_next_offset;
         if 0 < size {
-            self.check.advance_to(next_offset);
+            self.validator.advance_to(next_offset);
         }
         self.cursor.position += size;
         self.next_offset = next_offset;
-        self.current.0 = 0;
+        self.current_size_and_next_offset.0 = 0;
         Ok(())
     }
 
     /// Validates the next batch and decompresses it if necessary. Its records are validated later, during iteration.
-    fn open_batch(&mut self) -> Result<Option<(Batch<'a>, BatchContent)>> {
-        let found = self.check.batch_at(&mut self.cursor).map_err(|malformed| self.error(malformed.into()))?;
+    fn validate_next_batch(&mut self) -> Result<Option<(Batch<'a>, BatchContent)>> {
+        let found =
+            self.validator.batch_and_rest_at(&mut self.cursor).map_err(|malformed| self.error(malformed.into()))?;
         let Some((batch, following)) = found else { return Ok(None) };
-        self.verified_chunk = self.check.cached_chunk(&batch);
-        let checked = self.check.check(&batch, following, self.cursor.slice + 1, self.verified_chunk.is_some());
+        self.verified_chunk = self.validator.verify_chunk_from_crc_cache(&batch);
+        let checked =
+            self.validator.validate_batch(&batch, following, self.cursor.slice + 1, self.verified_chunk.is_some());
         let content = checked.map_err(|failure| self.error(failure))?;
         if let BatchContent::Compressed(compression) = content {
             let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
@@ -235,15 +255,15 @@ impl<'a> RecordBatches<'a> {
                 decompressed.map_err(|malformed| self.error(malformed.into()))?;
             }
         }
-        (self.current, self.following) = ((batch.size(), batch.next_offset()), following);
+        (self.current_size_and_next_offset, self.bytes_after_batch) = ((batch.size(), batch.next_offset()), following);
         Ok(Some((batch, content)))
     }
 
     /// Decompresses the next chunk of a streamed batch and returns its record count. Returns `None` if the batch is not
     /// streamed.
-    fn next_chunk(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
+    fn decompress_next_chunk(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
         let (Some(stream), Some(decompressor)) = (&mut self.stream, &mut self.decompressor) else { return Ok(None) };
-        let count = stream.next(&mut decompressor.out);
+        let count = stream.next_chunk(&mut decompressor.out);
         let (is_last, next_offset) = (stream.is_at_end(), stream.next_offset());
         if is_last || count.is_err() {
             self.stream = None;
@@ -252,7 +272,7 @@ impl<'a> RecordBatches<'a> {
             self.malformed.set(Some(malformed)); // so that later calls fail too
             self.error(malformed.into())
         })?;
-        self.current = (if is_last { batch.size() } else { 0 }, next_offset);
+        self.current_size_and_next_offset = (if is_last { batch.size() } else { 0 }, next_offset);
         Ok(Some(count as i32)) // at most the batch's record count
     }
 
@@ -265,7 +285,7 @@ impl<'a> RecordBatches<'a> {
 
     #[cold]
     fn error(&self, failure: DecodeFailure) -> Error {
-        self.check.error(self.cursor, failure)
+        self.validator.error(self.cursor, failure)
     }
 }
 
@@ -286,7 +306,7 @@ impl std::fmt::Debug for RecordBatches<'_> {
 impl BatchRecords<'_> {
     /// Skips the records below `offset`, which are present because batches are fetched whole.
     fn skip_below(&mut self, offset: Offset) {
-        let (mut records, mut previous) = (self.records.clone(), self.previous);
+        let (mut records, mut previous) = (self.records.clone(), self.previous_offset);
         while previous + 1 < offset {
             let mut following = records.clone();
             match following.next() {
@@ -298,7 +318,7 @@ impl BatchRecords<'_> {
                 _ => break, // iteration returns this record or reports its defect
             }
         }
-        (self.records, self.previous) = (records, previous);
+        (self.records, self.previous_offset) = (records, previous);
     }
 }
 
@@ -306,14 +326,14 @@ impl BatchRecords<'_> {
 /// the defect and returns no records.
 #[cold]
 #[inline(never)]
-fn records_after_chunk<'a>(
+fn records_after_verified_chunk<'a>(
     batch: Batch<'a>,
     position: usize,
-    left: usize,
+    remaining_records: usize,
     malformed: &Cell<Option<Malformed>>,
 ) -> RecordIter<'a> {
     match batch.verify_crc() {
-        Ok(()) => RecordIter::resume(batch, batch.records_bytes(), position, left),
+        Ok(()) => RecordIter::resume(batch, batch.records_bytes(), position, remaining_records),
         Err(damage) => {
             malformed.set(Some(damage));
             RecordIter::empty()
@@ -325,7 +345,7 @@ fn records_after_chunk<'a>(
 /// ends.
 #[cold]
 #[inline(never)]
-fn record_malformed(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Option<Malformed>>) {
+fn diagnose_malformed_batch(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Option<Malformed>>) {
     let checked = batch.check_records(record_bytes);
     malformed.set(checked.err().or(Some(Malformed::BadRecord { index: 0 })));
 }
@@ -340,21 +360,22 @@ impl<'a> Iterator for BatchRecords<'a> {
         loop {
             match self.records.next() {
                 Some(record)
-                    if self.previous < record.offset()
-                        && record.offset() <= self.last
+                    if self.previous_offset < record.offset()
+                        && record.offset() <= self.last_offset
                         && record.has_valid_headers() =>
                 {
-                    self.previous = record.offset();
+                    self.previous_offset = record.offset();
                     self.prefetcher.prefetch_next();
                     return Some(record);
                 }
                 None if self.records.is_at_end() => return None,
-                None if 0 < self.unverified && self.records.remaining() == 0 => {
-                    let left = std::mem::take(&mut self.unverified);
-                    self.records = records_after_chunk(self.batch, self.records.position(), left, self.malformed);
+                None if 0 < self.unverified_record_count && self.records.remaining() == 0 => {
+                    let left = std::mem::take(&mut self.unverified_record_count);
+                    self.records =
+                        records_after_verified_chunk(self.batch, self.records.position(), left, self.malformed);
                 }
                 _ => {
-                    record_malformed(self.batch, self.records.area(), self.malformed);
+                    diagnose_malformed_batch(self.batch, self.records.record_bytes(), self.malformed);
                     self.records = RecordIter::empty();
                     return None;
                 }
@@ -363,7 +384,7 @@ impl<'a> Iterator for BatchRecords<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.records.remaining() + self.unverified))
+        (0, Some(self.records.remaining() + self.unverified_record_count))
     }
 }
 

@@ -16,11 +16,11 @@ fn log(dir: &Path) -> Log {
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
         open_files: OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config: TopicConfig::new().durability(Durability::Os),
-        gaps_below: 0,
+        offset_gaps_allowed_below: 0,
     };
     Log::open(context, LastShutdown::Crash).unwrap().0
 }

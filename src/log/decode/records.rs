@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::batch_check::{BatchCursor, outcome};
+use super::batch_check::{BatchCursor, transaction_outcome};
 use super::buffer_pool::DecompressedBuffer;
 use crate::log::fetch::read::Fetched;
 use crate::log::fetch::slice::{InlineList, SegmentSlice};
@@ -35,14 +35,14 @@ pub struct Records {
 /// The position of a record within [`Records`].
 #[derive(Clone, Copy, Debug, Default)]
 struct RecordCursor {
-    slice: usize,
+    slice_index: usize,
     /// Byte position of the batch within its slice.
-    batch: usize,
+    batch_byte_position: usize,
     /// Byte position of the batch's records within the decompression buffer.
-    decompressed: usize,
+    decompressed_byte_position: usize,
     /// The byte position of the record within the batch's decompressed records, and the number of records left in the
     /// batch, including this one. `None` at the start of a batch.
-    record: Option<(usize, usize)>,
+    record_position_and_remaining: Option<(usize, usize)>,
 }
 
 impl Records {
@@ -67,9 +67,9 @@ impl Records {
 
     /// Sets the start of this empty record set to the batch of `fetched` at `cursor`. Does not add any record yet.
     pub(in crate::log) fn start_at(&mut self, fetched: &Fetched, cursor: BatchCursor) {
-        self.slices = fetched.parts().iter().skip(cursor.slice).cloned().collect();
+        self.slices = fetched.segment_slices().iter().skip(cursor.slice).cloned().collect();
         (self.decompressed, self.transactions) = (None, fetched.transactions.clone());
-        self.start = RecordCursor { batch: cursor.position, ..RecordCursor::default() };
+        self.start = RecordCursor { batch_byte_position: cursor.position, ..RecordCursor::default() };
     }
 
     /// Adds the next batch, which contributes `count` records. `next_offset` is the offset after it.
@@ -79,8 +79,8 @@ impl Records {
     }
 
     /// Marks the first batch as streamed: only a chunk of `count` records from it has been decompressed.
-    pub(in crate::log) fn start_with_chunk(&mut self, count: usize) {
-        self.start.record = Some((0, count));
+    pub(in crate::log) fn mark_first_batch_partly_decompressed(&mut self, count: usize) {
+        self.start.record_position_and_remaining = Some((0, count));
     }
 
     /// Attaches the buffer that holds the decompressed records.
@@ -128,7 +128,7 @@ impl Records {
     pub fn iter(&self) -> RecordsIter<'_> {
         RecordsIter {
             records: RecordIter::empty(),
-            later_records: self.count,
+            records_in_later_batches: self.count,
             source: self,
             position: self.start,
             current_batch: None,
@@ -150,9 +150,9 @@ impl Records {
         if let Some(decompressed) = &self.decompressed
             && let Some(range) = within(decompressed.bytes())
         {
-            return Some(decompressed.share().slice(range));
+            return Some(decompressed.to_shared_bytes().slice(range));
         }
-        self.slices.iter().find_map(|slice| Some(slice.share().slice(within(slice.bytes())?)))
+        self.slices.iter().find_map(|slice| Some(slice.to_shared_bytes().slice(within(slice.bytes())?)))
     }
 
     /// Removes and returns the first `count` records. Any offsets without a returned record that follow them, such as
@@ -167,15 +167,15 @@ impl Records {
         let (next_offset, cursor) = (last.map_or(self.next_offset, |offset| offset + 1), iter.cursor());
         let first = Records {
             partition: self.partition.clone(),
-            slices: self.slices.iter().take(cursor.slice + 1).cloned().collect(),
+            slices: self.slices.iter().take(cursor.slice_index + 1).cloned().collect(),
             decompressed: self.decompressed.clone(),
             transactions: self.transactions.clone(),
             start: self.start,
             count,
             next_offset,
         };
-        self.start = RecordCursor { slice: 0, ..cursor };
-        self.slices = self.slices.iter().skip(cursor.slice).cloned().collect();
+        self.start = RecordCursor { slice_index: 0, ..cursor };
+        self.slices = self.slices.iter().skip(cursor.slice_index).cloned().collect();
         self.count -= count;
         first
     }
@@ -186,8 +186,8 @@ impl Records {
     }
 
     /// Returns whether the records of a decoded `batch` are returned rather than skipped.
-    fn includes(&self, batch: &Batch<'_>) -> bool {
-        !batch.is_control() && outcome(self.transactions.as_deref(), batch) == TransactionOutcome::Committed
+    fn yields_records_of(&self, batch: &Batch<'_>) -> bool {
+        !batch.is_control() && transaction_outcome(self.transactions.as_deref(), batch) == TransactionOutcome::Committed
     }
 }
 
@@ -207,7 +207,7 @@ pub struct RecordsIter<'a> {
     /// The remaining records of the current batch.
     records: RecordIter<'a>,
     /// Number of records in later batches.
-    later_records: usize,
+    records_in_later_batches: usize,
     source: &'a Records,
     /// Position of the current batch, or of the next one if there is none.
     position: RecordCursor,
@@ -229,32 +229,38 @@ impl RecordsIter<'_> {
     #[inline(never)]
     fn advance_to_next_batch(mut self) -> Option<Self> {
         if let Some(current_batch) = self.current_batch.take() {
-            self.position.batch += current_batch.size;
-            self.position.decompressed += if current_batch.compressed { self.records.position() } else { 0 };
+            self.position.batch_byte_position += current_batch.size;
+            self.position.decompressed_byte_position +=
+                if current_batch.compressed { self.records.position() } else { 0 };
             self.records = RecordIter::empty();
         }
-        while 0 < self.later_records {
-            let bytes = self.source.slices.get(self.position.slice)?.bytes();
-            let Some(batch) = bytes.get(self.position.batch..).and_then(|rest| Batch::first(rest).ok().flatten())
+        while 0 < self.records_in_later_batches {
+            let bytes = self.source.slices.get(self.position.slice_index)?.bytes();
+            let Some(batch) =
+                bytes.get(self.position.batch_byte_position..).and_then(|rest| Batch::parse_first(rest).ok().flatten())
             else {
-                self.position = RecordCursor { slice: self.position.slice + 1, batch: 0, ..self.position };
+                self.position = RecordCursor {
+                    slice_index: self.position.slice_index + 1,
+                    batch_byte_position: 0,
+                    ..self.position
+                };
                 continue;
             };
-            if !self.source.includes(&batch) {
-                self.position.batch += batch.size();
+            if !self.source.yields_records_of(&batch) {
+                self.position.batch_byte_position += batch.size();
                 continue;
             }
             let compressed = batch.compression() != Ok(Compression::None);
             let record_bytes = match &self.source.decompressed {
                 Some(decompressed) if compressed => {
-                    decompressed.bytes().get(self.position.decompressed..).unwrap_or_default()
+                    decompressed.bytes().get(self.position.decompressed_byte_position..).unwrap_or_default()
                 }
                 _ => batch.records_bytes(),
             };
             let whole = (0, usize::try_from(batch.record_count()).unwrap_or(0));
-            let (position, left) = self.position.record.take().unwrap_or(whole);
-            let left = left.min(self.later_records);
-            self.later_records -= left;
+            let (position, left) = self.position.record_position_and_remaining.take().unwrap_or(whole);
+            let left = left.min(self.records_in_later_batches);
+            self.records_in_later_batches -= left;
             self.records = RecordIter::resume(batch, record_bytes, position, left);
             self.current_batch = Some(CurrentBatchInfo { size: batch.size(), compressed });
             return Some(self);
@@ -277,7 +283,10 @@ impl RecordsIter<'_> {
 
     fn cursor(&self) -> RecordCursor {
         let record = self.current_batch.map(|_| (self.records.position(), self.records.remaining()));
-        RecordCursor { record: record.or(self.position.record), ..self.position }
+        RecordCursor {
+            record_position_and_remaining: record.or(self.position.record_position_and_remaining),
+            ..self.position
+        }
     }
 }
 
@@ -295,7 +304,7 @@ impl<'a> Iterator for RecordsIter<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let left = self.records.remaining() + self.later_records;
+        let left = self.records.remaining() + self.records_in_later_batches;
         (left, Some(left))
     }
 }

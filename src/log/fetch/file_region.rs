@@ -28,15 +28,15 @@ impl FileRegion {
 
 impl Fetched {
     /// Samples the fetched bytes every `step` bytes, and returns whether all samples are in the page cache.
-    pub(crate) fn are_samples_cached(&self, step: usize) -> bool {
-        self.parts().iter().all(|slice| match &slice.segment {
-            SliceSource::Mapped(segment) => segment.are_samples_cached(slice.range.clone(), step),
+    pub(crate) fn are_sampled_pages_cached(&self, step: usize) -> bool {
+        self.segment_slices().iter().all(|slice| match &slice.segment {
+            SliceSource::Mapped(segment) => segment.are_sampled_pages_cached(slice.range.clone(), step),
             SliceSource::CopiedRange(_) | SliceSource::InMemory(_) => true,
         })
     }
 
     /// Like [`slices`](Fetched::slices), but pairs each slice with its file region.
-    pub(crate) fn slices_in_files(&self) -> impl Iterator<Item = (Bytes, FileRegion)> {
-        self.parts().iter().map(|slice| (slice.share(), FileRegion(slice.clone())))
+    pub(crate) fn slices_with_file_regions(&self) -> impl Iterator<Item = (Bytes, FileRegion)> {
+        self.segment_slices().iter().map(|slice| (slice.to_shared_bytes(), FileRegion(slice.clone())))
     }
 }

@@ -7,7 +7,9 @@ use super::read::SegmentReadError;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
 use crate::record::{Batch, BatchHeader, Decompressor, Malformed};
-use crate::segment::{DamageAt, ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets, follows};
+use crate::segment::{
+    LocatedCorruption, ReadFailure, Segment, SegmentEnd, SegmentReader, bad_offsets_error, has_expected_base_offset,
+};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
@@ -62,7 +64,7 @@ impl Log {
     /// search continues in the next one.
     fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>> {
         let view = self.view.load();
-        let (end_base, end) = view.high_watermark();
+        let (end_base, end) = view.high_watermark_segment_and_end();
         let log_start = self.log_start();
         for segment in view.segments_from(log_start).iter().take_while(|segment| segment.base() <= end_base) {
             let largest =
@@ -70,7 +72,7 @@ impl Log {
             if largest.is_none_or(|(largest, _)| largest < timestamp) {
                 continue;
             }
-            let end = if segment.base() == end_base { end } else { segment.visible() };
+            let end = if segment.base() == end_base { end } else { segment.visible_end() };
             let found = self.find_timestamp_in_segment(segment, timestamp, log_start, end)?;
             if found.is_some() {
                 return Ok(found);
@@ -88,7 +90,7 @@ impl Log {
         let log_start = self.log_start();
         let mut newest: Option<TimestampOffset> = None;
         for segment in view.segments_from(log_start) {
-            let end = segment.written();
+            let end = segment.written_end();
             let largest =
                 segment.largest_timestamp().map_err(|error| self.lookup_error(segment, SegmentReadError::Io(error)))?;
             let known = newest.map_or(Timestamp::MIN, |newest| newest.timestamp);
@@ -117,7 +119,7 @@ impl Log {
     ) -> Result<Option<TimestampOffset>> {
         self.search_segment(
             segment,
-            |reader| reader.before_timestamp(timestamp, log_start, end),
+            |reader| reader.scan_start_for_timestamp(timestamp, log_start, end),
             end,
             |batch| timestamp <= batch.max_timestamp() && log_start <= batch.last_offset(),
             |batch, decompressor| {
@@ -163,39 +165,46 @@ impl Log {
     fn search_segment<T>(
         &self,
         segment: &Arc<Segment>,
-        begin: impl FnOnce(&SegmentReader) -> std::result::Result<FilePos, ReadFailure>,
+        find_start: impl FnOnce(&SegmentReader) -> std::result::Result<FilePos, ReadFailure>,
         end: SegmentEnd,
         filter: impl Fn(&BatchHeader) -> bool,
         mut visit: impl FnMut(&Batch<'_>, &mut Decompressor) -> std::result::Result<Option<T>, Malformed>,
     ) -> Result<Option<T>> {
         let failed =
             |offset, failure: ReadFailure| self.lookup_error(segment, SegmentReadError::from_failure(failure, offset));
-        let corrupt = |offset, damage: DamageAt| failed(offset, damage.into());
+        let corrupt = |offset, damage: LocatedCorruption| failed(offset, damage.into());
         let reader = segment.reader().map_err(|error| failed(segment.base(), error.into()))?;
         let mut decompressor = Decompressor::default();
-        let mut position = begin(&reader).map_err(|failure| failed(segment.base(), failure))?;
+        let mut position = find_start(&reader).map_err(|failure| failed(segment.base(), failure))?;
         let mut headers = reader.headers(end);
         // The next expected offset. It is unknown if the scan starts mid-segment, where the index lookup has checked
         // the first batch.
         let (mut next, mut is_known) = (segment.base(), position == 0);
-        while let Some(header) = headers.at(position).map_err(|failure| failed(next, failure))? {
-            if is_known && !follows(header, next, self.gaps_below()) {
-                return Err(corrupt(next, DamageAt { file_pos: position, malformed: bad_offsets(header) }));
+        while let Some(header) = headers.header_at(position).map_err(|failure| failed(next, failure))? {
+            if is_known && !has_expected_base_offset(header, next, self.offset_gaps_allowed_below()) {
+                return Err(corrupt(
+                    next,
+                    LocatedCorruption { file_pos: position, malformed: bad_offsets_error(header) },
+                ));
             }
             next = header.base_offset();
             if !header.is_control() && filter(header) {
                 let bytes = reader.batch_bytes(position, header).map_err(|error| failed(next, error.into()))?;
-                let batch = Batch::first(&bytes);
-                let batch = batch.map_err(|malformed| corrupt(next, DamageAt { file_pos: position, malformed }))?;
+                let batch = Batch::parse_first(&bytes);
+                let batch =
+                    batch.map_err(|malformed| corrupt(next, LocatedCorruption { file_pos: position, malformed }))?;
                 let Some(batch) = batch else {
-                    return Err(corrupt(next, DamageAt { file_pos: position, malformed: Malformed::SizeBeyondEnd }));
+                    return Err(corrupt(
+                        next,
+                        LocatedCorruption { file_pos: position, malformed: Malformed::SizeBeyondEnd },
+                    ));
                 };
                 let found = visit(&batch, &mut decompressor).map_err(|malformed| match malformed {
                     Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec })
                         .in_partition(self.partition())
                         .at_file(&segment.path())
                         .at_file_pos(u64::from(position)),
-                    malformed => corrupt(next, DamageAt { file_pos: position, malformed }),
+                    malformed => corrupt(next, LocatedCorruption { file_pos: position, malformed }),
                 })?;
                 if found.is_some() {
                     return Ok(found);

@@ -28,18 +28,18 @@ use crate::types::{FilePos, Offset, TopicPartition};
 pub struct Fetched {
     partition: TopicPartition,
     slices: InlineList<SegmentSlice>,
-    offset: Offset,
+    fetch_offset: Offset,
     next_offset: Offset,
     high_watermark: Offset,
-    pub(in crate::log) last_stable: Offset,
-    log_start: Offset,
-    gaps_below: Offset,
+    pub(in crate::log) last_stable_offset: Offset,
+    log_start_offset: Offset,
+    offset_gaps_allowed_below: Offset,
     /// The reason why the fetch returned no more batches.
-    stop: FetchStop,
+    stop_reason: FetchStopReason,
     /// Base offset of the batch or segment after the slices, if the fetch has seen it.
-    following_offset: Option<Offset>,
-    /// The byte position of the high watermark, or of the fetch offset if that is later. See [`SegmentList::position`].
-    position: i64,
+    following_batch_base_offset: Option<Offset>,
+    /// The byte position of the high watermark, or of the fetch offset if that is later. See [`SegmentList::log_byte_position`].
+    high_watermark_byte_position: i64,
     /// The uncommitted transactions to skip at `read_committed`, if there may be any.
     pub(in crate::log) transactions: Option<Arc<UncommittedTransactions>>,
 }
@@ -50,22 +50,22 @@ pub(crate) struct FetchBudget {
     /// Maximum number of bytes to return.
     pub(crate) bytes_max: usize,
     /// Whether the first batch is returned even if it exceeds `bytes_max`.
-    pub(crate) at_least_one: bool,
+    pub(crate) at_least_one_batch: bool,
     /// Whether the fetch may continue into the next segment, which Kafka's does not.
-    pub(crate) crosses_segments: bool,
+    pub(crate) may_cross_segments: bool,
 }
 
 #[cfg(test)]
 impl FetchBudget {
     /// Creates a budget of `bytes_max` bytes that spans segments and allows at least one batch.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        FetchBudget { bytes_max, at_least_one: true, crosses_segments: true }
+        FetchBudget { bytes_max, at_least_one_batch: true, may_cross_segments: true }
     }
 }
 
 /// The reason why a fetch returned no more batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FetchStop {
+pub(crate) enum FetchStopReason {
     /// The fetch reached the high watermark.
     End,
     /// The fetch reached the last stable offset, which an open transaction holds back.
@@ -86,7 +86,7 @@ impl Fetched {
     /// in offset order. The first batch may start below the requested offset. Control batches and aborted batches are
     /// included at every isolation level.
     pub fn slices(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.slices.iter().map(SegmentSlice::share)
+        self.slices.iter().map(SegmentSlice::to_shared_bytes)
     }
 
     /// Returns the total size of the slices in bytes.
@@ -100,18 +100,18 @@ impl Fetched {
     }
 
     /// Returns the reason why the fetch returned no more batches.
-    pub(crate) fn stop(&self) -> FetchStop {
-        self.stop
+    pub(crate) fn stop_reason(&self) -> FetchStopReason {
+        self.stop_reason
     }
 
     /// Returns the byte position in the log from which a delayed fetch counts newly visible bytes.
-    pub(crate) fn position(&self) -> i64 {
-        self.position
+    pub(crate) fn high_watermark_byte_position(&self) -> i64 {
+        self.high_watermark_byte_position
     }
 
     /// Returns the offset that was requested.
     pub fn offset(&self) -> Offset {
-        self.offset
+        self.fetch_offset
     }
 
     /// Returns the offset to fetch next, which follows all batches in the slices.
@@ -128,12 +128,12 @@ impl Fetched {
     /// else the [high watermark](Fetched::high_watermark). A [`ReadOnlyBroker`](crate::ReadOnlyBroker) detects open
     /// transactions only at [`ReadCommitted`](crate::IsolationLevel::ReadCommitted), once a fetch has encountered one.
     pub fn last_stable_offset(&self) -> Offset {
-        self.last_stable
+        self.last_stable_offset
     }
 
     /// Returns the log start offset at the time of the fetch.
     pub fn log_start(&self) -> Offset {
-        self.log_start
+        self.log_start_offset
     }
 
     /// Validates the batches, decompresses the compressed ones, and returns the records from
@@ -150,21 +150,22 @@ impl Fetched {
     /// later batch cannot be read, the records before it are returned, and a fetch at their [`Records::next_offset`]
     /// gives the error.
     pub fn decode(&self, check_crcs: bool) -> Result<Records> {
-        let next_offset = if self.is_empty() { self.next_offset } else { self.offset };
+        let next_offset = if self.is_empty() { self.next_offset } else { self.fetch_offset };
         let mut records = Records::empty(self.partition.clone(), next_offset);
-        FetchDecoder::new(self, check_crcs, BatchCursor::default(), next_offset).add_to(&mut records, usize::MAX)?;
+        FetchDecoder::new(self, check_crcs, BatchCursor::default(), next_offset)
+            .decode_into(&mut records, usize::MAX)?;
         Ok(records)
     }
 
     /// Returns the base offset of the first batch, or `None` if there is no batch. It can be below the requested
     /// offset, or above it if compaction has removed the records in between.
     pub fn base_offset(&self) -> Option<Offset> {
-        let first = Batch::first(self.slices.iter().next()?.bytes()).ok()??;
+        let first = Batch::parse_first(self.slices.iter().next()?.bytes()).ok()??;
         Some(first.base_offset())
     }
 
     /// Returns the segment of the last slice and the file position at which the slice ends, if the segment is mapped.
-    pub(in crate::log) fn last_mapped_position(&self) -> Option<(&SegmentReader, FilePos)> {
+    pub(in crate::log) fn mapped_segment_and_end_position(&self) -> Option<(&SegmentReader, FilePos)> {
         match self.slices.last() {
             Some(SegmentSlice { segment: SliceSource::Mapped(segment), range }) => Some((segment, range.end)),
             _ => None,
@@ -172,39 +173,45 @@ impl Fetched {
     }
 
     /// Sets the stop reason to `Transaction` if the fetch has reached a last stable offset below the high watermark.
-    pub(in crate::log) fn mark_if_held_back(self) -> Self {
-        let is_held = self.last_stable <= self.next_offset && self.last_stable < self.high_watermark;
-        if is_held { self.stopped_by(FetchStop::Transaction) } else { self }
+    pub(in crate::log) fn mark_if_stopped_at_lso(self) -> Self {
+        let is_held = self.last_stable_offset <= self.next_offset && self.last_stable_offset < self.high_watermark;
+        if is_held { self.with_stop_reason(FetchStopReason::Transaction) } else { self }
     }
 
-    /// Replaces the batches with those of `front`, which is the prefix of this fetch below the last stable offset.
-    pub(in crate::log) fn truncate_to(self, front: Fetched) -> Self {
-        let Fetched { slices, next_offset, following_offset, .. } = front;
-        Fetched { slices, next_offset, following_offset, stop: FetchStop::Transaction, ..self }
+    /// Replaces the batches with those of `prefix`, which is the prefix of this fetch below the last stable offset.
+    pub(in crate::log) fn truncate_to(self, prefix: Fetched) -> Self {
+        let Fetched { slices, next_offset, following_batch_base_offset: following_offset, .. } = prefix;
+        Fetched {
+            slices,
+            next_offset,
+            following_batch_base_offset: following_offset,
+            stop_reason: FetchStopReason::Transaction,
+            ..self
+        }
     }
 
-    fn stopped_by(mut self, stop: FetchStop) -> Self {
-        self.stop = stop;
+    fn with_stop_reason(mut self, stop: FetchStopReason) -> Self {
+        self.stop_reason = stop;
         self
     }
 
-    pub(in crate::log) fn parts(&self) -> &InlineList<SegmentSlice> {
+    pub(in crate::log) fn segment_slices(&self) -> &InlineList<SegmentSlice> {
         &self.slices
     }
 
     /// Returns the base offset of the batch or segment after the slices, if it is known.
-    pub(in crate::log) fn following_offset(&self) -> Option<Offset> {
-        self.following_offset
+    pub(in crate::log) fn following_batch_base_offset(&self) -> Option<Offset> {
+        self.following_batch_base_offset
     }
 
     /// Returns the offset below which the log may have offset gaps.
-    pub(in crate::log) fn gaps_below(&self) -> Offset {
-        self.gaps_below
+    pub(in crate::log) fn offset_gaps_allowed_below(&self) -> Offset {
+        self.offset_gaps_allowed_below
     }
 }
 
 /// Bytes per fetch in [`Log::for_each_batch`].
-const SCAN_BYTES: usize = 1 << 20;
+const SCAN_FETCH_BYTES: usize = 1 << 20;
 
 impl Log {
     /// Reads whole batches from `offset` on, within `budget`. An offset between the high watermark and the log end
@@ -222,71 +229,74 @@ impl Log {
     ///
     /// `OffsetOutOfRange` outside `log_start..=log_end`, and `CorruptRecord` for an invalid batch header.
     pub(crate) fn fetch(&self, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
-        self.fetch_with_retry(|view| self.fetch_in(view, offset, budget).map(Some))
+        self.fetch_with_retry(|view| self.fetch_from_segment_list(view, offset, budget).map(Some))
     }
 
     /// Calls `fetch` with the current segment list, and retries if that list turns out to be outdated.
     fn fetch_with_retry(&self, fetch: impl Fn(&SegmentList) -> Result<Option<Fetched>>) -> Result<Fetched> {
-        self.refresh()?;
+        self.refresh_from_disk()?;
         loop {
             let view = self.view.load();
             match fetch(&view) {
                 // The owning process may have deleted a segment after the directory was listed and before the segment
                 // was opened.
-                Err(error) if error.is_storage() && self.follower_state.is_some() => {
-                    self.refresh()?;
-                    if self.is_current(&view) {
+                Err(error) if error.is_storage() && self.read_only_state.is_some() => {
+                    self.refresh_from_disk()?;
+                    if self.is_segment_list_current(&view) {
                         return Err(error);
                     }
                 }
-                Err(error) if error.is_storage() && !self.is_current(&view) => {}
+                Err(error) if error.is_storage() && !self.is_segment_list_current(&view) => {}
                 Err(error) => return Err(error),
-                Ok(Some(fetched)) => return self.check_directory_identity().map(|()| fetched),
+                Ok(Some(fetched)) => return self.check_partition_not_recreated().map(|()| fetched),
                 Ok(None) => {}
             }
         }
     }
 
     /// Returns whether no segment has been added, removed or replaced since `view` was loaded.
-    fn is_current(&self, view: &Arc<SegmentList>) -> bool {
+    fn is_segment_list_current(&self, view: &Arc<SegmentList>) -> bool {
         Arc::ptr_eq(&self.view.load(), view)
     }
 
-    fn fetch_in(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
-        let (end_base, end) = view.high_watermark();
+    fn fetch_from_segment_list(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
+        let (end_base, end) = view.high_watermark_segment_and_end();
         let end_offset = end.offset;
         let log_start = self.log_start();
         // The segment list was loaded before the log start offset, so it may lack segments that were rolled and deleted
         // in between. Its log end offset can therefore be below the log start offset.
-        let log_end = self.extend_past_damage(view.log_end()).max(log_start);
+        let log_end = self.skip_past_damaged_ranges(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
-            let high_watermark = self.extend_past_damage(end_offset).max(log_start);
+            let high_watermark = self.skip_past_damaged_ranges(end_offset).max(log_start);
             let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start, high_watermark, log_end };
             return Err(Error::new(kind).in_partition(self.partition()));
         }
-        if let Some(damaged) = self.view.damaged().iter().find(|damaged| (damaged.from..damaged.to).contains(&offset)) {
+        if let Some(damaged) =
+            self.view.damaged_ranges().iter().find(|damaged| (damaged.from..damaged.to).contains(&offset))
+        {
             return Err(damaged.error.clone());
         }
-        let high_watermark = self.extend_past_damage(end.offset).max(log_start);
+        let high_watermark = self.skip_past_damaged_ranges(end.offset).max(log_start);
         let mut fetched = Fetched {
             partition: self.partition().clone(),
             slices: InlineList::new(),
-            offset,
+            fetch_offset: offset,
             next_offset: offset,
             high_watermark,
-            last_stable: high_watermark,
-            log_start,
-            gaps_below: self.gaps_below(),
-            stop: FetchStop::End,
-            following_offset: None,
-            position: view.position(end_base, end.file_pos),
+            last_stable_offset: high_watermark,
+            log_start_offset: log_start,
+            offset_gaps_allowed_below: self.offset_gaps_allowed_below(),
+            stop_reason: FetchStopReason::End,
+            following_batch_base_offset: None,
+            high_watermark_byte_position: view.log_byte_position(end_base, end.file_pos),
             transactions: None,
         };
         if self.open_transactions.has_any() {
-            fetched.last_stable = self.open_transactions.last_stable_offset(high_watermark).max(log_start);
+            fetched.last_stable_offset = self.open_transactions.last_stable_offset(high_watermark).max(log_start);
         }
         if end_offset < offset {
-            fetched.position = self.position_of(view, offset).unwrap_or(fetched.position);
+            fetched.high_watermark_byte_position =
+                self.byte_position_of(view, offset).unwrap_or(fetched.high_watermark_byte_position);
         }
         if end_offset <= offset {
             return Ok(fetched); // nothing is visible at this offset yet
@@ -294,37 +304,38 @@ impl Log {
         let mut left = budget.bytes_max;
         let mut segments = view.segments_from(offset).iter().peekable();
         while let Some(segment) = segments.next().filter(|segment| segment.base() <= end_base) {
-            let end = if segment.base() == end_base { end } else { segment.visible() };
-            let at_least_one = budget.at_least_one && fetched.slices.is_empty();
-            let taken = self.read_from_segment(segment, &mut fetched, &mut left, at_least_one, end);
-            if matches!(taken, Ok(FetchStop::End)) {
-                fetched.following_offset = segments.peek().map(|next| next.base());
+            let end = if segment.base() == end_base { end } else { segment.visible_end() };
+            let at_least_one_batch = budget.at_least_one_batch && fetched.slices.is_empty();
+            let taken = self.read_from_segment(segment, &mut fetched, &mut left, at_least_one_batch, end);
+            if matches!(taken, Ok(FetchStopReason::End)) {
+                fetched.following_batch_base_offset = segments.peek().map(|next| next.base());
             }
             let whole = match taken {
-                Ok(FetchStop::End) if fetched.next_offset < end_offset => match segments.peek().map(|next| next.base())
-                {
-                    Some(next) => match self.damage_between(fetched.next_offset, next) {
-                        Some(error) if fetched.slices.is_empty() => return Err(error.clone()),
-                        Some(_) => return Ok(fetched.stopped_by(FetchStop::Damage)),
-                        None if !budget.crosses_segments && !fetched.slices.is_empty() => {
-                            return Ok(fetched.stopped_by(FetchStop::Budget));
-                        }
-                        None => self.check_gap(segment, next),
-                    },
-                    None => Ok(()),
-                },
-                Ok(stop) => return Ok(fetched.stopped_by(stop)),
-                Err(read_error) => Err(read_error),
+                Ok(FetchStopReason::End) if fetched.next_offset < end_offset => {
+                    match segments.peek().map(|next| next.base()) {
+                        Some(next) => match self.corruption_between(fetched.next_offset, next) {
+                            Some(error) if fetched.slices.is_empty() => return Err(error.clone()),
+                            Some(_) => return Ok(fetched.with_stop_reason(FetchStopReason::Damage)),
+                            None if !budget.may_cross_segments && !fetched.slices.is_empty() => {
+                                return Ok(fetched.with_stop_reason(FetchStopReason::Budget));
+                            }
+                            None => self.check_gap_to_next_segment(segment, next),
+                        },
+                        None => Ok(()),
+                    }
+                }
+                Ok(stop) => return Ok(fetched.with_stop_reason(stop)),
+                Err(failure) => Err(failure),
             };
-            if let Err(read_error) = whole {
+            if let Err(failure) = whole {
                 // Return the batches read so far. The next fetch starts at the damage and reports it.
                 if fetched.slices.is_empty() {
-                    return Err(self.read_error(segment, fetched.offset, read_error));
+                    return Err(self.read_error(segment, fetched.fetch_offset, failure));
                 }
-                if let SegmentReadError::Corrupt(from, ..) = read_error {
+                if let SegmentReadError::Corrupt(from, ..) = failure {
                     fetched.next_offset = fetched.next_offset.min(from);
                 }
-                return Ok(fetched.stopped_by(FetchStop::Damage));
+                return Ok(fetched.with_stop_reason(FetchStopReason::Damage));
             }
         }
         if fetched.slices.is_empty() {
@@ -337,9 +348,9 @@ impl Log {
 
     /// Returns the error for any damage that recovery found between two offsets. In a compacted part of the log, only
     /// recovery's findings distinguish lost records from a normal offset gap.
-    fn damage_between(&self, from: Offset, to: Offset) -> Option<&Error> {
+    fn corruption_between(&self, from: Offset, to: Offset) -> Option<&Error> {
         self.view
-            .damaged()
+            .damaged_ranges()
             .iter()
             .find(|damaged| from <= damaged.from && damaged.from < to)
             .map(|damaged| &damaged.error)
@@ -347,12 +358,16 @@ impl Log {
 
     /// Checks that the batches of `segment` reach the base offset of the next segment, unless compaction may have left
     /// a gap there.
-    fn check_gap(&self, segment: &Arc<Segment>, next_base: Offset) -> std::result::Result<(), SegmentReadError> {
-        if next_base <= self.gaps_below() {
+    fn check_gap_to_next_segment(
+        &self,
+        segment: &Arc<Segment>,
+        next_base: Offset,
+    ) -> std::result::Result<(), SegmentReadError> {
+        if next_base <= self.offset_gaps_allowed_below() {
             return Ok(());
         }
         let corrupt = |from, file_pos, reason| Err(SegmentReadError::Corrupt(from, file_pos, reason));
-        match segment.reader().map_err(SegmentReadError::Io)?.last_batch(segment.visible()) {
+        match segment.reader().map_err(SegmentReadError::Io)?.last_batch(segment.visible_end()) {
             Ok(Some((_, batch))) if batch.next_offset() == next_base => Ok(()),
             Ok(Some((file_pos, batch))) => {
                 let from = batch.next_offset();
@@ -367,62 +382,57 @@ impl Log {
         }
     }
 
-    /// Adds the batches of one segment that fit into `left` bytes, and returns the stop reason. `End` means that the
+    /// Adds the batches of one segment that fit into `bytes_left` bytes, and returns the stop reason. `End` means that the
     /// fetch may continue in the next segment.
     fn read_from_segment(
         &self,
         segment: &Arc<Segment>,
         fetched: &mut Fetched,
-        left: &mut usize,
-        at_least_one: bool,
+        bytes_left: &mut usize,
+        at_least_one_batch: bool,
         end: SegmentEnd,
-    ) -> std::result::Result<FetchStop, SegmentReadError> {
+    ) -> std::result::Result<FetchStopReason, SegmentReadError> {
         let reader = segment.reader().map_err(SegmentReadError::Io)?;
         let offset = fetched.next_offset;
         let found = reader
-            .find_with_index_check(offset, end)
+            .find_batch_with_index_check(offset, end)
             .map_err(|failure| SegmentReadError::from_failure(failure, offset))?;
         let Some((from, first, is_confirmed_by_index)) = found else {
-            return Ok(FetchStop::End); // compaction has removed the rest of this segment
+            return Ok(FetchStopReason::End); // compaction has removed the rest of this segment
         };
-        if first.size() > *left && !at_least_one {
-            return Ok(FetchStop::Budget);
+        if first.size() > *bytes_left && !at_least_one_batch {
+            return Ok(FetchStopReason::Budget);
         }
-        let limit = (*left).max(first.size());
-        let to = reader.boundary(from, &first, limit, end).map_err(SegmentReadError::Io)?;
-        fetched.following_offset = None;
+        let limit = (*bytes_left).max(first.size());
+        let to = reader.last_batch_boundary_within(from, &first, limit, end).map_err(SegmentReadError::Io)?;
+        fetched.following_batch_base_offset = None;
         let taken = (to.file_pos - from) as usize;
         let stop = if to.file_pos < end.file_pos
             && is_confirmed_by_index
             && taken == first.size()
             && limit - taken < HEADER_LEN
         {
-            FetchStop::Budget // no further batch can fit, so the next header is not read
+            FetchStopReason::Budget // no further batch can fit, so the next header is not read
         } else {
-            match reader.headers(end).at(to.file_pos) {
-                Ok(None) => FetchStop::End,
+            match reader.headers(end).header_at(to.file_pos) {
+                Ok(None) => FetchStopReason::End,
                 Ok(Some(next)) => {
-                    fetched.following_offset = Some(next.base_offset());
-                    FetchStop::Budget
+                    fetched.following_batch_base_offset = Some(next.base_offset());
+                    FetchStopReason::Budget
                 }
-                Err(_) => FetchStop::Damage,
+                Err(_) => FetchStopReason::Damage,
             }
         };
         let slice = SegmentSlice::new(reader, from..to.file_pos).map_err(SegmentReadError::Io)?;
-        *left = left.saturating_sub(taken);
+        *bytes_left = bytes_left.saturating_sub(taken);
         fetched.slices.push(slice);
         fetched.next_offset = to.offset;
         Ok(stop)
     }
 
     #[cold]
-    pub(in crate::log) fn read_error(
-        &self,
-        segment: &Segment,
-        requested: Offset,
-        read_error: SegmentReadError,
-    ) -> Error {
-        let error = match read_error {
+    pub(in crate::log) fn read_error(&self, segment: &Segment, requested: Offset, failure: SegmentReadError) -> Error {
+        let error = match failure {
             SegmentReadError::Io(_) if self.context.open_files.is_closed() => Error::new(ErrorKind::Closed),
             SegmentReadError::Io(error) => Error::io("read the segment", &segment.path(), error),
             SegmentReadError::Corrupt(offset, file_pos, reason) => {
@@ -436,14 +446,14 @@ impl Log {
 
     /// Calls `visit` with each visible batch that overlaps `offsets`. Checksums are not verified.
     pub(crate) fn for_each_batch(&self, offsets: Range<Offset>, mut visit: impl FnMut(&Batch<'_>)) -> Result<()> {
-        let budget = FetchBudget { bytes_max: SCAN_BYTES, at_least_one: true, crosses_segments: true };
+        let budget = FetchBudget { bytes_max: SCAN_FETCH_BYTES, at_least_one_batch: true, may_cross_segments: true };
         let mut offset = offsets.start;
         while offset < offsets.end {
             let fetched = self.fetch(offset, budget)?;
             if fetched.next_offset() <= offset {
                 break;
             }
-            for batch in fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes())) {
+            for batch in fetched.segment_slices().iter().flat_map(|slice| Batches::new(slice.bytes())) {
                 let (_, batch) = batch.map_err(|(_, malformed)| {
                     Error::new(ErrorKind::CorruptRecord { offset, reason: malformed.to_string() })
                         .in_partition(self.partition())
@@ -464,50 +474,59 @@ impl Log {
     /// # Errors
     ///
     /// The errors of [`fetch`](Log::fetch), and I/O errors from opening the other segments.
-    pub(crate) fn fetch_isolated(&self, level: IsolationLevel, offset: Offset, budget: FetchBudget) -> Result<Fetched> {
+    pub(crate) fn fetch_with_isolation_level(
+        &self,
+        level: IsolationLevel,
+        offset: Offset,
+        budget: FetchBudget,
+    ) -> Result<Fetched> {
         match level {
             IsolationLevel::ReadUncommitted => self.fetch(offset, budget),
-            IsolationLevel::ReadCommitted => self.fetch_with_retry(|view| self.fetch_stable(view, offset, budget)),
+            IsolationLevel::ReadCommitted => self.fetch_with_retry(|view| self.fetch_up_to_lso(view, offset, budget)),
         }
     }
 
     /// Fetches all records committed so far, including those after open transactions. Intended for replaying a state
     /// log once.
-    pub(crate) fn fetch_committed_so_far(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
-        let budget = FetchBudget { bytes_max, at_least_one: true, crosses_segments: true };
-        self.fetch_with_retry(|view| self.apply_read_committed(self.fetch_in(view, offset, budget)?, view))
+    pub(crate) fn fetch_committed_ignoring_lso(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
+        let budget = FetchBudget { bytes_max, at_least_one_batch: true, may_cross_segments: true };
+        self.fetch_with_retry(|view| {
+            self.apply_read_committed(self.fetch_from_segment_list(view, offset, budget)?, view)
+        })
     }
 
     /// Returns the last stable offset. If another process writes the log, this scans it for open transactions.
     pub(crate) fn last_stable_offset(&self) -> Result<Offset> {
         let mut stable = self.open_transactions.last_stable_offset(self.high_watermark());
-        if self.is_externally_written() {
-            stable = stable.min(self.aborted_transactions.first_open(self)?.unwrap_or(stable));
+        if self.is_written_by_other_process() {
+            stable = stable.min(self.aborted_transactions.oldest_open_transaction_offset(self)?.unwrap_or(stable));
         }
         Ok(stable.max(self.log_start()))
     }
 
     #[inline(never)]
-    fn fetch_stable(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
-        let fetch_bytes =
-            |bytes_max| self.fetch_in(view, offset, FetchBudget { bytes_max, at_least_one: false, ..budget });
+    fn fetch_up_to_lso(&self, view: &SegmentList, offset: Offset, budget: FetchBudget) -> Result<Option<Fetched>> {
+        let fetch_bytes = |bytes_max| {
+            self.fetch_from_segment_list(view, offset, FetchBudget { bytes_max, at_least_one_batch: false, ..budget })
+        };
         if self.open_transactions.has_any() {
             // A reader that waits at an open transaction retries after every append, so check that case without reading
             // any batch.
             let empty = fetch_bytes(0)?;
-            if empty.last_stable <= offset {
-                return Ok(Some(empty.mark_if_held_back()));
+            if empty.last_stable_offset <= offset {
+                return Ok(Some(empty.mark_if_stopped_at_lso()));
             }
         }
-        let Some(fetched) = self.apply_read_committed(self.fetch_in(view, offset, budget)?, view)? else {
+        let Some(fetched) = self.apply_read_committed(self.fetch_from_segment_list(view, offset, budget)?, view)?
+        else {
             return Ok(None);
         };
-        if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable {
-            return Ok(Some(fetched.mark_if_held_back()));
+        if fetched.is_empty() || fetched.next_offset() <= fetched.last_stable_offset {
+            return Ok(Some(fetched.mark_if_stopped_at_lso()));
         }
-        let batches = fetched.parts().iter().flat_map(|slice| Batches::new(slice.bytes()));
+        let batches = fetched.segment_slices().iter().flat_map(|slice| Batches::new(slice.bytes()));
         let stable =
-            batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable));
+            batches.map_while(|batch| batch.ok().filter(|(_, batch)| batch.last_offset() < fetched.last_stable_offset));
         let front = fetch_bytes(stable.map(|(_, batch)| batch.size()).sum())?;
         Ok(Some(fetched.truncate_to(front)))
     }
@@ -515,12 +534,12 @@ impl Log {
     /// Attaches the uncommitted transactions to `fetched` if it may need them. Returns `None` if `view` is outdated,
     /// because the transaction list does not cover deleted segments.
     pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
-        let is_plain =
-            !self.is_externally_written() && self.open_transactions.is_non_transactional_from(fetched.offset());
+        let is_plain = !self.is_written_by_other_process()
+            && self.open_transactions.has_no_transactional_batch_from(fetched.offset());
         if is_plain || !(self.aborted_transactions.is_scan_started() || fetched.has_transaction()) {
             return Ok(Some(fetched));
         }
-        self.aborted_transactions.annotate(self, fetched, view)
+        self.aborted_transactions.attach_uncommitted_transactions(self, fetched, view)
     }
 }
 

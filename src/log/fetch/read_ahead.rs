@@ -1,6 +1,6 @@
 //! Read-ahead for sequential readers that lag far behind the end of the log.
 
-use super::read::{FetchStop, Fetched};
+use super::read::{FetchStopReason, Fetched};
 use crate::types::{FilePos, Offset};
 
 /// Asks the kernel to read ahead of a sequential reader that has not reached the end of the log. Otherwise each first
@@ -13,9 +13,9 @@ pub(crate) struct ReadAhead {
     /// The offset of the next fetch, if the reader is sequential.
     next_offset: Offset,
     /// Base offset of the segment being read.
-    base: Offset,
+    segment_base_offset: Offset,
     /// The file position up to which read-ahead has been requested.
-    requested_to: FilePos,
+    requested_end_position: FilePos,
 }
 
 /// Number of bytes to read ahead of a sequential reader. The fastest reader takes 0.3 ms to consume this much.
@@ -24,17 +24,18 @@ const READ_AHEAD_BYTES: FilePos = 8 << 20;
 impl ReadAhead {
     /// Records a fetch, and requests read-ahead of the bytes after it if the reader is sequential.
     pub(crate) fn on_fetch(&mut self, fetched: &Fetched) {
-        let Some((segment, end)) = fetched.last_mapped_position() else { return };
+        let Some((segment, end)) = fetched.mapped_segment_and_end_position() else { return };
         let is_sequential = fetched.offset() == self.next_offset;
         self.next_offset = fetched.next_offset();
-        if !is_sequential || segment.base() != self.base {
-            (self.base, self.requested_to) = (segment.base(), end);
+        if !is_sequential || segment.base() != self.segment_base_offset {
+            (self.segment_base_offset, self.requested_end_position) = (segment.base(), end);
         }
         if is_sequential
-            && fetched.stop() == FetchStop::Budget
-            && self.requested_to.saturating_sub(end) < READ_AHEAD_BYTES / 2
+            && fetched.stop_reason() == FetchStopReason::Budget
+            && self.requested_end_position.saturating_sub(end) < READ_AHEAD_BYTES / 2
         {
-            self.requested_to = segment.read_ahead(self.requested_to.max(end), end.saturating_add(READ_AHEAD_BYTES));
+            self.requested_end_position =
+                segment.read_ahead(self.requested_end_position.max(end), end.saturating_add(READ_AHEAD_BYTES));
         }
     }
 }

@@ -91,7 +91,7 @@ impl SegmentSlice {
     }
 
     /// Returns the content as `Bytes` that keep the segment or the copy alive.
-    pub(in crate::log) fn share(&self) -> Bytes {
+    pub(in crate::log) fn to_shared_bytes(&self) -> Bytes {
         Bytes::from_owner(self.clone())
     }
 }

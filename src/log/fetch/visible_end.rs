@@ -6,39 +6,42 @@ use crate::types::Offset;
 
 /// The end of the records that readers can see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct VisibleEnd {
+pub(crate) struct HighWatermarkPosition {
     /// The high watermark.
     pub(crate) offset: Offset,
-    /// The high watermark as a byte position. See [`SegmentList::position`].
-    pub(crate) position: i64,
+    /// The high watermark as a byte position. See [`SegmentList::log_byte_position`].
+    pub(crate) byte_position: i64,
 }
 
 impl Log {
     /// Returns the current high watermark, as an offset and as a byte position.
-    pub(crate) fn visible_end(&self) -> VisibleEnd {
+    pub(crate) fn high_watermark_position(&self) -> HighWatermarkPosition {
         let view = self.view.load();
-        let (base, end) = view.high_watermark();
-        VisibleEnd { offset: self.extend_past_damage(end.offset), position: view.position(base, end.file_pos) }
+        let (base, end) = view.high_watermark_segment_and_end();
+        HighWatermarkPosition {
+            offset: self.skip_past_damaged_ranges(end.offset),
+            byte_position: view.log_byte_position(base, end.file_pos),
+        }
     }
 
     /// Returns the byte position of the batch that contains `offset`, which lies between the high watermark and the log
     /// end offset. The bytes available to a reader at that offset are the difference to the [visible
-    /// end](Log::visible_end), across any number of segments.
+    /// end](Log::high_watermark_position), across any number of segments.
     ///
     /// Returns the position of the log end if there is no such batch yet. Returns `None` if a segment cannot be read,
     /// which only makes a waiting reader wake early.
-    pub(in crate::log) fn position_of(&self, view: &SegmentList, offset: Offset) -> Option<i64> {
+    pub(in crate::log) fn byte_position_of(&self, view: &SegmentList, offset: Offset) -> Option<i64> {
         for segment in view.segments_from(offset) {
-            if let Some((file_pos, _)) = segment.reader().ok()?.find(offset, segment.written()).ok()? {
-                return Some(view.position(segment.base(), file_pos));
+            if let Some((file_pos, _)) = segment.reader().ok()?.find_batch(offset, segment.written_end()).ok()? {
+                return Some(view.log_byte_position(segment.base(), file_pos));
             }
         }
         let active = view.active();
-        Some(view.position(active.base(), active.written().file_pos))
+        Some(view.log_byte_position(active.base(), active.written_end().file_pos))
     }
 
     /// Returns whether another process writes this log, so that appends cannot wake readers here.
-    pub(crate) fn is_externally_written(&self) -> bool {
-        self.follower_state.is_some()
+    pub(crate) fn is_written_by_other_process(&self) -> bool {
+        self.read_only_state.is_some()
     }
 }

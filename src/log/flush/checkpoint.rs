@@ -44,20 +44,20 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::checkpoint_owner::{CheckpointOwner, contradicts_segments, first_base};
+use super::checkpoint_owner::{OwningPartition, contradicts_segments, first_segment_base_offset};
 use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
-use crate::sys::{Disk, OpenMode, SyncPoint, describe_damage, write_atomically, write_copy};
+use crate::sys::{Disk, OpenMode, SyncPoint, describe_unparsable_file, write_atomically, write_redundant_copy};
 use crate::types::{FilePos, Offset};
 
 /// Name of the checkpoint file in a partition's directory.
 pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
 
 /// Name of the redundant copy of the checkpoint, which is used if the primary file is damaged or missing.
-pub(crate) const CHECKPOINT_COPY: &str = "thalweg-checkpoint.copy";
+pub(crate) const CHECKPOINT_COPY_FILE: &str = "thalweg-checkpoint.copy";
 
 /// The value of `active_base` if the active segment is unknown. No segment has this base offset.
-const NO_BASE: Offset = -1;
+const UNKNOWN_BASE_OFFSET: Offset = -1;
 
 /// The values stored in a checkpoint file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,42 +70,44 @@ pub(crate) struct Checkpoint {
     pub(crate) cleaner_offset: Offset,
     /// Offsets below this one may have gaps, left by compaction here or by a previous owner of the log. From this
     /// offset on, every offset has a record.
-    pub(crate) gaps_below: Offset,
+    pub(crate) offset_gaps_allowed_below: Offset,
     /// The log end offset when the checkpoint was written.
     pub(crate) log_end: Offset,
     /// Base offset of the active segment when the checkpoint was written.
-    pub(crate) active_base: Offset,
+    pub(crate) active_segment_base_offset: Offset,
     /// Size of the active segment in bytes when the checkpoint was written.
-    pub(crate) active_size: FilePos,
+    pub(crate) active_segment_size: FilePos,
 }
 
 impl Checkpoint {
     /// Returns the position of the recovery point in the active segment. It is known only if the whole log was durable
     /// when the checkpoint was written.
-    pub(in crate::log) fn recovery_position(&self) -> Option<SegmentEnd> {
-        let end = SegmentEnd { offset: self.log_end, file_pos: self.active_size };
-        (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_base)).then_some(end)
+    pub(in crate::log) fn recovery_point_position(&self) -> Option<SegmentEnd> {
+        let end = SegmentEnd { offset: self.log_end, file_pos: self.active_segment_size };
+        (self.recovery_point == self.log_end && (0..=end.offset).contains(&self.active_segment_base_offset))
+            .then_some(end)
     }
 
     /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the
     /// segment that was active when the checkpoint was written. That segment can precede the one that contains the
     /// recovery point. In that case it has no new batches, but it may still end in preallocated zeros.
-    pub(crate) fn first_unsealed_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
-        let active_base = self.active_base.min(self.recovery_point);
-        bases.take_while(|base| *base <= active_base).count().saturating_sub(1)
+    pub(crate) fn first_unsealed_segment_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
+        let active_segment_base_offset = self.active_segment_base_offset.min(self.recovery_point);
+        bases.take_while(|base| *base <= active_segment_base_offset).count().saturating_sub(1)
     }
 
     /// Writes the checkpoint file and then its redundant copy. The checkpoint is durable on return.
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        StoredCheckpoint { checkpoint: *self, owner: CheckpointOwner::of_directory(disk, dir)? }.store(disk, dir)
+        StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? }
+            .store(disk, dir)
     }
 
     /// Rewrites a valid checkpoint so that it names `topic_id` as its topic. Must be called before that id is written
     /// to the `partition.metadata` file.
-    pub(crate) fn reassign(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
-        match read(disk, dir, CHECKPOINT_FILE)? {
+    pub(crate) fn rewrite_with_topic_id(disk: &dyn Disk, dir: &Path, topic_id: &str) -> io::Result<()> {
+        match read_checkpoint_file(disk, dir, CHECKPOINT_FILE)? {
             CheckpointFileState::Valid(stored) => {
-                StoredCheckpoint { owner: CheckpointOwner::new(topic_id, dir), ..stored }.store(disk, dir)
+                StoredCheckpoint { owning_partition: OwningPartition::new(topic_id, dir), ..stored }.store(disk, dir)
             }
             _ => Ok(()),
         }
@@ -113,8 +115,8 @@ impl Checkpoint {
 
     /// Updates the redundant copy of the checkpoint from a valid primary file. Returns a report if the copy was
     /// damaged.
-    pub(in crate::log) fn update_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        parse_file(disk, &path(dir)).ok().flatten().flatten()?.update_copy(disk, dir)
+    pub(in crate::log) fn update_redundant_copy(disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        parse_file(disk, &path(dir)).ok().flatten().flatten()?.update_redundant_copy(disk, dir)
     }
 
     /// Like [`store`](Checkpoint::store), but overwrites the old file in place. That needs no new disk block, so
@@ -125,22 +127,22 @@ impl Checkpoint {
         let len = file.len()?;
         // Choose the format of the existing file, so that its length does not change.
         let formats = [
-            (CheckpointOwner::of_directory(disk, dir)?, CheckpointFormat::Current),
+            (OwningPartition::of_directory(disk, dir)?, CheckpointFormat::Current),
             (None, CheckpointFormat::Current),
             (None, CheckpointFormat::BeforeCompaction),
         ];
         let mut texts = formats.into_iter().map(|(owner, format)| {
-            let stored = StoredCheckpoint { checkpoint: *self, owner };
+            let stored = StoredCheckpoint { checkpoint: *self, owning_partition: owner };
             (stored.to_text(format), stored)
         });
         let (text, stored) = texts.find(|(text, _)| text.len() as u64 == len).ok_or(io::ErrorKind::StorageFull)?;
-        if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY), OpenMode::Write) {
+        if let Ok(copy) = disk.open(&dir.join(CHECKPOINT_COPY_FILE), OpenMode::Write) {
             copy.sync(SyncPoint::CheckpointInPlace)?; // the copy must be durable before the primary file is overwritten
         }
         disk.sync_dir(dir, SyncPoint::CheckpointName)?; // both files may have just been created or renamed
         file.write_at(text.as_bytes(), 0)?;
         file.sync(SyncPoint::CheckpointInPlace)?;
-        stored.update_copy(disk, dir);
+        stored.update_redundant_copy(disk, dir);
         Ok(())
     }
 
@@ -148,39 +150,39 @@ impl Checkpoint {
     /// another partition. The first value is `None` if neither file is usable. The second value describes the problem,
     /// if any. It is not a problem if the log never had a checkpoint.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Option<Self>, Option<&'static str>)> {
-        Self::choose_primary_or_copy(read(disk, dir, CHECKPOINT_FILE)?, disk, dir)
+        Self::choose_primary_or_copy(read_checkpoint_file(disk, dir, CHECKPOINT_FILE)?, disk, dir)
     }
 
     /// Like [`load`](Checkpoint::load), but also returns whether the file was written by an older release, which did
     /// not record the topic id and partition in it.
-    pub(in crate::log) fn load_and_detect_legacy(
+    pub(in crate::log) fn load_and_detect_legacy_format(
         disk: &dyn Disk,
         dir: &Path,
     ) -> io::Result<(Option<Self>, Option<&'static str>, bool)> {
-        let first = read(disk, dir, CHECKPOINT_FILE)?;
-        let is_legacy = matches!(first, CheckpointFileState::Valid(StoredCheckpoint { owner: None, .. }))
-            && CheckpointOwner::of_directory(disk, dir)?.is_some();
+        let first = read_checkpoint_file(disk, dir, CHECKPOINT_FILE)?;
+        let is_legacy = matches!(first, CheckpointFileState::Valid(StoredCheckpoint { owning_partition: None, .. }))
+            && OwningPartition::of_directory(disk, dir)?.is_some();
         Self::choose_primary_or_copy(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
     }
 
     fn choose_primary_or_copy(
-        first: CheckpointFileState,
+        primary: CheckpointFileState,
         disk: &dyn Disk,
         dir: &Path,
     ) -> io::Result<(Option<Self>, Option<&'static str>)> {
-        if let CheckpointFileState::Valid(StoredCheckpoint { checkpoint, owner: Some(_) }) = first {
+        if let CheckpointFileState::Valid(StoredCheckpoint { checkpoint, owning_partition: Some(_) }) = primary {
             return Ok((Some(checkpoint), None));
         }
-        let mut second = match read(disk, dir, CHECKPOINT_COPY)? {
+        let mut second = match read_checkpoint_file(disk, dir, CHECKPOINT_COPY_FILE)? {
             CheckpointFileState::Valid(copy) => Some(copy.checkpoint.without_file_positions()),
             _ => None,
         };
-        let problem = match (first, &mut second) {
-            (CheckpointFileState::Valid(first), Some(copy)) if first.is_disputed_by(copy, disk, dir)? => {
+        let problem = match (primary, &mut second) {
+            (CheckpointFileState::Valid(primary), Some(copy)) if primary.is_overridden_by_copy(copy, disk, dir)? => {
                 "the checkpoint does not record which partition it belongs to, and its log start offset differs \
                  from that in thalweg-checkpoint.copy; the log start offset was taken from the copy"
             }
-            (CheckpointFileState::Valid(first), _) => return Ok((Some(first.checkpoint), None)),
+            (CheckpointFileState::Valid(primary), _) => return Ok((Some(primary.checkpoint), None)),
             (CheckpointFileState::Missing, None) => return Ok((None, None)),
             (CheckpointFileState::Missing, Some(copy)) => {
                 copy.recovery_point = 0; // it was deleted on purpose, so scan the whole log
@@ -207,16 +209,16 @@ impl Checkpoint {
 
     /// Creates a checkpoint from the offsets that a previous owner recorded, such as a Kafka broker. It allows gaps
     /// anywhere.
-    pub(crate) fn imported(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
+    pub(crate) fn from_imported_offsets(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
         let log_end = recovery_point.max(log_start);
         let known = Checkpoint {
             recovery_point,
             log_start,
             cleaner_offset,
-            gaps_below: 0,
+            offset_gaps_allowed_below: 0,
             log_end,
-            active_base: 0,
-            active_size: 0,
+            active_segment_base_offset: 0,
+            active_segment_size: 0,
         };
         Checkpoint { cleaner_offset, ..known.without_file_positions() }
     }
@@ -227,22 +229,28 @@ impl Checkpoint {
             recovery_point: 0,
             log_start: 0,
             cleaner_offset: 0,
-            gaps_below: 0,
+            offset_gaps_allowed_below: 0,
             log_end: 0,
-            active_base: 0,
-            active_size: 0,
+            active_segment_base_offset: 0,
+            active_segment_size: 0,
         }
     }
 
     /// Returns whether this checkpoint records file positions. Only the latest checkpoint that this log wrote itself
     /// does. Recovery can then rely on the order in which data after the recovery point was written.
     pub(crate) fn has_file_positions(&self) -> bool {
-        self.active_base != NO_BASE
+        self.active_segment_base_offset != UNKNOWN_BASE_OFFSET
     }
 
     /// Drops the values that may be outdated if the files have changed since the checkpoint was written.
     fn without_file_positions(self) -> Self {
-        Checkpoint { cleaner_offset: 0, gaps_below: Offset::MAX, active_base: NO_BASE, active_size: 0, ..self }
+        Checkpoint {
+            cleaner_offset: 0,
+            offset_gaps_allowed_below: Offset::MAX,
+            active_segment_base_offset: UNKNOWN_BASE_OFFSET,
+            active_segment_size: 0,
+            ..self
+        }
     }
 }
 
@@ -252,7 +260,7 @@ struct StoredCheckpoint {
     checkpoint: Checkpoint,
     /// The topic id and partition that the checkpoint was written for. `None` in the files of earlier releases, and for
     /// a log without a topic id.
-    owner: Option<CheckpointOwner>,
+    owning_partition: Option<OwningPartition>,
 }
 
 /// The set of entries in a checkpoint file.
@@ -276,51 +284,64 @@ impl StoredCheckpoint {
     fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let points = [SyncPoint::Checkpoint, SyncPoint::CheckpointName];
         write_atomically(disk, &path(dir), self.to_text(CheckpointFormat::Current).as_bytes(), points)?;
-        self.update_copy(disk, dir);
+        self.update_redundant_copy(disk, dir);
         Ok(())
     }
 
     /// Updates the redundant copy of the checkpoint, and returns a report if the copy was damaged. A failed write is
     /// ignored, because the primary file is valid and the next checkpoint tries again.
-    fn update_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
-        let (path, new) = (dir.join(CHECKPOINT_COPY), self.checkpoint);
+    fn update_redundant_copy(&self, disk: &dyn Disk, dir: &Path) -> Option<DamagedFile> {
+        let (path, new) = (dir.join(CHECKPOINT_COPY_FILE), self.checkpoint);
         let found = parse_file(disk, &path).ok().flatten();
         let previous = found.as_ref().and_then(Option::as_ref);
         if previous == Some(self) || (found.is_none() && new.log_end == 0) {
             return None; // an empty log has nothing to lose
         }
         let damage = match previous {
-            Some(previous) => (previous.owner.is_some() && previous.owner != self.owner)
+            Some(previous) => (previous.owning_partition.is_some()
+                && previous.owning_partition != self.owning_partition)
                 .then_some("this copy of the checkpoint belongs to another log"),
-            None => found.is_some().then(|| describe_damage(disk, &path)),
+            None => found.is_some().then(|| describe_unparsable_file(disk, &path)),
         };
         let is_older =
             |previous: Checkpoint| previous.log_start == new.log_start && previous.recovery_point <= new.recovery_point;
         let _ =
-            write_copy(disk, &path, self.to_text(CheckpointFormat::Current).as_bytes()).and_then(
-                |file| match previous {
-                    Some(previous) if is_older(previous.checkpoint) && previous.owner == self.owner => Ok(()),
+            write_redundant_copy(disk, &path, self.to_text(CheckpointFormat::Current).as_bytes()).and_then(|file| {
+                match previous {
+                    Some(previous)
+                        if is_older(previous.checkpoint) && previous.owning_partition == self.owning_partition =>
+                    {
+                        Ok(())
+                    }
                     None if new.log_start == 0 => Ok(()),
                     Some(_) => file.sync(SyncPoint::CheckpointInPlace),
                     None => file
                         .sync(SyncPoint::CheckpointInPlace)
                         .and_then(|()| disk.sync_dir(dir, SyncPoint::CheckpointName)),
-                },
-            );
+                }
+            });
         damage.map(|damage| DamagedFile::new(path, format!("{damage}; the copy of the checkpoint was rewritten")))
     }
 
     /// Returns whether the whole directory seems to have been copied from another partition of the same topic. That is
     /// assumed if the checkpoint and its redundant copy both name the partition `owner`, the segments are consistent
     /// with the checkpoint, and its log start offset hides no record.
-    fn is_renumbered(&self, owner: &CheckpointOwner, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-        for name in [CHECKPOINT_FILE, CHECKPOINT_COPY] {
-            if parse_file(disk, &dir.join(name))?.flatten().is_some_and(|other| other.owner != self.owner) {
+    fn is_copied_from_sibling_partition(
+        &self,
+        owner: &OwningPartition,
+        disk: &dyn Disk,
+        dir: &Path,
+    ) -> io::Result<bool> {
+        for name in [CHECKPOINT_FILE, CHECKPOINT_COPY_FILE] {
+            if parse_file(disk, &dir.join(name))?
+                .flatten()
+                .is_some_and(|other| other.owning_partition != self.owning_partition)
+            {
                 return Ok(false);
             }
         }
-        Ok(CheckpointOwner::of_directory(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
-            && first_base(disk, dir)? == Some(self.checkpoint.log_start)
+        Ok(OwningPartition::of_directory(disk, dir)?.is_some_and(|own| own.topic_id == owner.topic_id)
+            && first_segment_base_offset(disk, dir)? == Some(self.checkpoint.log_start)
             && !contradicts_segments(&self.checkpoint, disk, dir)?)
     }
 
@@ -331,7 +352,7 @@ impl StoredCheckpoint {
     /// So if the primary file has the higher log start offset, and the segments do not confirm it, that offset comes
     /// from an unfinished deletion or from another partition. If the primary file has the lower offset, it is never
     /// correct.
-    fn is_disputed_by(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    fn is_overridden_by_copy(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {
             return Ok(log_start < copy.log_start);
@@ -339,12 +360,19 @@ impl StoredCheckpoint {
         // thalweg 0.1.0 does not update the redundant copy of the checkpoint, so the copy may be outdated.
         let is_from_first_release =
             disk.entry(&path(dir))?.len == self.to_text(CheckpointFormat::BeforeCompaction).len() as u64;
-        Ok(!is_from_first_release && first_base(disk, dir)?.is_some_and(|base| base <= copy.log_start))
+        Ok(!is_from_first_release && first_segment_base_offset(disk, dir)?.is_some_and(|base| base <= copy.log_start))
     }
 
     fn to_text(&self, format: CheckpointFormat) -> String {
-        let Checkpoint { recovery_point, log_start, cleaner_offset, gaps_below, log_end, active_base, active_size } =
-            self.checkpoint;
+        let Checkpoint {
+            recovery_point,
+            log_start,
+            cleaner_offset,
+            offset_gaps_allowed_below: gaps_below,
+            log_end,
+            active_segment_base_offset: active_base,
+            active_segment_size,
+        } = self.checkpoint;
         let mut numbers = vec![("recovery-point", recovery_point), ("log-start-offset", log_start)];
         match format {
             CheckpointFormat::Current => {
@@ -355,10 +383,10 @@ impl StoredCheckpoint {
         numbers.extend([
             ("log-end-offset", log_end),
             ("active-base", active_base),
-            ("active-size", active_size.into()),
+            ("active-size", active_segment_size.into()),
         ]);
         let mut lines: Vec<_> = numbers.into_iter().map(|(key, value)| format!("{key} {value:020}")).collect();
-        if let Some(CheckpointOwner { topic_id, partition }) = &self.owner {
+        if let Some(OwningPartition { topic_id, partition }) = &self.owning_partition {
             lines.extend([format!("topic-id {topic_id}"), format!("partition {partition:020}")]);
         }
         let text = format!("0\n{}\n{}\n", lines.len(), lines.join("\n"));
@@ -376,19 +404,19 @@ impl StoredCheckpoint {
             recovery_point: value("recovery-point")?,
             log_start: value("log-start-offset")?,
             cleaner_offset,
-            gaps_below,
+            offset_gaps_allowed_below: gaps_below,
             log_end: value("log-end-offset")?,
-            active_base: value("active-base")?,
-            active_size: FilePos::try_from(value("active-size")?).ok()?,
+            active_segment_base_offset: value("active-base")?,
+            active_segment_size: FilePos::try_from(value("active-size")?).ok()?,
         };
         let owner = match entry("topic-id") {
             Some(id) => {
-                Some(CheckpointOwner { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? })
+                Some(OwningPartition { topic_id: id.to_owned(), partition: i32::try_from(value("partition")?).ok()? })
             }
             None => None,
         };
         // Re-encoding checks the version, the entry count, the CRC and the order together.
-        Some(StoredCheckpoint { checkpoint, owner }).filter(|stored| stored.to_text(format) == text)
+        Some(StoredCheckpoint { checkpoint, owning_partition: owner }).filter(|stored| stored.to_text(format) == text)
     }
 }
 
@@ -397,11 +425,11 @@ fn path(dir: &Path) -> PathBuf {
 }
 
 /// Reads the checkpoint file `name` and checks that it describes the log in `dir`.
-fn read(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<CheckpointFileState> {
+fn read_checkpoint_file(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<CheckpointFileState> {
     let Some(parsed) = parse_file(disk, &dir.join(name))? else { return Ok(CheckpointFileState::Missing) };
     let Some(stored) = parsed else { return Ok(CheckpointFileState::Damaged) };
-    let is_own = match &stored.owner {
-        Some(owner) => owner.owns(disk, dir)? || stored.is_renumbered(owner, disk, dir)?,
+    let is_own = match &stored.owning_partition {
+        Some(owner) => owner.owns_directory(disk, dir)? || stored.is_copied_from_sibling_partition(owner, disk, dir)?,
         None => !contradicts_segments(&stored.checkpoint, disk, dir)?,
     };
     Ok(if is_own { CheckpointFileState::Valid(stored) } else { CheckpointFileState::Foreign })
@@ -429,15 +457,15 @@ mod tests {
         recovery_point: 4711,
         log_start: 3,
         cleaner_offset: 15,
-        gaps_below: 17,
+        offset_gaps_allowed_below: 17,
         log_end: 4712,
-        active_base: 4000,
-        active_size: 81920,
+        active_segment_base_offset: 4000,
+        active_segment_size: 81920,
     };
 
     fn sample_text() -> String {
-        let owner = Some(CheckpointOwner { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
-        StoredCheckpoint { checkpoint: SAMPLE, owner }.to_text(CheckpointFormat::Current)
+        let owner = Some(OwningPartition { topic_id: "8XvtwWhcQ4WbGEcuGqCYmA".to_owned(), partition: 3 });
+        StoredCheckpoint { checkpoint: SAMPLE, owning_partition: owner }.to_text(CheckpointFormat::Current)
     }
 
     #[test]
@@ -461,7 +489,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
             SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
-            corrupt(&dir.path().join(CHECKPOINT_COPY));
+            corrupt(&dir.path().join(CHECKPOINT_COPY_FILE));
             assert_eq!(load(), (Some(SAMPLE), None), "{number}");
             SAMPLE.store(&RealDisk::default(), dir.path()).unwrap();
             corrupt(&dir.path().join(CHECKPOINT_FILE));
@@ -469,12 +497,12 @@ mod tests {
             let found = found.unwrap();
             let recovery_point = if number == 0 { 0 } else { 4711 };
             assert_eq!(
-                (found.log_start, found.recovery_point, found.recovery_position()),
+                (found.log_start, found.recovery_point, found.recovery_point_position()),
                 (3, recovery_point, None),
                 "{number}"
             );
             assert!(problem.unwrap().contains("taken from thalweg-checkpoint.copy"), "{number}");
-            corrupt(&dir.path().join(CHECKPOINT_COPY));
+            corrupt(&dir.path().join(CHECKPOINT_COPY_FILE));
             assert_eq!(load().0, None);
             assert_eq!(load().1.is_none(), number == 0, "only two missing files should go unreported");
         }
@@ -490,9 +518,9 @@ mod tests {
             let disk = FaultyDisk::default();
             let faults = disk.faults();
             faults.keeps_failing.store(true, Ordering::SeqCst);
-            *faults.changes_left.lock() = Some(changes);
+            *faults.mutations_until_failure.lock() = Some(changes);
             let is_stored = new.store(&disk, dir.path()).is_ok();
-            let is_enough = faults.are_changes_left();
+            let is_enough = faults.has_mutations_left_before_failure();
             let load = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap();
             let (found, problem) = load();
             assert!(found == Some(new) || (found == Some(SAMPLE) && !is_stored), "{changes}: {found:?}");

@@ -9,31 +9,31 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::checkpoint::Checkpoint;
-use crate::log::follow::PARTITION_METADATA;
-use crate::segment::{ScanOffsets, SegmentFile, end_offset, scan_until, segment_path};
+use crate::log::follow::PARTITION_METADATA_FILE;
+use crate::segment::{ExpectedOffsets, SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{FilePos, Offset};
 
 /// Length of a topic id in Kafka's base64 form.
-const ID_LEN: usize = 22;
+const TOPIC_ID_BASE64_LEN: usize = 22;
 
 /// The partition that a checkpoint was written for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::log) struct CheckpointOwner {
+pub(in crate::log) struct OwningPartition {
     pub(in crate::log) topic_id: String,
     pub(in crate::log) partition: i32,
 }
 
-impl CheckpointOwner {
+impl OwningPartition {
     /// Combines `topic_id` with the partition number in the name of `dir`.
     pub(in crate::log) fn new(topic_id: &str, dir: &Path) -> Option<Self> {
-        Some(CheckpointOwner { topic_id: topic_id.to_owned(), partition: split_name(dir)?.1 })
+        Some(OwningPartition { topic_id: topic_id.to_owned(), partition: parse_topic_and_partition(dir)?.1 })
     }
 
     /// Returns the owner of the log in `dir`, or `None` if its `partition.metadata` has no topic id.
     pub(in crate::log) fn of_directory(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
-        let id = read_id(disk, &dir.join(PARTITION_METADATA), "topic_id:")?;
-        Ok(id.and_then(|id| CheckpointOwner::new(&id, dir)))
+        let id = read_topic_id(disk, &dir.join(PARTITION_METADATA_FILE), "topic_id:")?;
+        Ok(id.and_then(|id| OwningPartition::new(&id, dir)))
     }
 
     /// Returns whether `dir` is this partition's directory.
@@ -41,28 +41,28 @@ impl CheckpointOwner {
     /// The topic id may match either the directory's `partition.metadata` or the topic's own metadata file. The first
     /// covers a directory that was copied to another topic. The second keeps the checkpoint valid if
     /// `partition.metadata` is damaged.
-    pub(in crate::log) fn owns(&self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-        let Some((topic, partition)) = split_name(dir) else { return Ok(true) };
+    pub(in crate::log) fn owns_directory(&self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+        let Some((topic, partition)) = parse_topic_and_partition(dir) else { return Ok(true) };
         if partition != self.partition {
             return Ok(false);
         }
-        let in_metadata = read_id(disk, &dir.join(PARTITION_METADATA), "topic_id:")?;
+        let in_metadata = read_topic_id(disk, &dir.join(PARTITION_METADATA_FILE), "topic_id:")?;
         if in_metadata.as_ref() == Some(&self.topic_id) {
             return Ok(true);
         }
-        let in_topic_file = read_id(disk, &dir.with_file_name(format!("{topic}.topic")), "topic.id=")?;
+        let in_topic_file = read_topic_id(disk, &dir.with_file_name(format!("{topic}.topic")), "topic.id=")?;
         Ok(in_topic_file.map_or(in_metadata.is_none(), |id| id == self.topic_id))
     }
 }
 
 /// Splits the name of a partition's directory into topic and number.
-fn split_name(dir: &Path) -> Option<(&str, i32)> {
+fn parse_topic_and_partition(dir: &Path) -> Option<(&str, i32)> {
     let (topic, number) = dir.file_name()?.to_str()?.rsplit_once('-')?;
     Some((topic, number.parse().ok()?))
 }
 
 /// Reads the topic id that follows `key` near the start of a small text file.
-fn read_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<String>> {
+fn read_topic_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<String>> {
     let mut content = [0; 256];
     let read = match disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)) {
         Err(error) => {
@@ -74,42 +74,44 @@ fn read_id(disk: &dyn Disk, path: &Path, key: &str) -> io::Result<Option<String>
     };
     let text = String::from_utf8_lossy(content.get(..read).unwrap_or_default());
     let id = text.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-    Ok(id.filter(|id| id.len() == ID_LEN && id.bytes().all(|byte| byte.is_ascii_graphic())).map(str::to_owned))
+    Ok(id
+        .filter(|id| id.len() == TOPIC_ID_BASE64_LEN && id.bytes().all(|byte| byte.is_ascii_graphic()))
+        .map(str::to_owned))
 }
 
 /// Returns the base offset of the first segment in `dir`.
-pub(in crate::log) fn first_base(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> {
-    Ok(disk.names(dir)?.iter().filter_map(|name| SegmentFile::Log.base_of(name)).min())
+pub(in crate::log) fn first_segment_base_offset(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> {
+    Ok(disk.names(dir)?.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).min())
 }
 
 /// Returns whether intact batches in `dir` prove that `checkpoint` was written for another log.
 ///
 /// Missing or corrupt data proves nothing. Recovery reports that as damage, for which it needs the checkpoint.
 pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    if checkpoint.active_base < checkpoint.gaps_below {
+    if checkpoint.active_segment_base_offset < checkpoint.offset_gaps_allowed_below {
         return Ok(false); // compaction may have rewritten the segment since
     }
-    match compare_with_active_segment(checkpoint, disk, dir) {
+    match contradicts_active_segment(checkpoint, disk, dir) {
         // The process that owns the log can remove segments meanwhile.
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(false),
         compared => compared,
     }
 }
 
-fn compare_with_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    let base = checkpoint.active_base;
+fn contradicts_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    let base = checkpoint.active_segment_base_offset;
     let file = match disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // If an earlier segment contains offsets beyond `base`, this log never had a segment that starts at `base`,
             // which contradicts the checkpoint.
             let names = disk.names(dir)?;
-            let bases = names.iter().filter_map(|name| SegmentFile::Log.base_of(name));
+            let bases = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name));
             let Some(earlier) = bases.filter(|earlier| *earlier < base).max() else { return Ok(false) };
             return Ok(end_offset(disk, dir, earlier)?.is_some_and(|end| base < end));
         }
         file => file?,
     };
-    let Some(position) = checkpoint.recovery_position().filter(|position| position.file_pos > 0) else {
+    let Some(position) = checkpoint.recovery_point_position().filter(|position| position.file_pos > 0) else {
         return Ok(false);
     };
     let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX);
@@ -124,7 +126,11 @@ fn compare_with_active_segment(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &P
         return Ok(false);
     }
     let mut reached = None;
-    let offsets = ScanOffsets { base, from: base, gaps_below: checkpoint.gaps_below };
+    let offsets = ExpectedOffsets {
+        segment_base_offset: base,
+        first_batch_offset: base,
+        offset_gaps_allowed_below: checkpoint.offset_gaps_allowed_below,
+    };
     scan_until(&*file, 0..len, offsets, |file_pos, batch| {
         let end = (batch.next_offset(), file_pos + batch.size() as FilePos);
         if end.0 < position.offset && end.1 < position.file_pos {

@@ -10,9 +10,9 @@ use crate::sys::SyncPoint;
 impl SyncLeader<'_> {
     /// Does [`SyncLeader::sync`] for each of `leaders`, with the fsyncs running concurrently. Returns one result per leader,
     /// in the same order.
-    pub(in crate::log) fn sync_together(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
+    pub(in crate::log) fn sync_concurrently(leaders: &[SyncLeader<'_>]) -> Vec<Result<()>> {
         for leader in leaders {
-            leader.begin();
+            leader.mark_sync_started();
         }
         let segments: Vec<_> = leaders.iter().map(|leader| sole_unsynced_segment(leader.log())).collect();
         let together: Vec<_> = segments.iter().flatten().cloned().collect();
@@ -20,7 +20,7 @@ impl SyncLeader<'_> {
             return leaders.iter().map(SyncLeader::sync).collect();
         };
         let disk = &*first.log().context.disk;
-        let mut synced = Segment::sync_together(disk, &together, SyncPoint::Commit).into_iter();
+        let mut synced = Segment::sync_concurrently(disk, &together, SyncPoint::Commit).into_iter();
         let end = |(leader, segment): (&SyncLeader<'_>, Option<Arc<Segment>>)| match segment {
             None => leader.sync(),
             Some(segment) => match synced.next().flatten() {
@@ -36,8 +36,8 @@ impl SyncLeader<'_> {
 fn sole_unsynced_segment(log: &Log) -> Option<Arc<Segment>> {
     let view = log.view.load();
     let active = view.active();
-    let is_only = active.base() <= log.durable() && active.base() <= log.checkpointer.recovery_point();
+    let is_only = active.base() <= log.durable_offset() && active.base() <= log.checkpointer.recovery_point();
     let is_only = is_only && !log.has_unverified_tail();
-    let is_needed = is_only && log.check_failure().is_ok() && !log.group_commit.is_all_durable(log);
+    let is_needed = is_only && log.check_not_failed().is_ok() && !log.group_commit.is_all_durable(log);
     is_needed.then(|| Arc::clone(active))
 }

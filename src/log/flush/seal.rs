@@ -13,7 +13,7 @@ use crate::types::{FilePos, Offset};
 
 /// The part of a log that a sealing pass covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum SealScope {
+pub(in crate::log) enum SegmentSealScope {
     /// Seals the rolled segments, and moves the recovery point to the base offset of the active segment.
     Rolled,
     /// Also syncs the active segment, and moves the recovery point to its current end.
@@ -24,7 +24,7 @@ pub(in crate::log) enum SealScope {
 
 /// The position in a segment up to which the checkpoint declares everything durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) struct RecoveryPosition {
+pub(in crate::log) struct RecoveryPointPosition {
     /// Base offset of the segment.
     pub(in crate::log) base: Offset,
     pub(in crate::log) end: SegmentEnd,
@@ -39,7 +39,7 @@ const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
 pub(in crate::log) struct Checkpointer {
     /// Held while segments are sealed and the checkpoint is written, so that checkpoints never go backwards. Contains
     /// the file position of the recovery point, if the checkpoint records one.
-    sealing: RankedMutex<Option<RecoveryPosition>>,
+    sealing: RankedMutex<Option<RecoveryPointPosition>>,
     /// The recovery point in the checkpoint file: all records below it are durable. Raised under `sealing`. A stale
     /// value only causes a redundant sealing pass.
     recovery_point: AtomicI64,
@@ -47,7 +47,7 @@ pub(in crate::log) struct Checkpointer {
 
 impl Checkpointer {
     /// Creates the state from the checkpoint that recovery found.
-    pub(in crate::log) fn new(recovery_point: Offset, position: Option<RecoveryPosition>) -> Self {
+    pub(in crate::log) fn new(recovery_point: Offset, position: Option<RecoveryPointPosition>) -> Self {
         Checkpointer {
             sealing: RankedMutex::new(LockRank::Sealing, position),
             recovery_point: AtomicI64::new(recovery_point),
@@ -60,16 +60,16 @@ impl Checkpointer {
     }
 
     /// Takes the sealing lock, which keeps other threads from sealing segments and from writing the checkpoint.
-    pub(in crate::log) fn lock_sealing(&self) -> RankedGuard<'_, Option<RecoveryPosition>> {
+    pub(in crate::log) fn lock_for_sealing(&self) -> RankedGuard<'_, Option<RecoveryPointPosition>> {
         self.sealing.lock()
     }
 
     /// Publishes the recovery point of the checkpoint on disk, and its file position if that is known.
     fn publish_checkpoint(
         &self,
-        sealing: &mut RankedGuard<'_, Option<RecoveryPosition>>,
+        sealing: &mut RankedGuard<'_, Option<RecoveryPointPosition>>,
         recovery_point: Offset,
-        position: Option<RecoveryPosition>,
+        position: Option<RecoveryPointPosition>,
     ) {
         **sealing = position;
         self.recovery_point.store(recovery_point, Ordering::Release);
@@ -82,20 +82,20 @@ impl Checkpointer {
     ///
     /// A permanent error if the disk failed, after which the log rejects appends. A retriable error if a lack of disk
     /// space or file descriptors prevented writing the checkpoint or trimming a preallocated tail; call it again later.
-    pub(in crate::log) fn seal_rolled(&self, log: &Log) -> Result<()> {
-        self.seal(log, SealScope::Rolled)
+    pub(in crate::log) fn seal_rolled_segments(&self, log: &Log) -> Result<()> {
+        self.seal_and_checkpoint(log, SegmentSealScope::Rolled)
     }
 
-    /// Returns whether rolled segments are waiting for [`seal_rolled`](Log::seal_rolled).
-    pub(in crate::log) fn has_unsealed(&self, log: &Log) -> bool {
-        log.failure.get().is_none() && !self.is_rolled_sealed(&log.view.load())
+    /// Returns whether rolled segments are waiting for [`seal_rolled_segments`](Log::seal_rolled_segments).
+    pub(in crate::log) fn has_unsealed_rolled_segments(&self, log: &Log) -> bool {
+        log.fatal_error.get().is_none() && !self.are_rolled_segments_sealed(&log.view.load())
     }
 
     /// Returns whether all rolled segments are sealed. Comparing the recovery point with the active segment's base
     /// offset is not enough. After a clean close, the recovery point is the log end offset. If the first append after
     /// reopening rolls the segment, the new base offset equals the recovery point, although the rolled segment is not
     /// sealed yet.
-    fn is_rolled_sealed(&self, view: &SegmentList) -> bool {
+    fn are_rolled_segments_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
     }
@@ -105,59 +105,64 @@ impl Checkpointer {
     ///
     /// # Errors
     ///
-    /// The errors of [`seal_rolled`](Log::seal_rolled).
-    pub(in crate::log) fn checkpoint(&self, log: &Log) -> Result<()> {
+    /// The errors of [`seal_rolled_segments`](Log::seal_rolled_segments).
+    pub(in crate::log) fn checkpoint_if_due(&self, log: &Log) -> Result<()> {
         if log.is_verifying_tail() {
             return Ok(()); // do not wait for that; the background verification calls this again when it is done
         }
         let active = log.view.load().active().clone();
         let bytes_since_checkpoint = {
-            let sealed = self.lock_sealing();
+            let sealed = self.lock_for_sealing();
             let from =
                 sealed.filter(|position| position.base == active.base()).map_or(0, |position| position.end.file_pos);
-            active.written().file_pos.saturating_sub(from)
+            active.written_end().file_pos.saturating_sub(from)
         };
-        if bytes_since_checkpoint < CHECKPOINT_INTERVAL_BYTES || log.failure.get().is_some() || log.is_closed() {
+        if bytes_since_checkpoint < CHECKPOINT_INTERVAL_BYTES || log.fatal_error.get().is_some() || log.is_closed() {
             return Ok(());
         }
-        self.seal(log, SealScope::Synced)
+        self.seal_and_checkpoint(log, SegmentSealScope::Synced)
     }
 
     /// Seals the segments in `scope`, and writes the checkpoint.
-    pub(in crate::log) fn seal(&self, log: &Log, scope: SealScope) -> Result<()> {
-        self.seal_with_start(log, scope, log.log_start())
+    pub(in crate::log) fn seal_and_checkpoint(&self, log: &Log, scope: SegmentSealScope) -> Result<()> {
+        self.seal_and_advance_log_start(log, scope, log.log_start())
     }
 
-    /// Like [`seal`](Checkpointer::seal), but also raises the log start offset to `log_start`: first on disk, then for
+    /// Like [`seal_and_checkpoint`](Checkpointer::seal_and_checkpoint), but also raises the log start offset to `log_start`: first on disk, then for
     /// readers.
-    pub(in crate::log) fn seal_with_start(&self, log: &Log, scope: SealScope, log_start: Offset) -> Result<()> {
-        log.check_failure()?;
-        log.unverified_tail.verify(log)?;
-        let mut sealed = self.lock_sealing();
-        log.check_failure()?;
+    pub(in crate::log) fn seal_and_advance_log_start(
+        &self,
+        log: &Log,
+        scope: SegmentSealScope,
+        log_start: Offset,
+    ) -> Result<()> {
+        log.check_not_failed()?;
+        log.unverified_tail.verify_on_disk(log)?;
+        let mut sealed = self.lock_for_sealing();
+        log.check_not_failed()?;
         let moves_start = log.log_start() < log_start;
         let view = log.view.load_full();
         let (active, segments) = (view.active(), view.segments());
-        if scope == SealScope::Rolled && !moves_start && self.is_rolled_sealed(&view) {
+        if scope == SegmentSealScope::Rolled && !moves_start && self.are_rolled_segments_sealed(&view) {
             return Ok(()); // another thread or a close has already sealed them
         }
-        let is_checkpointed = *sealed == Some(RecoveryPosition { base: active.base(), end: active.written() });
-        if scope == SealScope::All && !moves_start && is_checkpointed && active.is_sealed() {
+        let is_checkpointed = *sealed == Some(RecoveryPointPosition { base: active.base(), end: active.written_end() });
+        if scope == SegmentSealScope::All && !moves_start && is_checkpointed && active.is_sealed() {
             write_snapshot(log, scope); // at most an empty snapshot that forces a replay
             return Ok(()); // nothing was appended since the checkpoint was written
         }
-        if scope == SealScope::All {
+        if scope == SegmentSealScope::All {
             log.writer.lock().release_file(); // a later append would reopen the segment
         }
-        let seal_count = if scope == SealScope::All { segments.len() } else { segments.len().saturating_sub(1) };
+        let seal_count = if scope == SegmentSealScope::All { segments.len() } else { segments.len().saturating_sub(1) };
         for segment in segments.iter().take(seal_count).filter(|segment| !segment.is_sealed()) {
-            trim(log, segment)?;
+            trim_preallocated_tail(log, segment)?;
             segment.seal().map_err(|error| log.on_sync_error(segment, error))?;
-            if scope != SealScope::All {
+            if scope != SegmentSealScope::All {
                 // Let retention run between segments, because the segments that it deletes need no fsync.
                 drop(sealed);
-                sealed = self.lock_sealing();
-                log.check_failure()?; // the directory may now belong to another log
+                sealed = self.lock_for_sealing();
+                log.check_not_failed()?; // the directory may now belong to another log
                 if !moves_start && active.is_sealed() && log.is_closed() {
                     return Ok(()); // the close has sealed the rest
                 }
@@ -165,12 +170,12 @@ impl Checkpointer {
         }
         let old_recovery_point = self.recovery_point(); // retention may have advanced it meanwhile
         let (base, end, recovery_point) = match scope {
-            SealScope::Rolled => {
+            SegmentSealScope::Rolled => {
                 let (view, recovery_point) = (log.view.load_full(), active.base().max(old_recovery_point));
                 let open = view.segments_from(recovery_point).first().unwrap_or(view.active());
-                (open.base(), open.written(), recovery_point)
+                (open.base(), open.written_end(), recovery_point)
             }
-            SealScope::Synced => {
+            SegmentSealScope::Synced => {
                 let end =
                     active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(active, error))?;
                 if end.offset < old_recovery_point {
@@ -178,27 +183,27 @@ impl Checkpointer {
                 }
                 (active.base(), end, end.offset)
             }
-            SealScope::All => (active.base(), active.written(), active.written().offset),
+            SegmentSealScope::All => (active.base(), active.written_end(), active.written_end().offset),
         };
         write_snapshot(log, scope); // the checkpoint's directory sync also covers this file's name
         store_checkpoint(log, recovery_point, log_start, base, end)?;
-        let position = (recovery_point == end.offset).then_some(RecoveryPosition { base, end });
+        let position = (recovery_point == end.offset).then_some(RecoveryPointPosition { base, end });
         self.publish_checkpoint(&mut sealed, recovery_point, position);
         log.view.raise_log_start(log_start);
         Ok(())
     }
 
-    /// Rewrites the checkpoint with the same recovery point, to persist the cleaner offset and `gaps_below`.
+    /// Rewrites the checkpoint with the same recovery point, to persist the cleaner offset and `offset_gaps_allowed_below`.
     pub(in crate::log) fn rewrite_checkpoint(&self, log: &Log) -> Result<()> {
-        self.advance_start_to_segment(log, log.log_start())
+        self.advance_log_start_to_segment_base(log, log.log_start())
     }
 
     /// Advances the log start offset to `log_start`, the base offset of a segment: first on disk, then for readers. The
     /// records below `log_start` need no fsync, because recovery starts the log at that segment even if a crash damages
     /// them.
-    pub(in crate::log) fn advance_start_to_segment(&self, log: &Log, log_start: Offset) -> Result<()> {
-        let mut sealed = self.lock_sealing();
-        log.check_failure()?;
+    pub(in crate::log) fn advance_log_start_to_segment_base(&self, log: &Log, log_start: Offset) -> Result<()> {
+        let mut sealed = self.lock_for_sealing();
+        log.check_not_failed()?;
         let (view, old_recovery_point) = (log.view.load_full(), self.recovery_point());
         let recovery_point = old_recovery_point.max(log_start);
         // Find the first segment that may be unsealed, which is the one that contains the recovery point. All earlier
@@ -208,9 +213,9 @@ impl Checkpointer {
             open.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(open, error))?; // also syncs its name
             self.publish_checkpoint(&mut sealed, old_recovery_point, None);
         }
-        let (base, end) = sealed.map_or((open.base(), open.written()), |position| (position.base, position.end));
+        let (base, end) = sealed.map_or((open.base(), open.written_end()), |position| (position.base, position.end));
         store_checkpoint(log, recovery_point, log_start, base, end)?;
-        log.group_commit.advance_to_log_start(log_start);
+        log.group_commit.advance_durable_offset_to_log_start(log_start);
         let position = *sealed;
         self.publish_checkpoint(&mut sealed, recovery_point, position);
         log.view.raise_log_start(log_start);
@@ -220,10 +225,10 @@ impl Checkpointer {
 
 /// Truncates the preallocated tail of a segment, which must happen before the recovery point moves past it. A failure
 /// only holds back the recovery point, because recovery recognizes trailing zeros.
-fn trim(log: &Log, segment: &Segment) -> Result<()> {
+fn trim_preallocated_tail(log: &Log, segment: &Segment) -> Result<()> {
     log.context
-        .reserve
-        .with_half_io(|| segment.trim()) // some file systems need space to truncate
+        .disk_space_reserve
+        .retry_io_releasing_up_to_half(|| segment.trim_preallocated_tail()) // some file systems need space to truncate
         .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(log.partition()))
 }
 
@@ -237,16 +242,16 @@ fn store_checkpoint(
     let checkpoint = Checkpoint {
         recovery_point,
         log_start: log_start.max(log.log_start()),
-        cleaner_offset: log.cleaner_state.offset().min(end.offset),
-        gaps_below: log.gaps_below().min(end.offset),
+        cleaner_offset: log.cleaner_state.first_dirty_offset().min(end.offset),
+        offset_gaps_allowed_below: log.offset_gaps_allowed_below().min(end.offset),
         log_end: end.offset,
-        active_base,
-        active_size: end.file_pos,
+        active_segment_base_offset: active_base,
+        active_segment_size: end.file_pos,
     };
-    let LogContext { disk, dir, reserve, .. } = &log.context;
+    let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
     // Use at most half of the disk space reserve, and leave the rest for offset commits. Another process may take any
     // space that is released, so the write could otherwise use up the whole reserve.
-    let stored = match reserve.with_half_io(|| checkpoint.store(&**disk, dir)) {
+    let stored = match reserve.retry_io_releasing_up_to_half(|| checkpoint.store(&**disk, dir)) {
         Err(full) if is_disk_full_error(&full) => match checkpoint.store_in_place(&**disk, dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has no file to overwrite
             stored => stored,
@@ -261,6 +266,6 @@ fn store_checkpoint(
         let reason =
             "the checkpoint could not be written, so the partition accepts no more writes; close the broker and \
              open it again";
-        log.fail(Error::storage(reason).at_file(dir).caused_by(io_error))
+        log.mark_failed(Error::storage(reason).at_file(dir).caused_by(io_error))
     })
 }

@@ -27,7 +27,7 @@ use crate::log::fetch::read::{Fetched, SegmentReadError};
 use crate::log::log::{DamagedRange, Log};
 use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, Batches, Compression, ControlType, Malformed, RecordIter};
-use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, follows};
+use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, has_expected_base_offset};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
@@ -44,7 +44,7 @@ pub(in crate::log) enum TransactionOutcome {
 
 /// The transaction outcome of a batch, as compaction needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum BatchDisposition {
+pub(in crate::log) enum BatchCompactionDisposition {
     /// The batch is committed or not transactional, and is compacted normally.
     Committed,
     /// The batch's transaction has an abort marker, so its records are removed.
@@ -68,9 +68,9 @@ pub(in crate::log) struct UncommittedTransactions {
 struct TransactionSpan {
     producer_id: i64,
     /// Base offset of the transaction's first remaining batch.
-    first: Offset,
+    first_offset: Offset,
     /// Offset of the marker, or the last offset at which the transaction was known to be open.
-    last: Offset,
+    last_offset: Offset,
     outcome: TransactionOutcome,
 }
 
@@ -80,26 +80,28 @@ impl UncommittedTransactions {
         if self.unreadable.iter().any(|unreadable| unreadable.contains(&batch.base_offset())) {
             return TransactionOutcome::Unknown;
         }
-        self.span_of(batch).map_or(TransactionOutcome::Committed, |span| span.outcome)
+        self.transaction_containing(batch).map_or(TransactionOutcome::Committed, |span| span.outcome)
     }
 
     /// Returns how compaction must treat a transactional data batch.
-    pub(in crate::log) fn disposition(&self, batch: &Batch<'_>) -> BatchDisposition {
+    pub(in crate::log) fn compaction_disposition(&self, batch: &Batch<'_>) -> BatchCompactionDisposition {
         match self.outcome(batch) {
-            TransactionOutcome::Committed => BatchDisposition::Committed,
-            TransactionOutcome::NotCommitted if self.span_of(batch).is_some_and(|span| span.last < Offset::MAX) => {
-                BatchDisposition::Aborted
+            TransactionOutcome::Committed => BatchCompactionDisposition::Committed,
+            TransactionOutcome::NotCommitted
+                if self.transaction_containing(batch).is_some_and(|span| span.last_offset < Offset::MAX) =>
+            {
+                BatchCompactionDisposition::Aborted
             }
-            TransactionOutcome::NotCommitted | TransactionOutcome::Unknown => BatchDisposition::Undecided,
+            TransactionOutcome::NotCommitted | TransactionOutcome::Unknown => BatchCompactionDisposition::Undecided,
         }
     }
 
     /// Returns the uncommitted transaction that contains `batch`, if any.
-    fn span_of(&self, batch: &Batch<'_>) -> Option<&TransactionSpan> {
+    fn transaction_containing(&self, batch: &Batch<'_>) -> Option<&TransactionSpan> {
         let (producer_id, offset) = (batch.producer_id()?, batch.base_offset());
-        let index = self.spans.partition_point(|span| (span.producer_id, span.first) <= (producer_id, offset));
+        let index = self.spans.partition_point(|span| (span.producer_id, span.first_offset) <= (producer_id, offset));
         let span = self.spans.get(index.checked_sub(1)?)?;
-        (span.producer_id == producer_id && offset <= span.last).then_some(span)
+        (span.producer_id == producer_id && offset <= span.last_offset).then_some(span)
     }
 }
 
@@ -127,9 +129,10 @@ impl Fetched {
             // that transaction end, and would also skip the producer's later transactions.
             let is_relevant =
                 |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
-            let spans = self.raw_batches().filter(is_relevant).filter_map(|batch| transactions.span_of(&batch));
+            let spans =
+                self.raw_batches().filter(is_relevant).filter_map(|batch| transactions.transaction_containing(&batch));
             let spans = spans.filter(|span| span.outcome == TransactionOutcome::NotCommitted);
-            aborted.extend(spans.map(|span| (span.producer_id, span.first)));
+            aborted.extend(spans.map(|span| (span.producer_id, span.first_offset)));
         }
         aborted.into_iter().map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
     }
@@ -141,11 +144,11 @@ impl Fetched {
     ///
     /// `CorruptRecord` if the very first batch has an unknown outcome.
     #[cfg(feature = "server")]
-    pub(crate) fn decided_len(&self) -> Result<usize> {
+    pub(crate) fn bytes_before_undecided_transaction(&self) -> Result<usize> {
         if let Some(transactions) = self.transactions.as_deref().filter(|list| !list.unreadable.is_empty()) {
             let mut len = 0;
             for batch in self.raw_batches() {
-                match crate::log::decode::batch_check::outcome(Some(transactions), &batch) {
+                match crate::log::decode::batch_check::transaction_outcome(Some(transactions), &batch) {
                     TransactionOutcome::Unknown if len == 0 => return self.decode(false).map(|_| 0), // builds the error
                     TransactionOutcome::Unknown => return Ok(len),
                     TransactionOutcome::Committed | TransactionOutcome::NotCommitted => len += batch.size(),
@@ -162,7 +165,9 @@ impl Fetched {
 
     /// Returns the batches of each slice, up to the first framing error.
     fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
-        self.parts().iter().flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))
+        self.segment_slices()
+            .iter()
+            .flat_map(|slice| Batches::new(slice.bytes()).map_while(|batch| Some(batch.ok()?.1)))
     }
 }
 
@@ -170,109 +175,124 @@ impl Fetched {
 #[derive(Debug, Default)]
 struct TransactionScan {
     /// The offset below which there may be offset gaps.
-    gaps_below: Offset,
+    offset_gaps_allowed_below: Offset,
     /// All offsets below this one have been scanned.
-    end: Offset,
+    scanned_end_offset: Offset,
     /// The first offset of each producer's open transaction.
-    open: HashMap<i64, Offset>,
+    open_first_offset_by_producer: HashMap<i64, Offset>,
     /// The transactions that were aborted or have an unknown outcome, ordered by their last offset.
-    ended: VecDeque<TransactionSpan>,
+    ended_without_commit: VecDeque<TransactionSpan>,
     /// The largest offset span of any transaction in `ended`, which bounds range searches.
-    longest_span: Offset,
+    longest_transaction_span: Offset,
     /// The offset ranges that the scan could not read.
-    unreadable: Vec<Range<Offset>>,
+    unreadable_ranges: Vec<Range<Offset>>,
 }
 
 impl TransactionScan {
     /// Continues the scan to the high watermark of `view`, which must not be older than in the previous call. `damaged`
     /// lists the unreadable ranges. An I/O error is returned with the segment that caused it.
-    fn catch_up(
+    fn scan_to_high_watermark(
         &mut self,
         view: &SegmentList,
         gaps_below: Offset,
         damaged: &[DamagedRange],
     ) -> std::result::Result<(), (Arc<Segment>, io::Error)> {
-        let first_base = view.segments().first().map_or(0, |scan_segment| scan_segment.base());
-        let (last_base, last_end) = view.high_watermark();
-        let is_overtaken = self.end < gaps_below && self.gaps_below < Offset::MAX && self.end < last_end.offset;
-        if self.end < first_base || (is_overtaken && !self.open.is_empty()) {
-            *self = TransactionScan { end: first_base, ..TransactionScan::default() }; // unscanned markers may have been removed
+        let first_base = view.segments().first().map_or(0, |segment| segment.base());
+        let (last_base, last_end) = view.high_watermark_segment_and_end();
+        let is_overtaken = self.scanned_end_offset < gaps_below
+            && self.offset_gaps_allowed_below < Offset::MAX
+            && self.scanned_end_offset < last_end.offset;
+        if self.scanned_end_offset < first_base || (is_overtaken && !self.open_first_offset_by_producer.is_empty()) {
+            *self = TransactionScan { scanned_end_offset: first_base, ..TransactionScan::default() }; // unscanned markers may have been removed
         }
-        self.gaps_below = gaps_below;
-        self.ended.drain(..self.ended.partition_point(|span| span.last < first_base));
-        let mut segments = view.segments_from(self.end).iter().peekable();
-        while let Some(scan_segment) = segments.next().filter(|scan_segment| scan_segment.base() <= last_base) {
-            let is_last = scan_segment.base() == last_base;
-            let end = if is_last { last_end } else { scan_segment.visible() };
+        self.offset_gaps_allowed_below = gaps_below;
+        self.ended_without_commit
+            .drain(..self.ended_without_commit.partition_point(|span| span.last_offset < first_base));
+        let mut segments = view.segments_from(self.scanned_end_offset).iter().peekable();
+        while let Some(segment) = segments.next().filter(|segment| segment.base() <= last_base) {
+            let is_last = segment.base() == last_base;
+            let end = if is_last { last_end } else { segment.visible_end() };
             let next_base = segments.peek().map(|next| next.base()).filter(|_| !is_last);
             let to = next_base.unwrap_or(end.offset);
-            if to <= self.end {
+            if to <= self.scanned_end_offset {
                 continue;
             }
-            let scanned = scan_segment
-                .reader()
-                .and_then(|reader| self.scan_segment(&reader, scan_segment.base(), end, next_base));
-            if let Some(offset) = scanned.map_err(|error| (Arc::clone(scan_segment), error))? {
-                self.skip(offset..to);
+            let scanned =
+                segment.reader().and_then(|reader| self.scan_segment(&reader, segment.base(), end, next_base));
+            if let Some(offset) = scanned.map_err(|error| (Arc::clone(segment), error))? {
+                self.skip_unreadable_range(offset..to);
             }
             // In the segment list, a damaged segment ends where its damage starts.
-            let to_next = scan_segment.base()..next_base.unwrap_or(Offset::MAX);
+            let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
             let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
             for damaged in unread {
-                self.skip(damaged.from..damaged.to);
+                self.skip_unreadable_range(damaged.from..damaged.to);
             }
-            self.end = to;
+            self.scanned_end_offset = to;
         }
         Ok(())
     }
 
     /// Returns the first offset of the oldest open transaction, ignoring imported ones that will never end.
-    fn first_open(&self, log: &Log) -> Option<Offset> {
-        self.open.values().copied().filter(|first| log.is_local_transaction(*first)).min()
+    fn oldest_open_transaction_offset(&self, log: &Log) -> Option<Offset> {
+        self.open_first_offset_by_producer
+            .values()
+            .copied()
+            .filter(|first| log.is_transaction_not_imported(*first))
+            .min()
     }
 
     /// Returns the uncommitted transactions that overlap `offsets`, or `None` if everything is committed.
-    fn within(&self, offsets: Range<Offset>) -> Option<UncommittedTransactions> {
-        let ended = self.ended.range(self.ended.partition_point(|span| span.last < offsets.start)..).copied();
-        let ended = ended.take_while(|span| span.last.saturating_sub(self.longest_span) < offsets.end);
+    fn uncommitted_within(&self, offsets: Range<Offset>) -> Option<UncommittedTransactions> {
+        let ended = self
+            .ended_without_commit
+            .range(self.ended_without_commit.partition_point(|span| span.last_offset < offsets.start)..)
+            .copied();
+        let ended =
+            ended.take_while(|span| span.last_offset.saturating_sub(self.longest_transaction_span) < offsets.end);
         let (last, outcome) = (Offset::MAX, TransactionOutcome::NotCommitted);
-        let open = self.open.iter().map(|(&producer_id, &first)| TransactionSpan { producer_id, first, last, outcome });
-        let mut spans: Vec<_> = ended.chain(open).filter(|span| span.first < offsets.end).collect();
-        spans.sort_unstable_by_key(|span| (span.producer_id, span.first));
-        (!spans.is_empty() || !self.unreadable.is_empty())
-            .then(|| UncommittedTransactions { spans, unreadable: self.unreadable.clone() })
+        let open = self.open_first_offset_by_producer.iter().map(|(&producer_id, &first)| TransactionSpan {
+            producer_id,
+            first_offset: first,
+            last_offset: last,
+            outcome,
+        });
+        let mut spans: Vec<_> = ended.chain(open).filter(|span| span.first_offset < offsets.end).collect();
+        spans.sort_unstable_by_key(|span| (span.producer_id, span.first_offset));
+        (!spans.is_empty() || !self.unreadable_ranges.is_empty())
+            .then(|| UncommittedTransactions { spans, unreadable: self.unreadable_ranges.clone() })
     }
 
     /// Scans the rest of one segment. If the data up to the next segment is damaged or missing, returns the first
     /// affected offset.
     fn scan_segment(
         &mut self,
-        scan_segment: &SegmentReader,
+        reader: &SegmentReader,
         base: Offset,
         end: SegmentEnd,
         next_base: Option<Offset>,
     ) -> io::Result<Option<Offset>> {
-        let (mut file_pos, mut expected, mut headers) = (0, base.max(self.end), scan_segment.headers(end));
+        let (mut file_pos, mut expected, mut headers) = (0, base.max(self.scanned_end_offset), reader.headers(end));
         if base < expected {
-            file_pos = match scan_segment.find(expected, end) {
+            file_pos = match reader.find_batch(expected, end) {
                 Ok(found) => found.map_or(end.file_pos, |(file_pos, _)| file_pos),
                 Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
                 Err(ReadFailure::Io(error)) => return Err(error),
             };
         }
         loop {
-            let batch = match headers.at(file_pos) {
+            let batch = match headers.header_at(file_pos) {
                 Ok(Some(batch)) => batch,
                 Ok(None) => break,
                 Err(ReadFailure::Damage(_)) => return Ok(Some(expected)),
                 Err(ReadFailure::Io(error)) => return Err(error),
             };
-            if !follows(batch, expected, self.gaps_below) {
+            if !has_expected_base_offset(batch, expected, self.offset_gaps_allowed_below) {
                 return Ok(Some(expected));
             }
             if batch.is_transactional() && batch.is_control() {
-                let bytes = scan_segment.batch_bytes(file_pos, batch)?;
-                let marker = Batch::first(&bytes).ok().flatten();
+                let bytes = reader.batch_bytes(file_pos, batch)?;
+                let marker = Batch::parse_first(&bytes).ok().flatten();
                 if marker.is_none_or(|marker| self.record_marker(&marker).is_err()) {
                     return Ok(Some(expected));
                 }
@@ -281,16 +301,16 @@ impl TransactionScan {
             }
             file_pos += batch.size() as FilePos;
             expected = batch.next_offset();
-            self.end = expected;
+            self.scanned_end_offset = expected;
         }
-        let ends_there = next_base.is_none_or(|base| expected == base || base <= self.gaps_below);
+        let ends_there = next_base.is_none_or(|base| expected == base || base <= self.offset_gaps_allowed_below);
         Ok(Some(expected).filter(|_| !ends_there))
     }
 
     /// Records a transactional data batch, which opens a transaction unless its producer already has one.
     fn record_batch(&mut self, batch: &BatchHeader) {
         if let Some(producer_id) = batch.producer_id() {
-            self.open.entry(producer_id).or_insert(batch.base_offset());
+            self.open_first_offset_by_producer.entry(producer_id).or_insert(batch.base_offset());
         }
     }
 
@@ -302,30 +322,36 @@ impl TransactionScan {
             return Ok(());
         }
         // A marker batch without a record is left over from a transaction that compaction has removed.
-        let first = self.open.remove(&producer_id);
+        let first = self.open_first_offset_by_producer.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
-            self.record_ended(TransactionSpan { producer_id, first, last, outcome: TransactionOutcome::NotCommitted });
+            self.record_ended_transaction(TransactionSpan {
+                producer_id,
+                first_offset: first,
+                last_offset: last,
+                outcome: TransactionOutcome::NotCommitted,
+            });
         }
         Ok(())
     }
 
     /// Skips an unreadable range. Every open transaction may have ended within it, so its outcome becomes unknown.
-    fn skip(&mut self, unreadable: Range<Offset>) {
-        for (producer_id, first) in std::mem::take(&mut self.open) {
-            self.record_ended(TransactionSpan {
+    fn skip_unreadable_range(&mut self, unreadable: Range<Offset>) {
+        for (producer_id, first) in std::mem::take(&mut self.open_first_offset_by_producer) {
+            self.record_ended_transaction(TransactionSpan {
                 producer_id,
-                first,
-                last: unreadable.start,
+                first_offset: first,
+                last_offset: unreadable.start,
                 outcome: TransactionOutcome::Unknown,
             });
         }
-        self.unreadable.push(unreadable);
+        self.unreadable_ranges.push(unreadable);
     }
 
-    fn record_ended(&mut self, span: TransactionSpan) {
-        self.longest_span = self.longest_span.max(span.last.saturating_sub(span.first));
-        self.ended.push_back(span);
+    fn record_ended_transaction(&mut self, span: TransactionSpan) {
+        self.longest_transaction_span =
+            self.longest_transaction_span.max(span.last_offset.saturating_sub(span.first_offset));
+        self.ended_without_commit.push_back(span);
     }
 }
 
@@ -359,49 +385,58 @@ impl TransactionTracker {
     /// never advances would keep them in memory forever.
     pub(in crate::log) fn on_compacted(&self, end: Offset) {
         let mut scan = self.scan.lock();
-        if scan.ended.front().is_some_and(|span| span.last < end) {
+        if scan.ended_without_commit.front().is_some_and(|span| span.last_offset < end) {
             *scan = TransactionScan::default();
         }
     }
 
     /// Scans the log, and returns the first offset of the oldest open transaction that was not imported.
-    pub(in crate::log) fn first_open(&self, log: &Log) -> Result<Option<Offset>> {
-        self.with_scan(log, |scan, _| scan.first_open(log))
+    pub(in crate::log) fn oldest_open_transaction_offset(&self, log: &Log) -> Result<Option<Offset>> {
+        self.with_up_to_date_scan(log, |scan, _| scan.oldest_open_transaction_offset(log))
     }
 
     /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open
     /// transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
     #[inline]
-    pub(in crate::log) fn annotate(
+    pub(in crate::log) fn attach_uncommitted_transactions(
         &self,
         log: &Log,
         mut fetched: Fetched,
         view: &SegmentList,
     ) -> Result<Option<Fetched>> {
-        self.with_scan(log, |scan, scanned_view| {
-            fetched.transactions = scan.within(fetched.offset()..fetched.next_offset()).map(Arc::new);
-            if let Some(first) = scan.first_open(log) {
-                fetched.last_stable = fetched.last_stable.min(first).max(fetched.log_start());
+        self.with_up_to_date_scan(log, |scan, scanned_view| {
+            fetched.transactions = scan.uncommitted_within(fetched.offset()..fetched.next_offset()).map(Arc::new);
+            if let Some(first) = scan.oldest_open_transaction_offset(log) {
+                fetched.last_stable_offset = fetched.last_stable_offset.min(first).max(fetched.log_start());
             }
             std::ptr::eq(view, scanned_view).then_some(fetched)
         })
     }
 
     /// Returns how compaction must treat a batch, based on the outcome of its transaction.
-    pub(in crate::log) fn disposition(&self, log: &Log, batch: &Batch<'_>) -> Result<BatchDisposition> {
+    pub(in crate::log) fn compaction_disposition(
+        &self,
+        log: &Log,
+        batch: &Batch<'_>,
+    ) -> Result<BatchCompactionDisposition> {
         if !batch.is_transactional() {
-            return Ok(BatchDisposition::Committed);
+            return Ok(BatchCompactionDisposition::Committed);
         }
-        let list = self.with_scan(log, |scan, _| scan.within(batch.base_offset()..batch.next_offset()))?;
-        Ok(list.map_or(BatchDisposition::Committed, |list| list.disposition(batch)))
+        let list = self
+            .with_up_to_date_scan(log, |scan, _| scan.uncommitted_within(batch.base_offset()..batch.next_offset()))?;
+        Ok(list.map_or(BatchCompactionDisposition::Committed, |list| list.compaction_disposition(batch)))
     }
 
     /// Advances the scan to the high watermark, and calls `inspect` with it and with the segment list that it used.
-    fn with_scan<T>(&self, log: &Log, inspect: impl FnOnce(&TransactionScan, &SegmentList) -> T) -> Result<T> {
+    fn with_up_to_date_scan<T>(
+        &self,
+        log: &Log,
+        inspect: impl FnOnce(&TransactionScan, &SegmentList) -> T,
+    ) -> Result<T> {
         let mut scan = self.scan.lock();
         self.is_scan_started.store(true, Ordering::Relaxed);
         let view = log.view.load_full();
-        scan.catch_up(&view, log.gaps_below(), log.view.damaged())
+        scan.scan_to_high_watermark(&view, log.offset_gaps_allowed_below(), log.view.damaged_ranges())
             .map_err(|(segment, error)| log.read_error(&segment, 0, SegmentReadError::Io(error)))?;
         Ok(inspect(&scan, &view))
     }

@@ -36,7 +36,7 @@ use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name, snapshot_o
 pub(in crate::log) use super::state::LastProducerBatch;
 use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
 use crate::error::{Error, Result};
-use crate::log::flush::seal::SealScope;
+use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
 use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
@@ -46,7 +46,7 @@ use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Maximum size of a snapshot that is read, in bytes. It holds roughly ten million producers.
-const SNAPSHOT_LEN_MAX: u64 = 1 << 31;
+const SNAPSHOT_BYTES_MAX: u64 = 1 << 31;
 
 /// The producer state of a log and the list of its snapshots. Protected by the writer lock.
 #[derive(Debug, Default)]
@@ -68,11 +68,11 @@ impl ProducerStateManager {
         ProducerStateManager { states: Some(ProducerStates::default()), ..ProducerStateManager::default() }
     }
 
-    /// Creates the unloaded state of a log with snapshots at the offsets `snapshot_offsets`. `is_closed` is whether the
+    /// Creates the unloaded state of a log with snapshots at the offsets `snapshot_offsets`. `was_closed_cleanly` is whether the
     /// log was closed cleanly and matches its checkpoint.
-    pub(in crate::log) fn unloaded(mut snapshot_offsets: Vec<Offset>, is_closed: bool) -> Self {
+    pub(in crate::log) fn new_unloaded(mut snapshot_offsets: Vec<Offset>, was_closed_cleanly: bool) -> Self {
         snapshot_offsets.sort_unstable();
-        ProducerStateManager { snapshot_offsets, needs_replay: !is_closed, ..ProducerStateManager::default() }
+        ProducerStateManager { snapshot_offsets, needs_replay: !was_closed_cleanly, ..ProducerStateManager::default() }
     }
 
     /// Updates the state after `batch` has been appended.
@@ -86,8 +86,11 @@ impl ProducerStateManager {
 
     /// Returns the state of the batch's producer, if the batch has exactly the next expected sequence number.
     #[inline]
-    pub(in crate::log) fn state_if_in_sequence(&mut self, batch: &BatchHeader) -> Option<&mut ProducerState> {
-        self.states.as_mut()?.state_if_in_sequence(batch)
+    pub(in crate::log) fn producer_state_if_next_in_sequence(
+        &mut self,
+        batch: &BatchHeader,
+    ) -> Option<&mut ProducerState> {
+        self.states.as_mut()?.state_if_next_in_sequence(batch)
     }
 
     /// Copies the state when a new segment starts at `base`, for a later snapshot.
@@ -139,10 +142,10 @@ impl ProducerStateManager {
             }
         }
         let Some(states) = self.states.as_ref().filter(|_| has_id) else { return Ok(None) };
-        match states.check(batch) {
+        match states.check_sequence(batch) {
             SequenceCheck::Append => Ok(None),
             // Transactional offset commits, which the broker writes for a producer, have no sequence numbers.
-            _ if batch.is_transactional() && log.context.uses_reserve => Ok(None),
+            _ if batch.is_transactional() && log.context.may_use_disk_space_reserve => Ok(None),
             SequenceCheck::Duplicate(original) => Ok(Some(original)),
             SequenceCheck::Reject(kind) => Err(Error::new(kind).in_partition(log.partition())),
         }
@@ -159,15 +162,16 @@ impl ProducerStateManager {
             if offset < first_base {
                 break;
             }
-            let read =
-                log.context.read_snapshot(offset, now)?.and_then(|states| match contradicts_log(&states, &view) {
+            let read = log.context.read_snapshot(offset, now)?.and_then(|states| {
+                match snapshot_contradicts_log(&states, &view) {
                     true => {
                         Err("the newest batch listed in the snapshot differs from the log's batch at that offset, so \
                      the snapshot belongs to another partition"
                             .to_owned())
                     }
                     false => Ok(states),
-                });
+                }
+            });
             match read {
                 Ok(states) => found = Some((offset, states)),
                 Err(reason) => {
@@ -193,7 +197,7 @@ impl ProducerStateManager {
 
     /// Preserves the producer state before the segments and snapshots below `first_base` are deleted. `end` is the log
     /// end offset. Returns whether a new snapshot must be written. The caller holds the writer lock.
-    pub(in crate::log) fn preserve_before_deletion(
+    pub(in crate::log) fn preserve_state_before_segment_deletion(
         &mut self,
         log: &Log,
         first_base: Offset,
@@ -230,7 +234,7 @@ impl ProducerStateManager {
 
     /// Returns the producer state as the entries that a snapshot would contain.
     #[cfg(test)]
-    pub(in crate::log) fn known_producers(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
+    pub(in crate::log) fn snapshot_entries(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
         if self.states.is_none() {
             self.load_producers(log, 0).unwrap();
         }
@@ -240,7 +244,11 @@ impl ProducerStateManager {
 
     /// Returns the newest snapshot within the offsets `first_base..=end` of a backup, and whether the backup needs a
     /// snapshot.
-    pub(in crate::log) fn snapshot_for_backup(&self, first_base: Offset, end: Offset) -> (Option<Offset>, bool) {
+    pub(in crate::log) fn backup_snapshot_offset_and_is_needed(
+        &self,
+        first_base: Offset,
+        end: Offset,
+    ) -> (Option<Offset>, bool) {
         let ProducerStateManager { states, snapshot_offsets, needs_replay, .. } = self;
         let fits = snapshot_offsets.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
         let has_some = states.as_ref().map_or(*needs_replay, |states| !states.is_empty());
@@ -259,16 +267,16 @@ impl ProducerStateManager {
     /// Returns the state of every known producer, sorted by producer id.
     pub(in crate::log) fn producers(&mut self, log: &Log, now: Timestamp) -> Result<Vec<(i64, ProducerState)>> {
         self.with_loaded_states(log, now, |states| {
-            states.sorted().into_iter().map(|(id, state)| (id, *state)).collect()
+            states.sorted_by_id().into_iter().map(|(id, state)| (id, *state)).collect()
         })
     }
 
-    /// Drops the producers that have been idle for at least `limit` milliseconds, and returns their number.
+    /// Drops the producers that have been idle for at least `idle_ms` milliseconds, and returns their number.
     ///
     /// Follows Kafka's `ProducerStateManager.removeExpiredProducers`, but uses the time of the last append instead of
     /// the timestamps in the records.
-    pub(in crate::log) fn expire_producers(&mut self, now: Timestamp, limit: i64) -> usize {
-        self.states.as_mut().map_or(0, |states| states.expire(now, limit))
+    pub(in crate::log) fn expire_producers(&mut self, now: Timestamp, idle_ms: i64) -> usize {
+        self.states.as_mut().map_or(0, |states| states.expire(now, idle_ms))
     }
 }
 
@@ -294,7 +302,7 @@ impl LogContext {
     fn snapshot_bytes(&self, offset: Offset) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&self.dir.join(snapshot_name(offset)), OpenMode::Read)?;
         let len = file.len()?;
-        let mut bytes = vec![0; usize::try_from(len.min(SNAPSHOT_LEN_MAX)).unwrap_or_default()];
+        let mut bytes = vec![0; usize::try_from(len.min(SNAPSHOT_BYTES_MAX)).unwrap_or_default()];
         let read = file.read_at(&mut bytes, 0)?;
         bytes.truncate(read);
         Ok(bytes)
@@ -307,7 +315,7 @@ impl LogContext {
     /// A retriable I/O error, such as a lack of file descriptors, which says nothing about the snapshot.
     fn read_snapshot(&self, offset: Offset, now: Timestamp) -> Result<std::result::Result<ProducerStates, String>> {
         match self.snapshot_bytes(offset) {
-            Ok(bytes) => Ok(parse_states(&bytes, offset, now)),
+            Ok(bytes) => Ok(parse_producer_states(&bytes, offset, now)),
             Err(error) => {
                 let reason = error.to_string();
                 let path = self.dir.join(snapshot_name(offset));
@@ -319,10 +327,10 @@ impl LogContext {
 }
 
 /// Parses the content of the snapshot at `offset`, or describes why it is invalid.
-fn parse_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<ProducerStates, String> {
+fn parse_producer_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::result::Result<ProducerStates, String> {
     let mut states = ProducerStates::default();
     for mut entry in parse_snapshot(bytes)? {
-        if entry.state.batches().iter().any(|batch| offset < batch.end()) {
+        if entry.state.recent_batches().iter().any(|batch| offset < batch.end_offset()) {
             return Err("the producer snapshot lists batches beyond the offset in its file name".to_owned());
         }
         entry.state.last_append_time = entry.state.last_append_time.min(now); // so that it still expires if the clock went back
@@ -339,7 +347,7 @@ fn replay_producers(
     states: &mut ProducerStates,
     now: Timestamp,
 ) -> Result<()> {
-    for segment in view.segments_from(from).iter().filter(|segment| from < segment.written().offset) {
+    for segment in view.segments_from(from).iter().filter(|segment| from < segment.written_end().offset) {
         let io_error = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
         match replay_segment(segment, from, states, now) {
             Ok(()) => {}
@@ -369,13 +377,13 @@ pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
 
 /// Writes a producer snapshot: of the current state if the log is being closed, otherwise of the state at the last
 /// roll. The caller holds the `sealing` lock. A failure is only logged.
-pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
+pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     let view = log.view.load_full();
     let first_base = view.segments().first().map_or(0, |first| first.base());
     let snapshot = {
         let mut writer = log.writer.lock();
         match scope {
-            SealScope::All => {
+            SegmentSealScope::All => {
                 let end = writer.end().offset;
                 writer.producers().snapshot_at_close(first_base, end)
             }
@@ -390,7 +398,7 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
     // The write may use the disk space reserve, because the batches whose producer state the snapshot preserves may be
     // deleted next.
-    let written = log.context.reserve.with_half_io(write);
+    let written = log.context.disk_space_reserve.retry_io_releasing_up_to_half(write);
     if let Err(error) = written {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
         let _ = disk.remove_file(&path);
@@ -413,11 +421,12 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SealScope) {
 
 /// Returns whether the log has a different batch at the offset of the newest batch in a snapshot. Such a snapshot could make a new
 /// batch look like a duplicate, which is acknowledged without being written.
-fn contradicts_log(states: &ProducerStates, view: &SegmentList) -> bool {
-    let last_batches = states.sorted().into_iter().filter_map(|(id, state)| Some((id, *state.batches().last()?)));
+fn snapshot_contradicts_log(states: &ProducerStates, view: &SegmentList) -> bool {
+    let last_batches =
+        states.sorted_by_id().into_iter().filter_map(|(id, state)| Some((id, *state.recent_batches().last()?)));
     let Some((id, newest)) = last_batches.max_by_key(|(_, batch)| batch.last_offset) else { return false };
     let in_log = view.segments_from(newest.last_offset).first().and_then(|segment| {
-        let (_, header) = segment.reader().ok()?.find(newest.last_offset, segment.written()).ok()??;
+        let (_, header) = segment.reader().ok()?.find_batch(newest.last_offset, segment.written_end()).ok()??;
         (header.base_offset() <= newest.last_offset).then_some(header)
     });
     in_log.is_some_and(|header| {
@@ -433,10 +442,10 @@ fn replay_segment(
     states: &mut ProducerStates,
     now: Timestamp,
 ) -> std::result::Result<(), ReadFailure> {
-    let (reader, end) = (segment.reader()?, segment.written());
+    let (reader, end) = (segment.reader()?, segment.written_end());
     let mut file_pos = 0;
     if segment.base() < from {
-        match reader.find(from, end) {
+        match reader.find_batch(from, end) {
             Ok(Some((found, _))) => file_pos = found,
             Ok(None) => return Ok(()),
             Err(ReadFailure::Damage(_)) => {} // replay from the segment's start up to the damage
@@ -444,7 +453,7 @@ fn replay_segment(
         }
     }
     let mut headers = reader.headers(end);
-    while let Some(batch) = headers.at(file_pos)? {
+    while let Some(batch) = headers.header_at(file_pos)? {
         if from <= batch.base_offset() {
             replay_batch(&reader, file_pos, batch, states, now)?;
         }
@@ -468,7 +477,7 @@ fn replay_batch(
         return Ok(());
     }
     let bytes = reader.batch_bytes(file_pos, batch)?;
-    if let Ok(Some(marker)) = Batch::first(&bytes) {
+    if let Ok(Some(marker)) = Batch::parse_first(&bytes) {
         apply_marker(states, &marker, now);
     }
     Ok(())

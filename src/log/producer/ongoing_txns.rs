@@ -31,8 +31,8 @@ pub(in crate::log) struct OpenTransactions {
 #[derive(Debug)]
 struct OpenTransaction {
     producer_id: i64,
-    first: Offset,
-    marker: Option<Offset>,
+    first_offset: Offset,
+    end_marker_offset: Option<Offset>,
 }
 
 impl OpenTransactions {
@@ -51,7 +51,7 @@ impl OpenTransactions {
     }
 
     /// Returns whether it is known that no batch from `offset` on is transactional.
-    pub(in crate::log) fn is_non_transactional_from(&self, offset: Offset) -> bool {
+    pub(in crate::log) fn has_no_transactional_batch_from(&self, offset: Offset) -> bool {
         self.non_transactional_from.load(Ordering::Acquire) <= offset
     }
 
@@ -64,7 +64,7 @@ impl OpenTransactions {
         let mut list = self.list.lock();
         remove_completed(&mut list, high_watermark);
         self.has_any.store(!list.is_empty(), Ordering::Release);
-        list.first().map_or(high_watermark, |oldest| oldest.first.min(high_watermark))
+        list.first().map_or(high_watermark, |oldest| oldest.first_offset.min(high_watermark))
     }
 
     /// Calls `write` to append a transactional batch or marker to `active`, and updates the list. The caller holds the
@@ -89,9 +89,10 @@ impl OpenTransactions {
         self.non_transactional_from.store(Offset::MAX, Ordering::Release);
         self.has_any.store(true, Ordering::Release);
         write()?;
-        match (list.iter_mut().find(|open| open.producer_id == producer_id && open.marker.is_none()), marker) {
-            (None, None) => list.push(OpenTransaction { producer_id, first: offset, marker: None }),
-            (Some(open), Some(Some(ControlType::Abort | ControlType::Commit))) => open.marker = Some(offset),
+        match (list.iter_mut().find(|open| open.producer_id == producer_id && open.end_marker_offset.is_none()), marker)
+        {
+            (None, None) => list.push(OpenTransaction { producer_id, first_offset: offset, end_marker_offset: None }),
+            (Some(open), Some(Some(ControlType::Abort | ControlType::Commit))) => open.end_marker_offset = Some(offset),
             _ => {}
         }
         Ok(())
@@ -100,19 +101,21 @@ impl OpenTransactions {
     /// Registers a transaction that an earlier process left open, so that it holds back readers until it is ended.
     pub(in crate::log) fn resume_transaction(&self, producer_id: i64, first: Offset) {
         let mut list = self.list.lock();
-        let index = list.partition_point(|open| open.first < first);
-        list.insert(index, OpenTransaction { producer_id, first, marker: None });
+        let index = list.partition_point(|open| open.first_offset < first);
+        list.insert(index, OpenTransaction { producer_id, first_offset: first, end_marker_offset: None });
         self.has_any.store(true, Ordering::Release);
     }
 
     /// Returns the first offset of the producer's transaction, unless its marker has been appended.
-    pub(in crate::log) fn transaction_start(&self, producer_id: i64) -> Option<Offset> {
+    pub(in crate::log) fn open_transaction_first_offset(&self, producer_id: i64) -> Option<Offset> {
         let list = self.list.lock();
-        list.iter().find(|open| open.producer_id == producer_id && open.marker.is_none()).map(|open| open.first)
+        list.iter()
+            .find(|open| open.producer_id == producer_id && open.end_marker_offset.is_none())
+            .map(|open| open.first_offset)
     }
 
     /// Returns the producers whose transactions hold back the last stable offset.
-    pub(in crate::log) fn unstable_producers(&self, log: &Log) -> Vec<i64> {
+    pub(in crate::log) fn producers_holding_back_lso(&self, log: &Log) -> Vec<i64> {
         let mut list = self.list.lock();
         remove_completed(&mut list, log.high_watermark());
         list.iter().map(|open| open.producer_id).collect()
@@ -122,7 +125,7 @@ impl OpenTransactions {
     /// records. Offsets below the log start offset were deleted on purpose, and are not checked.
     ///
     /// Compaction never passes an open transaction, so a missing offset is a lost record, which may have been the producer's.
-    pub(in crate::log) fn has_transaction_records(
+    pub(in crate::log) fn is_open_transaction_intact(
         &self,
         log: &Log,
         producer_id: i64,
@@ -132,8 +135,9 @@ impl OpenTransactions {
         if offsets.end <= from {
             return Ok(true);
         }
-        let mut is_intact =
-            self.transaction_start(producer_id).is_some_and(|start| (offsets.start..=from).contains(&start));
+        let mut is_intact = self
+            .open_transaction_first_offset(producer_id)
+            .is_some_and(|start| (offsets.start..=from).contains(&start));
         let (mut next, mut own_end) = (from, from);
         log.for_each_batch(from..offsets.end, |batch| {
             is_intact &= batch.base_offset() <= next;
@@ -149,13 +153,14 @@ impl OpenTransactions {
 }
 
 fn remove_completed(list: &mut Vec<OpenTransaction>, high_watermark: Offset) {
-    list.retain(|open| open.marker.is_none_or(|marker| high_watermark <= marker));
+    list.retain(|open| open.end_marker_offset.is_none_or(|marker| high_watermark <= marker));
 }
 
 /// Returns the transaction index entry for an abort marker, or `None` if the producer has no open transaction.
 fn aborted_index_entry(list: &[OpenTransaction], producer_id: i64, marker: Offset) -> Option<TxnIndexEntry> {
-    let mut ongoing = list.iter().filter(|open| open.marker.is_none());
-    let first = ongoing.clone().find(|open| open.producer_id == producer_id)?.first;
-    let last_stable = ongoing.find(|open| open.producer_id != producer_id).map_or(marker + 1, |other| other.first);
+    let mut ongoing = list.iter().filter(|open| open.end_marker_offset.is_none());
+    let first = ongoing.clone().find(|open| open.producer_id == producer_id)?.first_offset;
+    let last_stable =
+        ongoing.find(|open| open.producer_id != producer_id).map_or(marker + 1, |other| other.first_offset);
     Some(TxnIndexEntry { producer_id, first, last_stable })
 }

@@ -19,12 +19,12 @@
 //! Two alternatives were rejected. A separate file could contradict Kafka's. Replaying from an earlier snapshot would
 //! read up to a whole segment at each open, and would miss batches that retention has deleted.
 
-use super::state::{BATCHES_MAX, ProducerBatch, ProducerState, ProducerStates};
+use super::state::{ProducerBatch, ProducerState, ProducerStates, RECENT_BATCHES_MAX};
 use crate::record::crc32c;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
 /// File name extension of a snapshot.
-const EXTENSION: &str = ".snapshot";
+const SNAPSHOT_FILE_EXTENSION: &str = ".snapshot";
 
 const VERSION: i16 = 1;
 
@@ -34,7 +34,7 @@ const ENTRY_LEN: usize = 46;
 
 /// The magic bytes that start thalweg's extension, which follows the Kafka-compatible part of a snapshot file. The last
 /// byte is the extension's format version.
-const EXTENSION_MAGIC: [u8; 8] = *b"thalweg\x01";
+const THALWEG_SECTION_MAGIC: [u8; 8] = *b"thalweg\x01";
 
 /// Size in bytes of the header: version, checksum and number of producers.
 const HEADER_LEN: usize = 10;
@@ -52,33 +52,34 @@ pub(crate) struct ProducerEntry {
 
 /// Returns the file name of the snapshot of the state before `offset`.
 pub(crate) fn snapshot_name(offset: Offset) -> String {
-    format!("{offset:020}{EXTENSION}")
+    format!("{offset:020}{SNAPSHOT_FILE_EXTENSION}")
 }
 
 /// Returns the offset in the file name of a snapshot, or `None` for any other file name.
 pub(crate) fn snapshot_offset(name: &str) -> Option<Offset> {
-    let stem = name.strip_suffix(EXTENSION)?;
+    let stem = name.strip_suffix(SNAPSHOT_FILE_EXTENSION)?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
     if is_offset { stem.parse().ok() } else { None }
 }
 
 /// Serializes the producer state as the content of a snapshot file.
 pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
-    let producers = states.sorted();
-    let mut bytes =
-        Vec::with_capacity(HEADER_LEN + EXTENSION_MAGIC.len() + producers.len() * (ENTRY_LEN + 9 + BATCHES_MAX * 24));
+    let producers = states.sorted_by_id();
+    let mut bytes = Vec::with_capacity(
+        HEADER_LEN + THALWEG_SECTION_MAGIC.len() + producers.len() * (ENTRY_LEN + 9 + RECENT_BATCHES_MAX * 24),
+    );
     bytes.extend(VERSION.to_be_bytes());
     bytes.extend([0; 4]);
     bytes.extend(i32::try_from(producers.len()).unwrap_or(i32::MAX).to_be_bytes());
     let producers = producers.get(..i32::MAX as usize).unwrap_or(&producers);
     for (id, state) in producers {
-        put_entry(&mut bytes, *id, state);
+        write_producer_entry(&mut bytes, *id, state);
     }
-    bytes.extend(EXTENSION_MAGIC);
+    bytes.extend(THALWEG_SECTION_MAGIC);
     for (_, state) in producers {
         bytes.extend(state.last_append_time.to_be_bytes());
-        bytes.push(u8::try_from(state.batches().len()).unwrap_or(0)); // at most 5
-        for batch in state.batches() {
+        bytes.push(u8::try_from(state.recent_batches().len()).unwrap_or(0)); // at most 5
+        for batch in state.recent_batches() {
             bytes.extend(batch.last_sequence.to_be_bytes());
             bytes.extend(batch.offset_delta.to_be_bytes());
             bytes.extend(batch.last_offset.to_be_bytes());
@@ -92,9 +93,9 @@ pub(crate) fn encode_snapshot(states: &ProducerStates) -> Vec<u8> {
     bytes
 }
 
-fn put_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
+fn write_producer_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
     let none = ProducerBatch { last_sequence: -1, offset_delta: 0, last_offset: -1, timestamp: NO_TIMESTAMP };
-    let newest = state.batches().last().unwrap_or(&none);
+    let newest = state.recent_batches().last().unwrap_or(&none);
     bytes.extend(producer_id.to_be_bytes());
     bytes.extend(state.epoch.to_be_bytes());
     bytes.extend(newest.last_sequence.to_be_bytes());
@@ -102,7 +103,7 @@ fn put_entry(bytes: &mut Vec<u8>, producer_id: i64, state: &ProducerState) {
     bytes.extend(newest.offset_delta.to_be_bytes());
     bytes.extend(state.last_timestamp.to_be_bytes());
     bytes.extend(state.coordinator_epoch.to_be_bytes());
-    bytes.extend(state.transaction_start.unwrap_or(-1).to_be_bytes());
+    bytes.extend(state.open_transaction_first_offset.unwrap_or(-1).to_be_bytes());
 }
 
 /// Parses a snapshot written by thalweg or by a Kafka broker, or describes why it is invalid.
@@ -126,10 +127,11 @@ pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String>
             fields.0.len()
         ));
     }
-    let mut entries = (0..count).map(|_| entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
-    if let Some(rest) = fields.0.strip_prefix(&EXTENSION_MAGIC) {
+    let mut entries =
+        (0..count).map(|_| read_producer_entry(&mut fields).ok_or_else(short)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(rest) = fields.0.strip_prefix(&THALWEG_SECTION_MAGIC) {
         let mut fields = FieldReader(rest);
-        let read = entries.iter_mut().all(|entry| read_batches(&mut fields, &mut entry.state).is_some());
+        let read = entries.iter_mut().all(|entry| read_recent_batches(&mut fields, &mut entry.state).is_some());
         if !read || !fields.0.is_empty() {
             return Err(
                 "the lists of each producer's recent batches at the end of the snapshot are malformed".to_owned()
@@ -141,14 +143,14 @@ pub(crate) fn parse_snapshot(bytes: &[u8]) -> Result<Vec<ProducerEntry>, String>
     Ok(entries)
 }
 
-fn entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
+fn read_producer_entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
     let (producer_id, epoch, last_sequence) = (fields.i64()?, fields.i16()?, fields.i32()?);
     let (last_offset, offset_delta, timestamp) = (fields.i64()?, fields.i32()?, fields.i64()?);
     let (coordinator_epoch, transaction_start) = (fields.i32()?, fields.i64()?);
     let mut state = ProducerState::new(epoch, timestamp);
     state.last_timestamp = timestamp;
     state.coordinator_epoch = coordinator_epoch;
-    state.transaction_start = Some(transaction_start).filter(|start| 0 <= *start);
+    state.open_transaction_first_offset = Some(transaction_start).filter(|start| 0 <= *start);
     if 0 <= last_offset {
         state.push(ProducerBatch { last_sequence, offset_delta: offset_delta.max(0), last_offset, timestamp });
     }
@@ -156,13 +158,13 @@ fn entry(fields: &mut FieldReader<'_>) -> Option<ProducerEntry> {
 }
 
 /// Reads a producer's recent batches from thalweg's extension of the snapshot file into `state`.
-fn read_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) -> Option<()> {
+fn read_recent_batches(fields: &mut FieldReader<'_>, state: &mut ProducerState) -> Option<()> {
     let seen: Timestamp = fields.i64()?;
-    let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= BATCHES_MAX)?;
+    let count = fields.take::<1>().map(|[count]| usize::from(count)).filter(|count| *count <= RECENT_BATCHES_MAX)?;
     let mut with_batches = ProducerState::new(state.epoch, seen);
     with_batches.last_timestamp = state.last_timestamp;
     with_batches.coordinator_epoch = state.coordinator_epoch;
-    with_batches.transaction_start = state.transaction_start;
+    with_batches.open_transaction_first_offset = state.open_transaction_first_offset;
     for _ in 0..count {
         let (last_sequence, offset_delta) = (fields.i32()?, fields.i32()?.max(0));
         let (last_offset, timestamp) = (fields.i64()?, fields.i64()?);
@@ -204,7 +206,7 @@ mod tests {
         for id in [9, 4711] {
             let mut state = ProducerState::new(3, 77);
             state.last_timestamp = 1000 + id;
-            state.transaction_start = (id == 9).then_some(12);
+            state.open_transaction_first_offset = (id == 9).then_some(12);
             for index in 0..(id as i32 % 7) {
                 let last_offset = 10 * Offset::from(index) + 9;
                 state.push(ProducerBatch { last_sequence: index, offset_delta: 3, last_offset, timestamp: 5 });
@@ -224,7 +226,7 @@ mod tests {
                 .unwrap()
                 .into_iter()
                 .for_each(|entry| parsed_states.restore(entry.producer_id, entry.state));
-            assert_eq!(parsed_states.sorted(), states.sorted());
+            assert_eq!(parsed_states.sorted_by_id(), states.sorted_by_id());
             assert_eq!(encode_snapshot(&parsed_states), bytes);
         }
     }
@@ -236,13 +238,14 @@ mod tests {
         bytes.truncate(HEADER_LEN + 3 * ENTRY_LEN);
         let crc = crc32c(&bytes[CRC_END..]);
         bytes[CRC_OFFSET..CRC_END].copy_from_slice(&crc.to_be_bytes());
-        let newest: Vec<_> = states.sorted().iter().map(|(_, state)| state.batches().last().copied()).collect();
+        let newest: Vec<_> =
+            states.sorted_by_id().iter().map(|(_, state)| state.recent_batches().last().copied()).collect();
         let parsed = parse_snapshot(&bytes).unwrap();
         let (none, some) = (parsed[0].state, parsed[1].state);
-        assert_eq!((none.batches(), newest[0]), (&[][..], None));
-        assert_eq!(some.batches().len(), 1);
-        assert_eq!(some.batches()[0].last_offset, newest[1].unwrap().last_offset);
-        assert_eq!(some.transaction_start, Some(12));
+        assert_eq!((none.recent_batches(), newest[0]), (&[][..], None));
+        assert_eq!(some.recent_batches().len(), 1);
+        assert_eq!(some.recent_batches()[0].last_offset, newest[1].unwrap().last_offset);
+        assert_eq!(some.open_transaction_first_offset, Some(12));
     }
 
     #[test]
@@ -268,8 +271,8 @@ mod tests {
                 let crc = crc32c(&changed[CRC_END..]);
                 changed[CRC_OFFSET..CRC_END].copy_from_slice(&crc.to_be_bytes());
                 for entry in parse_snapshot(&changed).unwrap_or_default() {
-                    for batch in entry.state.batches() {
-                        let _ = (batch.first_sequence(), batch.base_offset(), batch.end());
+                    for batch in entry.state.recent_batches() {
+                        let _ = (batch.first_sequence(), batch.base_offset(), batch.end_offset());
                     }
                 }
             }

@@ -16,7 +16,7 @@ use crate::record::BatchHeader;
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
 /// Number of recent batches that are kept per producer for duplicate detection.
-pub(crate) const BATCHES_MAX: usize = 5;
+pub(crate) const RECENT_BATCHES_MAX: usize = 5;
 
 /// The coordinator epoch of a producer for which no marker has been written.
 pub(in crate::log) const NO_COORDINATOR_EPOCH: i32 = -1;
@@ -55,7 +55,7 @@ impl ProducerBatch {
     }
 
     /// Returns the offset after the last record.
-    pub(crate) fn end(&self) -> Offset {
+    pub(crate) fn end_offset(&self) -> Offset {
         self.last_offset.saturating_add(1)
     }
 }
@@ -64,18 +64,18 @@ impl ProducerBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProducerState {
     pub(crate) epoch: i16,
-    /// Number of valid entries in `batches`.
-    count: u8,
+    /// Number of valid entries in `recent_batches`.
+    recent_batch_count: u8,
     /// Epoch of the coordinator that wrote the last marker.
     pub(crate) coordinator_epoch: i32,
     /// The recent batches, newest last. Only the first `count` are valid.
-    batches: [ProducerBatch; BATCHES_MAX],
+    recent_batches: [ProducerBatch; RECENT_BATCHES_MAX],
     /// Timestamp of the producer's last batch or marker.
     pub(crate) last_timestamp: Timestamp,
     /// Wall-clock time of the producer's last append. Expiry uses this, because record timestamps are arbitrary.
     pub(crate) last_append_time: Timestamp,
     /// First offset of the producer's open transaction, if any.
-    pub(crate) transaction_start: Option<Offset>,
+    pub(crate) open_transaction_first_offset: Option<Offset>,
 }
 
 impl ProducerState {
@@ -83,42 +83,42 @@ impl ProducerState {
     pub(crate) fn new(epoch: i16, now: Timestamp) -> Self {
         ProducerState {
             epoch,
-            count: 0,
+            recent_batch_count: 0,
             coordinator_epoch: NO_COORDINATOR_EPOCH,
-            batches: [ProducerBatch::default(); BATCHES_MAX],
+            recent_batches: [ProducerBatch::default(); RECENT_BATCHES_MAX],
             last_timestamp: NO_TIMESTAMP,
             last_append_time: now,
-            transaction_start: None,
+            open_transaction_first_offset: None,
         }
     }
 
     /// Returns the recent batches, newest last.
-    pub(crate) fn batches(&self) -> &[ProducerBatch] {
-        self.batches.get(..usize::from(self.count)).unwrap_or_default()
+    pub(crate) fn recent_batches(&self) -> &[ProducerBatch] {
+        self.recent_batches.get(..usize::from(self.recent_batch_count)).unwrap_or_default()
     }
 
     /// Adds `batch` to the recent batches, evicting the oldest if there are already five.
     pub(crate) fn push(&mut self, batch: ProducerBatch) {
-        if usize::from(self.count) == BATCHES_MAX {
-            self.batches.copy_within(1.., 0);
-            self.count -= 1;
+        if usize::from(self.recent_batch_count) == RECENT_BATCHES_MAX {
+            self.recent_batches.copy_within(1.., 0);
+            self.recent_batch_count -= 1;
         }
-        if let Some(free) = self.batches.get_mut(usize::from(self.count)) {
+        if let Some(free) = self.recent_batches.get_mut(usize::from(self.recent_batch_count)) {
             *free = batch;
-            self.count += 1;
+            self.recent_batch_count += 1;
         }
     }
 
     /// Returns the sequence number that the next batch must start with.
     fn next_sequence(&self) -> i32 {
-        self.batches().last().map_or(0, |last| last.last_sequence.wrapping_add(1) & i32::MAX)
+        self.recent_batches().last().map_or(0, |last| last.last_sequence.wrapping_add(1) & i32::MAX)
     }
 
     /// Updates the epoch and the timestamps for a batch or marker. A new epoch clears the recent batches.
     fn update_epoch(&mut self, epoch: i16, timestamp: Timestamp, now: Timestamp) {
         if self.epoch != epoch {
             self.epoch = epoch;
-            self.count = 0;
+            self.recent_batch_count = 0;
         }
         (self.last_timestamp, self.last_append_time) = (timestamp, now);
     }
@@ -128,16 +128,16 @@ impl ProducerState {
         self.update_epoch(header.producer_epoch(), header.max_timestamp(), now);
         self.push(ProducerBatch::from_header(header));
         if header.is_transactional() {
-            self.transaction_start.get_or_insert(header.base_offset());
+            self.open_transaction_first_offset.get_or_insert(header.base_offset());
         }
     }
 
-    fn check(&self, producer_id: i64, header: &BatchHeader) -> SequenceCheck {
+    fn check_sequence(&self, producer_id: i64, header: &BatchHeader) -> SequenceCheck {
         let (epoch, current) = (header.producer_epoch(), self.epoch);
         let (first, last) = (header.base_sequence(), header.last_sequence());
         if epoch == current {
             let is_same = |batch: &&ProducerBatch| batch.last_sequence == last && batch.first_sequence() == first;
-            if let Some(batch) = self.batches().iter().find(is_same) {
+            if let Some(batch) = self.recent_batches().iter().find(is_same) {
                 return SequenceCheck::Duplicate(*batch);
             }
         }
@@ -148,7 +148,7 @@ impl ProducerState {
         if first != expected {
             return SequenceCheck::Reject(ErrorKind::OutOfOrderSequence { producer_id, sequence: first, expected });
         }
-        if self.transaction_start.is_some() && !header.is_transactional() {
+        if self.open_transaction_first_offset.is_some() && !header.is_transactional() {
             return SequenceCheck::Reject(ErrorKind::InvalidTxnState { producer_id });
         }
         SequenceCheck::Append
@@ -159,7 +159,7 @@ impl ProducerState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastProducerBatch {
     /// Last offset of the producer's newest batch, or `None` if its current epoch has only a marker.
-    pub(crate) data_offset: Option<Offset>,
+    pub(crate) last_data_offset: Option<Offset>,
     pub(crate) epoch: i16,
 }
 
@@ -182,7 +182,7 @@ impl ProducerStates {
     /// Validates a batch before it is appended. The state does not change until [`record_append`](Self::record_append) is called.
     ///
     /// Follows Kafka's `ProducerAppendInfo`: it checks the epoch, then for a duplicate, then the sequence number.
-    pub(crate) fn check(&self, header: &BatchHeader) -> SequenceCheck {
+    pub(crate) fn check_sequence(&self, header: &BatchHeader) -> SequenceCheck {
         let Some(producer_id) = header.producer_id() else { return SequenceCheck::Append };
         if header.is_control() {
             return SequenceCheck::Append; // markers come from the coordinator, and have no sequence
@@ -192,16 +192,17 @@ impl ProducerStates {
                 reason: "a batch with a producer id must have a sequence number",
             });
         }
-        self.by_id.get(&producer_id).map_or(SequenceCheck::Append, |state| state.check(producer_id, header))
+        self.by_id.get(&producer_id).map_or(SequenceCheck::Append, |state| state.check_sequence(producer_id, header))
     }
 
     /// Returns the producer's state if the batch is non-transactional and has the current epoch and the next sequence
     /// number, so that [`check`](Self::check) would accept it.
     #[inline]
-    pub(in crate::log) fn state_if_in_sequence(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
+    pub(in crate::log) fn state_if_next_in_sequence(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
         let state = self.by_id.get_mut(&header.producer_id()?)?;
         let is_next = header.producer_epoch() == state.epoch && header.base_sequence() == state.next_sequence();
-        let is_plain = !header.is_transactional() && !header.is_control() && state.transaction_start.is_none();
+        let is_plain =
+            !header.is_transactional() && !header.is_control() && state.open_transaction_first_offset.is_none();
         (is_next && is_plain).then_some(state)
     }
 
@@ -220,7 +221,7 @@ impl ProducerStates {
         let state = state.or_insert_with(|| ProducerState::new(header.producer_epoch(), now));
         state.update_epoch(header.producer_epoch(), header.max_timestamp(), now);
         state.coordinator_epoch = coordinator_epoch;
-        state.transaction_start = None;
+        state.open_transaction_first_offset = None;
     }
 
     /// Inserts a producer's state from a snapshot, unless the producer is already known.
@@ -230,12 +231,13 @@ impl ProducerStates {
         }
     }
 
-    /// Drops the producers that have been idle for at least `limit` milliseconds at `now` and have no open transaction.
+    /// Drops the producers that have been idle for at least `idle_ms` milliseconds at `now` and have no open transaction.
     /// Returns their number.
-    pub(crate) fn expire(&mut self, now: Timestamp, limit: i64) -> usize {
+    pub(crate) fn expire(&mut self, now: Timestamp, idle_ms: i64) -> usize {
         let count = self.by_id.len();
-        self.by_id
-            .retain(|_, state| state.transaction_start.is_some() || now.saturating_sub(state.last_append_time) < limit);
+        self.by_id.retain(|_, state| {
+            state.open_transaction_first_offset.is_some() || now.saturating_sub(state.last_append_time) < idle_ms
+        });
         let expired = count - self.by_id.len();
         if expired > 0 && self.by_id.len() < self.by_id.capacity() / 4 {
             self.by_id.shrink_to_fit();
@@ -250,14 +252,14 @@ impl ProducerStates {
     /// Returns the last batch of each producer.
     pub(crate) fn last_batches(&self) -> HashMap<i64, LastProducerBatch, RandomState> {
         let last_of = |state: &ProducerState| LastProducerBatch {
-            data_offset: state.batches().last().map(|batch| batch.last_offset),
+            last_data_offset: state.recent_batches().last().map(|batch| batch.last_offset),
             epoch: state.epoch,
         };
         self.by_id.iter().map(|(id, state)| (*id, last_of(state))).collect()
     }
 
     /// Returns all producers, sorted by id.
-    pub(crate) fn sorted(&self) -> Vec<(i64, &ProducerState)> {
+    pub(crate) fn sorted_by_id(&self) -> Vec<(i64, &ProducerState)> {
         let mut sorted: Vec<_> = self.by_id.iter().map(|(id, state)| (*id, state)).collect();
         sorted.sort_unstable_by_key(|(id, _)| *id);
         sorted
@@ -297,12 +299,12 @@ mod tests {
             }
             let bytes = builder.finish(Compression::None, None).unwrap();
             assign_offsets(bytes, self.offset, 0);
-            inspect(&Batch::first(bytes).unwrap().unwrap())
+            inspect(&Batch::parse_first(bytes).unwrap().unwrap())
         }
     }
 
     fn check(states: &ProducerStates, batch: TestBatch) -> SequenceCheck {
-        batch.with_header(|header| states.check(header))
+        batch.with_header(|header| states.check_sequence(header))
     }
 
     fn record_append(states: &mut ProducerStates, batch: TestBatch) {
@@ -336,7 +338,7 @@ mod tests {
                 panic!("batch {index}")
             };
             let base = Offset::from(100 + index * 10);
-            assert_eq!((batch.base_offset(), batch.end(), batch.timestamp), (base, base + 10, 1009));
+            assert_eq!((batch.base_offset(), batch.end_offset(), batch.timestamp), (base, base + 10, 1009));
         }
         for index in 0..2 {
             assert_eq!(
@@ -407,7 +409,7 @@ mod tests {
         let mut states = ProducerStates::default();
         append(&mut states, TestBatch { offset: 40, ..test_batch(0, i32::MAX - 1, 5) });
         assert!(
-            matches!(check(&states, test_batch(0, i32::MAX - 1, 5)), SequenceCheck::Duplicate(batch) if batch.end() == 45)
+            matches!(check(&states, test_batch(0, i32::MAX - 1, 5)), SequenceCheck::Duplicate(batch) if batch.end_offset() == 45)
         );
         assert_eq!(check(&states, test_batch(0, 4, 1)), out_of_order(4, 3));
         append(&mut states, TestBatch { offset: 45, ..test_batch(0, 3, 1) });
@@ -440,7 +442,7 @@ mod tests {
         TestBatch { id: 9, ..test_batch(0, 0, 1) }.with_header(|header| states.record_append(header, 5001));
         assert_eq!(states.expire(5999, 1000), 0);
         assert_eq!(states.expire(6000, 1000), 1);
-        assert_eq!(states.sorted().iter().map(|(id, _)| *id).collect::<Vec<_>>(), [8, 9]);
+        assert_eq!(states.sorted_by_id().iter().map(|(id, _)| *id).collect::<Vec<_>>(), [8, 9]);
         assert_eq!(
             check(&states, test_batch(0, 555, 1)),
             SequenceCheck::Append,

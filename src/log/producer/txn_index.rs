@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use crate::log::log::LogContext;
 use crate::log::recovery::quarantine::copy_file;
-use crate::log::recovery::stale_tail::erase_beyond_end;
+use crate::log::recovery::stale_tail::erase_stale_bytes_past_eof;
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 use crate::types::Offset;
@@ -23,7 +23,7 @@ use crate::types::Offset;
 const ENTRY_LEN: u64 = 34;
 
 /// Byte position of the marker's offset within an entry.
-const MARKER_POSITION: u64 = 18;
+const MARKER_OFFSET_FIELD_POSITION: u64 = 18;
 
 /// The fields of a transaction index entry, apart from the offset of the marker.
 pub(in crate::log) struct TxnIndexEntry {
@@ -65,12 +65,7 @@ pub(in crate::log) fn append_txn_index_entry(
 }
 
 /// Copies the transaction index of the segment at `base`, if there is one, into a backup that ends at offset `end`.
-pub(in crate::log) fn copy_aborted_index(
-    context: &LogContext,
-    base: Offset,
-    end: Offset,
-    target: &Path,
-) -> io::Result<()> {
+pub(in crate::log) fn copy_txn_index(context: &LogContext, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
     let (disk, to) = (&*context.disk, index_path(target, base));
     if !copy_file(disk, &index_path(&context.dir, base), &to)? {
         return Ok(());
@@ -81,7 +76,7 @@ pub(in crate::log) fn copy_aborted_index(
 }
 
 /// Deletes the transaction index of a deleted segment, if there is one.
-pub(in crate::log) fn remove_aborted_index(context: &LogContext, base: Offset) {
+pub(in crate::log) fn remove_txn_index(context: &LogContext, base: Offset) {
     let path = index_path(&context.dir, base);
     if context.disk.entry(&path).is_ok() {
         let _ = context.disk.remove_file(&path); // an index without its segment is harmless
@@ -89,15 +84,15 @@ pub(in crate::log) fn remove_aborted_index(context: &LogContext, base: Offset) {
 }
 
 /// Returns the base offset in the name of a transaction index.
-pub(in crate::log) fn aborted_index_base(name: &str) -> Option<Offset> {
-    SegmentFile::Log.base_of(&format!("{}.log", name.strip_suffix(".txnindex")?))
+pub(in crate::log) fn txn_index_base_offset(name: &str) -> Option<Offset> {
+    SegmentFile::Log.parse_base_offset(&format!("{}.log", name.strip_suffix(".txnindex")?))
 }
 
 /// Durably removes the entries of markers at or after `end` from the index at `path`.
-pub(in crate::log) fn truncate_aborted_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
+pub(in crate::log) fn truncate_txn_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Write)?;
     truncate_entries(&*file, end)?;
-    erase_beyond_end(disk, &*file, path)?;
+    erase_stale_bytes_past_eof(disk, &*file, path)?;
     file.sync(SyncPoint::AbortedIndex)
 }
 
@@ -107,7 +102,7 @@ fn truncate_entries(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
     let mut len = file_len - file_len % ENTRY_LEN;
     while len > 0 {
         let mut marker = [0; 8];
-        file.read_at(&mut marker, len - ENTRY_LEN + MARKER_POSITION)?;
+        file.read_at(&mut marker, len - ENTRY_LEN + MARKER_OFFSET_FIELD_POSITION)?;
         if (1..end).contains(&Offset::from_be_bytes(marker)) {
             break;
         }

@@ -12,22 +12,22 @@ use super::report::Cut;
 use super::unverified_tail::UnverifiedRange;
 use crate::error::Result;
 use crate::segment::{
-    Damage, HeaderScan, ScanOffsets, Segment, SegmentContext, SegmentEnd, SegmentFile, has_batch_after, scan,
-    scan_headers,
+    Damage, ExpectedOffsets, HeaderScan, Segment, SegmentContext, SegmentEnd, SegmentFile,
+    has_valid_batch_after_damage, scan, scan_headers,
 };
 use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{Durability, FilePos, Offset};
 
 /// The sealed segments and the active segment of a log, and the ranges of them that may be only in the page cache.
-pub(in crate::log) type CachedRecovery = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<UnverifiedRange>);
+pub(in crate::log) type PageCacheRecoveryResult = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<UnverifiedRange>);
 
 /// A segment whose batch headers have been scanned.
 struct HeaderScannedSegment {
     /// The start of the batches that are not known to be on disk.
-    from: SegmentEnd,
+    unverified_start: SegmentEnd,
     end: SegmentEnd,
-    skim: HeaderScan,
+    header_scan: HeaderScan,
     file: Arc<dyn DiskFile>,
 }
 
@@ -35,8 +35,8 @@ impl LogRecovery<'_> {
     /// Recovers the log from the page cache after a process kill. Returns `None` if full recovery is needed.
     pub(in crate::log) fn recover_from_page_cache(
         &mut self,
-        all: &[(Offset, FilePos)],
-    ) -> Result<Option<CachedRecovery>> {
+        segments: &[(Offset, FilePos)],
+    ) -> Result<Option<PageCacheRecoveryResult>> {
         let shows_durable_only = self.context.config.get_durability() == Durability::Fsync;
         let is_whole = !self.is_checkpoint_stale && self.recovery.leftovers == 0;
         let checkpoint =
@@ -45,26 +45,27 @@ impl LogRecovery<'_> {
         if !self.context.disk.is_on_mount_of_parent(&self.context.dir) {
             return Ok(None); // only the data directory's mount is known to be unchanged
         }
-        let (sealed, rest) = all.split_at(checkpoint.first_unsealed_index(all.iter().map(|(base, _)| *base)));
-        let mut segments = self.open_unscanned(sealed, rest.first().map_or(0, |(base, _)| *base));
-        let (mut unverified, mut skims, scanned_before) = (Vec::new(), Vec::new(), self.recovery.scanned_bytes);
+        let (sealed, rest) =
+            segments.split_at(checkpoint.first_unsealed_segment_index(segments.iter().map(|(base, _)| *base)));
+        let mut segments = self.open_segments_without_scan(sealed, rest.first().map_or(0, |(base, _)| *base));
+        let (mut unverified, mut header_scans, scanned_before) = (Vec::new(), Vec::new(), self.recovery.scanned_bytes);
         for (index, (base, len)) in rest.iter().enumerate() {
             let (segment_context, next_base) =
-                (self.context.segment(*base), rest.get(index + 1).map(|(base, _)| *base));
-            let Some(found) = self.scan_cached_segment(&segment_context, *len, next_base)? else {
+                (self.context.segment_context(*base), rest.get(index + 1).map(|(base, _)| *base));
+            let Some(found) = self.scan_segment_in_page_cache(&segment_context, *len, next_base)? else {
                 self.recovery.scanned_bytes = scanned_before;
                 return Ok(None);
             };
-            let HeaderScannedSegment { from, mut end, skim, file } = found;
+            let HeaderScannedSegment { unverified_start: from, mut end, header_scan: skim, file } = found;
             let needs_truncation = end.file_pos < *len;
-            skims.push((segment_context.clone(), end.file_pos, skim, needs_truncation.then_some(file)));
+            header_scans.push((segment_context.clone(), end.file_pos, skim, needs_truncation.then_some(file)));
             end.offset = next_base.unwrap_or(end.offset); // after compaction, the next segment may start later
             let segment = Arc::new(Segment::open(segment_context, end));
             // The directory entries of older segments were synced together with the checkpoint, so only those of newer
             // segments may be unsynced.
-            let is_new = checkpoint.active_base < *base;
+            let is_new = checkpoint.active_segment_base_offset < *base;
             if is_new {
-                segment.mark_entry_unsynced();
+                segment.mark_dir_entry_unsynced();
             }
             if is_new || needs_truncation || from.file_pos < end.file_pos {
                 unverified.push(UnverifiedRange { segment: Arc::clone(&segment), from, end });
@@ -73,7 +74,7 @@ impl LogRecovery<'_> {
         }
         let Some(active) = segments.pop() else { return Ok(None) };
         // No file is modified until all segments have been accepted.
-        for (segment_context, len, skim, file) in skims {
+        for (segment_context, len, skim, file) in header_scans {
             // Truncate preallocated zeros, or a torn batch that no reader has seen. A power cut before the next sync
             // can undo the truncation. That is safe, because full recovery then scans from the recovery point.
             let truncated = file.map_or(Ok(()), |file| file.set_len(u64::from(len)));
@@ -82,11 +83,11 @@ impl LogRecovery<'_> {
             })?;
             skim.write_indexes(&segment_context, len);
         }
-        self.is_closed = false;
+        self.was_closed_cleanly = false;
         Ok(Some(((segments, active), unverified)))
     }
 
-    fn scan_cached_segment(
+    fn scan_segment_in_page_cache(
         &mut self,
         segment_context: &SegmentContext,
         len: FilePos,
@@ -95,16 +96,19 @@ impl LogRecovery<'_> {
         let path = segment_context.path(SegmentFile::Log);
         let io_error = |error| self.io_error("read the segment", &path, error);
         let from = self
-            .recovery_position(segment_context.base)
+            .recovery_point_position(segment_context.base)
             .unwrap_or(SegmentEnd { offset: segment_context.base, file_pos: 0 });
         if len < from.file_pos {
             return Ok(None);
         }
         let file = segment_context.disk.open(&path, OpenMode::Write).map_err(io_error)?;
         let mut skim = scan_headers(segment_context, &file, from, len).map_err(io_error)?;
-        let last = skim.last;
-        let offsets =
-            ScanOffsets { base: segment_context.base, from: last.offset, gaps_below: segment_context.gaps_below };
+        let last = skim.last_batch_start;
+        let offsets = ExpectedOffsets {
+            segment_base_offset: segment_context.base,
+            first_batch_offset: last.offset,
+            offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
+        };
         let found = scan(&*file, last.file_pos..len, offsets, |file_pos, batch| {
             skim.index_batch(segment_context, file_pos, batch)
         })
@@ -112,19 +116,20 @@ impl LogRecovery<'_> {
         let end = SegmentEnd { offset: found.next_offset, file_pos: found.valid_end };
         let is_torn = found.damage == Some(Damage::Torn);
         let is_explained_by_kill = match (found.damage, next_base) {
-            (None | Some(Damage::Zeros), Some(next)) => self.classifier().is_valid_successor(end.offset, next),
-            (None | Some(Damage::Zeros), None) => self.classifier().guaranteed_end() <= end.offset,
+            (None | Some(Damage::Zeros), Some(next)) => self.classifier().is_valid_next_segment_base(end.offset, next),
+            (None | Some(Damage::Zeros), None) => self.classifier().checkpointed_end_offset() <= end.offset,
             (Some(Damage::Torn), None) => {
                 let range = end.file_pos..len;
-                let holds_more = has_batch_after(&*file, range, segment_context.base, end.offset).map_err(io_error)?;
-                self.classifier().guaranteed_end() <= end.offset && !holds_more
+                let holds_more =
+                    has_valid_batch_after_damage(&*file, range, segment_context.base, end.offset).map_err(io_error)?;
+                self.classifier().checkpointed_end_offset() <= end.offset && !holds_more
             }
             _ => false,
         };
         if !is_explained_by_kill {
             return Ok(None);
         }
-        let data_end = self.len_without_tail(&found, len);
+        let data_end = self.len_without_preallocated_tail(&found, len);
         if is_torn {
             self.recovery.cut = Some(Cut {
                 file_pos: u64::from(end.file_pos),
@@ -136,6 +141,6 @@ impl LogRecovery<'_> {
             });
         }
         self.recovery.scanned_bytes += u64::from(data_end - last.file_pos);
-        Ok(Some(HeaderScannedSegment { from, end, skim, file }))
+        Ok(Some(HeaderScannedSegment { unverified_start: from, end, header_scan: skim, file }))
     }
 }

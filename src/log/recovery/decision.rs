@@ -50,7 +50,11 @@ pub(crate) enum RecoveryAction {
 }
 
 /// Returns the action for a kind and location of damage. A combination that cannot occur is rejected.
-pub(crate) fn decide(kind: DamageKind, location: DamageLocation, on_corruption: OnCorruption) -> RecoveryAction {
+pub(crate) fn decide_recovery_action(
+    kind: DamageKind,
+    location: DamageLocation,
+    on_corruption: OnCorruption,
+) -> RecoveryAction {
     match (kind, location) {
         (DamageKind::Torn, DamageLocation::AfterRecoveryPoint | DamageLocation::ImportedEnd) => {
             RecoveryAction::Truncate
@@ -81,18 +85,18 @@ pub(crate) struct DamageClassifier(pub(crate) Option<Checkpoint>);
 
 impl DamageClassifier {
     /// Returns the offset below which offset gaps are allowed.
-    pub(crate) fn gaps_below(self) -> Offset {
-        self.0.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below)
+    pub(crate) fn offset_gaps_allowed_below(self) -> Offset {
+        self.0.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below)
     }
 
     /// Returns the offset up to which the checkpoint guarantees that the log extends.
-    pub(crate) fn guaranteed_end(self) -> Offset {
+    pub(crate) fn checkpointed_end_offset(self) -> Offset {
         self.0.map_or(0, |checkpoint| checkpoint.recovery_point.max(checkpoint.log_start))
     }
 
     /// Returns whether a segment that ends at offset `end` may be followed by one with base offset `next`.
-    pub(crate) fn is_valid_successor(self, end: Offset, next: Offset) -> bool {
-        end == next || (end < next && end < self.gaps_below())
+    pub(crate) fn is_valid_next_segment_base(self, end: Offset, next: Offset) -> bool {
+        end == next || (end < next && end < self.offset_gaps_allowed_below())
     }
 
     /// Classifies the point at offset `end` where the valid batches of a segment end. Returns `None` if nothing is
@@ -106,7 +110,8 @@ impl DamageClassifier {
         is_scanned: bool,
         has_later_batch: impl FnOnce() -> Result<bool, E>,
     ) -> Result<Option<DamageKind>, E> {
-        let is_contiguous = next.map_or(self.guaranteed_end() <= end, |next| self.is_valid_successor(end, next));
+        let is_contiguous =
+            next.map_or(self.checkpointed_end_offset() <= end, |next| self.is_valid_next_segment_base(end, next));
         Ok(match damage {
             Some(Damage::Malformed(_)) => Some(DamageKind::Damaged),
             Some(Damage::Torn) if has_later_batch()? => Some(DamageKind::Damaged),
@@ -120,17 +125,17 @@ impl DamageClassifier {
 
     /// Counts the segments in `bases` that lie entirely below the log start offset. They remain from a deletion that a
     /// crash interrupted or undid, and the next open deletes them.
-    pub(crate) fn count_below_start(self, bases: impl Iterator<Item = Offset>) -> usize {
+    pub(crate) fn count_segments_below_log_start(self, bases: impl Iterator<Item = Offset>) -> usize {
         self.0.map_or(0, |checkpoint| bases.skip(1).take_while(|next| *next <= checkpoint.log_start).count())
     }
 
     /// Returns the index in `bases` of the first segment that recovery scans. Earlier segments were sealed and synced.
-    pub(crate) fn first_scanned_index(self, bases: impl Iterator<Item = Offset>) -> usize {
-        self.0.map_or(0, |checkpoint| checkpoint.first_unsealed_index(bases))
+    pub(crate) fn first_segment_index_to_scan(self, bases: impl Iterator<Item = Offset>) -> usize {
+        self.0.map_or(0, |checkpoint| checkpoint.first_unsealed_segment_index(bases))
     }
 
     /// Returns the location of offset `end`, which is in a segment that recovery scans.
-    pub(crate) fn locate(self, end: Offset, is_last: bool) -> DamageLocation {
+    pub(crate) fn locate_damage(self, end: Offset, is_last: bool) -> DamageLocation {
         match self.0 {
             Some(checkpoint) if end < checkpoint.log_start => DamageLocation::BelowStart,
             Some(checkpoint) if end < checkpoint.recovery_point => DamageLocation::BelowRecoveryPoint,
@@ -141,9 +146,9 @@ impl DamageClassifier {
     }
 
     /// Returns whether the next open truncates the log at this damage even with [`OnCorruption::Fail`].
-    pub(crate) fn is_truncated_on_open(kind: DamageKind, locate: DamageLocation) -> bool {
+    pub(crate) fn is_truncated_on_open(kind: DamageKind, location: DamageLocation) -> bool {
         matches!(
-            decide(kind, locate, OnCorruption::Fail),
+            decide_recovery_action(kind, location, OnCorruption::Fail),
             RecoveryAction::Truncate | RecoveryAction::TruncateAndQuarantine
         )
     }
@@ -174,7 +179,11 @@ mod tests {
         ];
         for (kind, row) in table {
             for (location, cell) in locations.into_iter().zip(row) {
-                assert_eq!(policies.map(|policy| decide(kind, location, policy)), cell, "{kind:?} {location:?}");
+                assert_eq!(
+                    policies.map(|policy| decide_recovery_action(kind, location, policy)),
+                    cell,
+                    "{kind:?} {location:?}"
+                );
             }
         }
     }
@@ -186,10 +195,10 @@ mod tests {
             recovery_point,
             log_start,
             cleaner_offset: 10,
-            gaps_below: 20,
+            offset_gaps_allowed_below: 20,
             log_end: 50,
-            active_base: 50,
-            active_size: 0,
+            active_segment_base_offset: 50,
+            active_segment_size: 0,
         }))
     }
 
@@ -198,7 +207,7 @@ mod tests {
         let classify =
             |damage, end, next, is_scanned| classifier().classify(damage, end, next, is_scanned, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);
-        assert_eq!(classifier().first_scanned_index([10, 30, 50].into_iter()), 2);
+        assert_eq!(classifier().first_segment_index_to_scan([10, 30, 50].into_iter()), 2);
         assert_eq!(classify(zeros, 60, None, true), None);
         assert_eq!(classify(zeros, 49, None, true), Some(DamageKind::Torn), "the checkpoint guarantees more records");
         assert_eq!(
@@ -216,7 +225,7 @@ mod tests {
     #[test]
     fn open_truncates_only_data_that_checkpoint_does_not_cover() {
         let is_cut = |classifier: DamageClassifier, end, is_last| {
-            DamageClassifier::is_truncated_on_open(DamageKind::Torn, classifier.locate(end, is_last))
+            DamageClassifier::is_truncated_on_open(DamageKind::Torn, classifier.locate_damage(end, is_last))
         };
         assert!(is_cut(classifier(), 50, true) && is_cut(classifier(), 50, false));
         assert!(!is_cut(classifier(), 49, true) && !is_cut(classifier(), 9, true));

@@ -3,31 +3,31 @@
 use std::io;
 
 use super::recover::LogRecovery;
-use crate::segment::{ScanResult, Segment, SegmentContext, SegmentEnd, SegmentFile, data_end};
+use crate::segment::{ScanResult, Segment, SegmentContext, SegmentEnd, SegmentFile, nonzero_data_end};
 use crate::sync::Arc;
 use crate::sys::OpenMode;
 use crate::types::{FilePos, Offset};
 
 impl LogRecovery<'_> {
     /// Returns the length of a scanned file without its preallocated tail.
-    pub(in crate::log) fn len_without_tail(&self, scan: &ScanResult, len: FilePos) -> FilePos {
-        len_without_tail(scan.valid_end, scan.data_end, len)
+    pub(in crate::log) fn len_without_preallocated_tail(&self, scan: &ScanResult, len: FilePos) -> FilePos {
+        len_without_preallocated_tail(scan.valid_end, scan.nonzero_data_end, len)
     }
 
     /// Returns the length of the segment at `base` without its preallocated tail, which is 0 if it has only zeros.
     /// Returns `len` if the file cannot be read.
-    pub(in crate::log) fn segment_len_without_tail(&self, base: Offset, len: FilePos) -> FilePos {
-        let file = self.context.disk.open(&self.context.segment(base).path(SegmentFile::Log), OpenMode::Read);
-        let data_end = file.and_then(|file| data_end(&*file, 0, len));
-        data_end.map_or(len, |data_end| len_without_tail(0, data_end, len))
+    pub(in crate::log) fn segment_len_without_preallocated_tail(&self, base: Offset, len: FilePos) -> FilePos {
+        let file = self.context.disk.open(&self.context.segment_context(base).path(SegmentFile::Log), OpenMode::Read);
+        let data_end = file.and_then(|file| nonzero_data_end(&*file, 0, len));
+        data_end.map_or(len, |data_end| len_without_preallocated_tail(0, data_end, len))
     }
 }
 
 /// Returns the length of a file without its trailing preallocated zeros. Invalid data may itself end in zeros, so the
 /// end of invalid data is rounded up to a page boundary. A quarantine file then preserves those zeros too.
-fn len_without_tail(valid_end: FilePos, data_end: FilePos, len: FilePos) -> FilePos {
-    const PAGE: FilePos = 4096;
-    if data_end == valid_end { data_end } else { data_end.next_multiple_of(PAGE).min(len) }
+fn len_without_preallocated_tail(valid_end: FilePos, data_end: FilePos, len: FilePos) -> FilePos {
+    const PAGE_BYTES: FilePos = 4096;
+    if data_end == valid_end { data_end } else { data_end.next_multiple_of(PAGE_BYTES).min(len) }
 }
 
 /// Returns whether a valid batch ends at `end`. Confirms a position from the checkpoint when no batch follows it.

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 
 /// Suffix of a quarantine file's name, before any number that makes the name unique.
-pub(crate) const CORRUPT: &str = ".corrupt";
+pub(crate) const QUARANTINE_SUFFIX: &str = ".corrupt";
 
 /// The largest number appended to a quarantine file's name. Beyond it, quarantining fails until an operator removes
 /// some files.
-const NUMBER_MAX: u32 = 1000;
+const QUARANTINE_FILE_NUMBER_MAX: u32 = 1000;
 
 /// Bytes per copy step: large enough for streaming, and small enough to stay in the CPU cache.
 const COPY_CHUNK_BYTES: usize = 256 * 1024;
@@ -28,7 +28,7 @@ pub(crate) fn quarantine_range(
     path: &Path,
     range: Range<u64>,
 ) -> io::Result<PathBuf> {
-    let quarantine_path = unused_path(disk, path, &format!(".{}{CORRUPT}", range.start))?;
+    let quarantine_path = unused_path(disk, path, &format!(".{}{QUARANTINE_SUFFIX}", range.start))?;
     let copy = disk.open(&quarantine_path, OpenMode::Create)?;
     let copied = copy_range(file, &*copy, range).and_then(|()| copy.sync(SyncPoint::SideFile));
     copied.inspect_err(|_| {
@@ -41,7 +41,7 @@ pub(crate) fn quarantine_range(
 /// Durably renames the segment file at `path` to a quarantine file, and returns the new path. An empty file is deleted
 /// instead.
 pub(crate) fn quarantine_file(disk: &dyn Disk, path: &Path, len: u64) -> io::Result<Option<PathBuf>> {
-    let quarantine_path = if len > 0 { Some(unused_path(disk, path, CORRUPT)?) } else { None };
+    let quarantine_path = if len > 0 { Some(unused_path(disk, path, QUARANTINE_SUFFIX)?) } else { None };
     match &quarantine_path {
         Some(quarantine_path) => disk.rename(path, quarantine_path)?,
         None => disk.remove_file(path)?,
@@ -83,7 +83,7 @@ fn unused_path(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf
         name.push(if number == 0 { suffix.to_owned() } else { format!("{suffix}.{number}") });
         PathBuf::from(name)
     };
-    for path in (0..=NUMBER_MAX).map(named) {
+    for path in (0..=QUARANTINE_FILE_NUMBER_MAX).map(named) {
         match disk.entry(&path) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(path),

@@ -44,27 +44,29 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide};
+use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
 use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
-use super::stale_tail::{erase_after_legacy_close, erase_beyond_end, truncate_aborted_indexes};
-use super::swap_files::resolve_leftovers;
+use super::stale_tail::{erase_stale_bytes_left_by_old_release, erase_stale_bytes_past_eof, truncate_txn_indexes};
+use super::swap_files::recover_interrupted_segment_swaps;
 use super::truncate::QuarantineScope;
-use super::unverified_tail::{UnverifiedRange, UnverifiedTail};
+use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use crate::log::flush::group_commit::GroupCommit;
-use crate::log::flush::seal::{RecoveryPosition, SealScope};
-use crate::log::leader_epochs::{EMPTY_FILE_PROBLEM as EMPTY_EPOCHS, LEADER_EPOCHS, LeaderEpochs};
+use crate::log::flush::seal::{RecoveryPointPosition, SegmentSealScope};
+use crate::log::leader_epochs::{EMPTY_FILE_MESSAGE as EMPTY_EPOCHS, LEADER_EPOCH_FILE, LeaderEpochs};
 use crate::log::log::{DamagedRange, Log, LogContext, RecoveredState};
 use crate::log::producer::manager::{ProducerStateManager, list_snapshots};
 use crate::log::producer::snapshot::snapshot_name;
 use crate::segment::{
-    AppendOptions, Damage, Indexer, Indexes, ReadFailure, ScanOffsets, ScanResult, Segment, SegmentContext, SegmentEnd,
-    SegmentFile, has_batch_after, scan,
+    AppendOptions, Damage, ExpectedOffsets, Indexer, Indexes, ReadFailure, ScanResult, Segment, SegmentContext,
+    SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
-use crate::sys::{DiskFile, OpenMode, SyncPoint, describe_damage, is_disk_full_error, replace_with_copy, rewrite};
+use crate::sys::{
+    DiskFile, OpenMode, SyncPoint, describe_unparsable_file, is_disk_full_error, replace_with_copy, rewrite_in_place,
+};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
@@ -85,32 +87,33 @@ impl Log {
     ///
     /// `Io` if a system call fails, and `CorruptRecord` if nothing readable is left.
     pub(crate) fn open(context: LogContext, last_shutdown: LastShutdown) -> Result<(Self, PartitionRecovery)> {
-        Log::open_with_imported(context, last_shutdown, || None)
+        Log::open_with_fallback_checkpoint(context, last_shutdown, || None)
     }
 
     /// Like [`open`](Log::open), but if the log has no checkpoint, calls `imported` for the offsets that a previous
     /// owner recorded.
-    pub(crate) fn open_with_imported(
+    pub(crate) fn open_with_fallback_checkpoint(
         mut context: LogContext,
         last_shutdown: LastShutdown,
         imported: impl FnOnce() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
         let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
         let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
-        let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy(&*context.disk, &context.dir)
+        let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy_format(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the checkpoint", error))?;
-        let leftovers = resolve_leftovers(&context, &names, checkpoint, last_shutdown)?;
+        let leftovers = recover_interrupted_segment_swaps(&context, &names, checkpoint, last_shutdown)?;
         if leftovers.count > 0 {
             names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         }
         let (epochs, damaged_epochs) = LeaderEpochs::load(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the leader epochs", error))?;
-        context.gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.gaps_below);
-        let SegmentFiles { segments: mut found, mut strays } = list_segments(&context, &names)?;
-        let below = DamageClassifier(checkpoint).count_below_start(found.iter().map(|(base, _)| *base));
+        context.offset_gaps_allowed_below =
+            checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
+        let SegmentFiles { segments: mut found, stray_files: mut strays } = list_segments(&context, &names)?;
+        let below = DamageClassifier(checkpoint).count_segments_below_log_start(found.iter().map(|(base, _)| *base));
         for (base, _) in found.drain(..below) {
             let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];
-            strays.extend(files.map(|file| context.segment(base).path(file)));
+            strays.extend(files.map(|file| context.segment_context(base).path(file)));
         }
         let mut recovery = PartitionRecovery::new(&context.partition, found.len().max(1));
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
@@ -125,7 +128,7 @@ impl Log {
         let has_epochs = damaged_epochs.is_none();
         let of_epochs = damaged_epochs.map(|what| {
             (
-                LEADER_EPOCHS,
+                LEADER_EPOCH_FILE,
                 format!("{what}; the leader epoch file was rewritten with the leader epoch of the log's last batch"),
             )
         });
@@ -144,31 +147,42 @@ impl Log {
             rebuilt_indexes: Vec::new(),
             outdated: Vec::new(),
             snapshots: list_snapshots(&names),
-            is_closed: true,
+            was_closed_cleanly: true,
             is_checkpoint_stale: own.is_none(),
         };
-        let trusted = if last_shutdown == LastShutdown::Close { log_recovery.trust_checkpoint(last)? } else { None };
+        let trusted = if last_shutdown == LastShutdown::Close {
+            log_recovery.open_active_segment_if_checkpoint_matches(last)?
+        } else {
+            None
+        };
         if is_legacy && trusted.is_some() {
-            erase_after_legacy_close(&context, last.0);
+            erase_stale_bytes_left_by_old_release(&context, last.0);
         }
         let (segments, unverified) = match (trusted, log_recovery.recover_from_page_cache(&found)?) {
-            (Some(active), _) => ((log_recovery.open_unscanned(sealed, active.base()), active), Vec::new()),
+            (Some(active), _) => ((log_recovery.open_segments_without_scan(sealed, active.base()), active), Vec::new()),
             (None, Some(cached)) => cached,
-            (None, None) => (log_recovery.scan(&found)?, Vec::new()),
+            (None, None) => (log_recovery.scan_and_recover_segments(&found)?, Vec::new()),
         };
         // Rewrite a checkpoint that names a later active segment than the actual one. Otherwise, if that segment's file
         // reappeared after a crash, recovery would wrongly treat the current active segment as sealed.
         log_recovery.is_checkpoint_stale |=
-            checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_base);
-        log_recovery.remove_snapshots(segments.1.written().offset)?;
+            checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_segment_base_offset);
+        log_recovery.remove_snapshots_above(segments.1.written_end().offset)?;
         let start = log_recovery.recovered_state(&segments.0, &segments.1)?;
-        let LogRecovery { mut recovery, is_checkpoint_stale, rebuilt_indexes, outdated, is_closed, .. } = log_recovery;
-        let is_damaged = !start.damaged.is_empty();
+        let LogRecovery {
+            mut recovery,
+            is_checkpoint_stale,
+            rebuilt_indexes,
+            outdated,
+            was_closed_cleanly: is_closed,
+            ..
+        } = log_recovery;
+        let is_damaged = !start.damaged_ranges.is_empty();
         if !is_damaged {
             if own.is_some() {
                 // Update the checkpoint's redundant copy only now that the segments have confirmed the checkpoint. The
                 // copy is not always synced, so a crash may have torn it.
-                let damaged_copy = Checkpoint::update_copy(&*context.disk, &context.dir);
+                let damaged_copy = Checkpoint::update_redundant_copy(&*context.disk, &context.dir);
                 recovery.damaged_files.extend(damaged_copy.filter(|_| last_shutdown == LastShutdown::Close));
             }
             for (segment, indexes) in &rebuilt_indexes {
@@ -178,7 +192,7 @@ impl Log {
                 segment.remove_indexes();
             }
             if !is_closed {
-                truncate_aborted_indexes(&context, &names, segments.1.base(), segments.1.written().offset);
+                truncate_txn_indexes(&context, &names, segments.1.base(), segments.1.written_end().offset);
             }
             if !has_epochs {
                 let _ = start.epochs.store(&*context.disk, &context.dir); // retried by the next open
@@ -193,20 +207,20 @@ impl Log {
         if is_checkpoint_stale && !is_damaged {
             // Write the log's first own checkpoint. Recovery then knows that an offset gap after the current log end is
             // damage, and not part of the imported data.
-            log.checkpointer.seal(&log, SealScope::All)?;
+            log.checkpointer.seal_and_checkpoint(&log, SegmentSealScope::All)?;
             drop(log);
             return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
         }
-        log.context.usage.add(log.size());
+        log.context.disk_usage.add(log.size());
         Ok((log, recovery))
     }
 
     /// Registers the ranges that a killed process wrote as unverified, and lowers the durable offset to the recovery
     /// point.
-    fn set_unverified_tail(&mut self, parts: Vec<UnverifiedRange>) {
-        if !parts.is_empty() {
+    fn set_unverified_tail(&mut self, ranges: Vec<UnverifiedRange>) {
+        if !ranges.is_empty() {
             self.group_commit = GroupCommit::new(self.checkpointer.recovery_point());
-            self.unverified_tail = UnverifiedTail::new(parts);
+            self.unverified_tail = UnverifiedLogTail::new(ranges);
         }
     }
 }
@@ -222,10 +236,10 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
         );
         return Err(corruption_error(&context, &context.dir, end, reason));
     }
-    context.gaps_below = 0;
+    context.offset_gaps_allowed_below = 0;
     // Preallocate only on the first append, because a topic may have many partitions that are never used.
     let options = AppendOptions { capacity: context.segment_bytes(), preallocate: false, requires_sync: true };
-    let (segment, _) = Segment::create(context.segment(0), options)
+    let (segment, _) = Segment::create(context.segment_context(0), options)
         .map_err(|error| Error::io("create the log", &context.dir, error).in_partition(&context.partition))?;
     let epochs = if epochs == LeaderEpochs::default() { LeaderEpochs::starting_at(0, 0) } else { epochs };
     let (damaged, producers) = (Vec::new(), ProducerStateManager::empty());
@@ -233,13 +247,13 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
         log_start: 0,
         recovery_point: 0,
         cleaner_offset: 0,
-        recovery_position: None,
+        recovery_point_position: None,
         epochs,
-        damaged,
+        damaged_ranges: damaged,
         producers,
     };
     let log = Log::new(context, Vec::new(), segment, start);
-    log.checkpointer.seal(&log, SealScope::All)?; // syncs the segment's name before writing the checkpoint
+    log.checkpointer.seal_and_checkpoint(&log, SegmentSealScope::All)?; // syncs the segment's name before writing the checkpoint
     Ok(log)
 }
 
@@ -249,13 +263,13 @@ struct SegmentFiles {
     segments: Vec<(Offset, FilePos)>,
     /// Segment files that are not part of the log. An empty segment between two others is left over from a failed roll.
     /// If it were kept, it would hide the records that were appended to the previous segment after that failure.
-    strays: Vec<PathBuf>,
+    stray_files: Vec<PathBuf>,
 }
 
 fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles> {
     let mut segments = Vec::new();
     for name in names {
-        let Some(base) = SegmentFile::Log.base_of(name) else { continue };
+        let Some(base) = SegmentFile::Log.parse_base_offset(name) else { continue };
         let path = context.dir.join(name);
         let entry = context.disk.entry(&path);
         let entry =
@@ -278,9 +292,10 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles>
     // Keep an empty first segment, because a power cut may have lost its content. The log then ends at that segment.
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
     let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
-    let strays = segments.extract_if(.., is_stray).map(|(base, _)| context.segment(base).path(SegmentFile::Log));
+    let strays =
+        segments.extract_if(.., is_stray).map(|(base, _)| context.segment_context(base).path(SegmentFile::Log));
     let strays = strays.collect();
-    Ok(SegmentFiles { segments, strays })
+    Ok(SegmentFiles { segments, stray_files: strays })
 }
 
 /// The state of the recovery of one log.
@@ -299,7 +314,7 @@ pub(in crate::log) struct LogRecovery<'a> {
     /// Offsets of the producer snapshots.
     snapshots: Vec<Offset>,
     /// Whether the log was closed cleanly and matches its checkpoint.
-    pub(in crate::log) is_closed: bool,
+    pub(in crate::log) was_closed_cleanly: bool,
     /// Whether the checkpoint must be rewritten before anything is appended.
     pub(in crate::log) is_checkpoint_stale: bool,
 }
@@ -328,13 +343,15 @@ impl ScannedSegment {
 impl LogRecovery<'_> {
     /// Returns the active segment of a cleanly closed log if it matches the checkpoint in base offset, size and end
     /// offset, and its last batch has a valid checksum.
-    fn trust_checkpoint(&self, last: &(Offset, FilePos)) -> Result<Option<Arc<Segment>>> {
+    fn open_active_segment_if_checkpoint_matches(&self, last: &(Offset, FilePos)) -> Result<Option<Arc<Segment>>> {
         let Some(checkpoint) = self.checkpoint else { return Ok(None) };
-        let Some(end) = checkpoint.recovery_position() else { return Ok(None) };
-        if (checkpoint.active_base, checkpoint.active_size) != *last || end.offset < checkpoint.active_base {
+        let Some(end) = checkpoint.recovery_point_position() else { return Ok(None) };
+        if (checkpoint.active_segment_base_offset, checkpoint.active_segment_size) != *last
+            || end.offset < checkpoint.active_segment_base_offset
+        {
             return Ok(None);
         }
-        let segment = Arc::new(Segment::open(self.context.segment(last.0), end));
+        let segment = Arc::new(Segment::open(self.context.segment_context(last.0), end));
         let holds = match end.file_pos {
             0 => end.offset == last.0,
             _ => {
@@ -347,7 +364,7 @@ impl LogRecovery<'_> {
 
     /// Opens segments that need no scan. Each ends at the base offset of its successor, and the last one at
     /// `next_base`.
-    pub(in crate::log) fn open_unscanned(
+    pub(in crate::log) fn open_segments_without_scan(
         &self,
         segments: &[(Offset, FilePos)],
         next_base: Offset,
@@ -357,22 +374,25 @@ impl LogRecovery<'_> {
         segments
             .iter()
             .zip(ends)
-            .map(|((base, _), end)| Arc::new(Segment::open(self.context.segment(*base), end)))
+            .map(|((base, _), end)| Arc::new(Segment::open(self.context.segment_context(*base), end)))
             .collect()
     }
 
     /// Scans everything from the recovery point on, and handles any damage. Returns the sealed segments and the active
     /// segment.
-    fn scan(&mut self, all: &[(Offset, FilePos)]) -> Result<(Vec<Arc<Segment>>, Arc<Segment>)> {
-        let first = self.classifier().first_scanned_index(all.iter().map(|(base, _)| *base));
-        let (unscanned, to_scan) = all.split_at(first);
+    fn scan_and_recover_segments(
+        &mut self,
+        all_segments: &[(Offset, FilePos)],
+    ) -> Result<(Vec<Arc<Segment>>, Arc<Segment>)> {
+        let first = self.classifier().first_segment_index_to_scan(all_segments.iter().map(|(base, _)| *base));
+        let (unscanned, to_scan) = all_segments.split_at(first);
         let first_base = to_scan.first().map_or(0, |(base, _)| *base);
-        let mut segments = self.open_unscanned(unscanned, first_base);
+        let mut segments = self.open_segments_without_scan(unscanned, first_base);
         for (index, (base, len)) in to_scan.iter().enumerate() {
             let following = to_scan.get(index + 1..).unwrap_or_default();
-            let scanned = self.scan_file(self.context.segment(*base), *len)?;
+            let scanned = self.scan_file(self.context.segment_context(*base), *len)?;
             let next_base = following.first().map(|(base, _)| *base);
-            let found = self.classify(&scanned, next_base)?;
+            let found = self.classify_damage(&scanned, next_base)?;
             let mut end = scanned.end();
             let may_be_preallocated = found.is_none() && self.context.config.get_preallocate();
             if scanned.scan.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_preallocated {
@@ -397,7 +417,7 @@ impl LogRecovery<'_> {
             if let Some(found) = found
                 && !self.handle_damage(found, &scanned, following)?
             {
-                segments.extend(self.open_after_damage(following)?);
+                segments.extend(self.open_segments_after_damage(following)?);
             }
             match scanned.indexes {
                 Some(indexes) => self.rebuilt_indexes.push((scanned.segment_context, indexes)),
@@ -408,15 +428,15 @@ impl LogRecovery<'_> {
                 break;
             }
         }
-        self.is_closed = false;
+        self.was_closed_cleanly = false;
         self.sync_dir(SyncPoint::RecoveredNames)?;
-        let active = segments.pop().ok_or_else(|| Error::storage("no segment was found"))?; // `all` is not empty
+        let active = segments.pop().ok_or_else(|| Error::storage("no segment was found"))?; // `all_segments` is not empty
         Ok((segments, active))
     }
 
     /// Deletes the producer snapshots above the log end offset, because new records will reuse the offsets that they
     /// describe.
-    fn remove_snapshots(&mut self, end: Offset) -> Result<()> {
+    fn remove_snapshots_above(&mut self, end: Offset) -> Result<()> {
         if !self.damaged.is_empty() || self.snapshots.iter().all(|offset| *offset <= end) {
             return Ok(());
         }
@@ -424,13 +444,13 @@ impl LogRecovery<'_> {
             let removed = self.context.remove_snapshot(offset);
             removed.map_err(|error| self.io_error("remove a producer snapshot from", &self.context.dir, error))?;
         }
-        self.is_closed = false;
+        self.was_closed_cleanly = false;
         self.sync_dir(SyncPoint::RecoveredNames)
     }
 
     /// Deletes the producer snapshots that are damaged or below the first segment, and returns the rest. The state in a
     /// damaged snapshot is rebuilt by replay.
-    fn usable_snapshots(&mut self, first_base: Offset) -> Vec<Offset> {
+    fn prune_and_list_snapshots(&mut self, first_base: Offset) -> Vec<Offset> {
         let mut found = std::mem::take(&mut self.snapshots);
         if !self.damaged.is_empty() {
             return found;
@@ -440,12 +460,12 @@ impl LogRecovery<'_> {
                 // The log was closed cleanly, so this snapshot was damaged and not merely torn by a crash. Force a
                 // replay of the log, which would otherwise seem to have no producers.
                 let file = self.context.dir.join(snapshot_name(offset));
-                let found = describe_damage(&*self.context.disk, &file);
+                let found = describe_unparsable_file(&*self.context.disk, &file);
                 let what = format!(
                     "{found}; the producer snapshot was removed, and the producer state will be rebuilt from the log"
                 );
                 self.recovery.damaged_files.push(DamagedFile::new(file, what));
-                self.is_closed = false;
+                self.was_closed_cleanly = false;
             }
             let _ = self.context.remove_snapshot(offset); // harmless if it stays
         }
@@ -453,18 +473,19 @@ impl LogRecovery<'_> {
     }
 
     /// Opens the segments after damage that is left in place. Only the last one is scanned, to find the log end offset.
-    fn open_after_damage(&mut self, following: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
+    fn open_segments_after_damage(&mut self, following: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
         let Some(((base, len), others)) = following.split_last() else { return Ok(Vec::new()) };
-        let mut segments = self.open_unscanned(others, *base);
-        let last = self.scan_file(self.context.segment(*base), *len)?;
+        let mut segments = self.open_segments_without_scan(others, *base);
+        let last = self.scan_file(self.context.segment_context(*base), *len)?;
         segments.push(Arc::new(Segment::open(last.segment_context.clone(), last.end())));
         Ok(segments)
     }
 
     /// Classifies the damage at the end of a segment's valid batches, if there is any.
-    fn classify(&self, scanned: &ScannedSegment, next_base: Option<Offset>) -> Result<Option<DamageKind>> {
-        self.classifier()
-            .classify(scanned.scan.damage, scanned.end().offset, next_base, true, || self.has_later_batch(scanned))
+    fn classify_damage(&self, scanned: &ScannedSegment, next_base: Option<Offset>) -> Result<Option<DamageKind>> {
+        self.classifier().classify(scanned.scan.damage, scanned.end().offset, next_base, true, || {
+            self.has_valid_batch_after_damage(scanned)
+        })
     }
 
     pub(in crate::log) fn classifier(&self) -> DamageClassifier {
@@ -479,16 +500,16 @@ impl LogRecovery<'_> {
         following: &[(Offset, FilePos)],
     ) -> Result<bool> {
         let end = scanned.end();
-        let context = self.classifier().locate(end.offset, following.is_empty());
+        let location = self.classifier().locate_damage(end.offset, following.is_empty());
         let next_base = following.first().map(|(base, _)| *base);
         let reason = match (scanned.scan.damage, next_base) {
             (Some(damage), _) => damage.to_string(),
             (None, Some(next)) => format!("the segment does not end where the next segment starts, at offset {next}"),
             (None, None) => "the end of the log is missing".to_owned(),
         };
-        let keep = match decide(found, context, self.context.config.get_on_corruption()) {
+        let keep = match decide_recovery_action(found, location, self.context.config.get_on_corruption()) {
             RecoveryAction::Reject | RecoveryAction::MoveStart => {
-                let to = next_base.unwrap_or(self.classifier().guaranteed_end());
+                let to = next_base.unwrap_or(self.classifier().checkpointed_end_offset());
                 self.record_damage(
                     end.offset,
                     to,
@@ -500,13 +521,13 @@ impl LogRecovery<'_> {
             }
             RecoveryAction::TruncateAndQuarantine => QuarantineScope::Everything,
             RecoveryAction::Truncate
-                if context == DamageLocation::AfterRecoveryPoint || context == DamageLocation::ImportedEnd =>
+                if location == DamageLocation::AfterRecoveryPoint || location == DamageLocation::ImportedEnd =>
             {
                 QuarantineScope::Segments
             }
             RecoveryAction::Truncate => QuarantineScope::Nothing,
         };
-        let never_acknowledged = context == DamageLocation::AfterRecoveryPoint
+        let never_acknowledged = location == DamageLocation::AfterRecoveryPoint
             && found == DamageKind::Torn
             && self.context.config.get_durability() == Durability::Fsync;
         if !never_acknowledged {
@@ -516,12 +537,12 @@ impl LogRecovery<'_> {
             // unable to detect that the log was truncated.
             let store = || self.epochs.store(&**disk, dir);
             self.context
-                .reserve
-                .with_io(store)
+                .disk_space_reserve
+                .retry_io_releasing_space(store)
                 .map_err(|error| self.io_error("write the leader epochs of", dir, error))?;
         }
         self.truncate_log(scanned, following, reason, keep)?;
-        self.is_checkpoint_stale |= end.offset < self.classifier().guaranteed_end();
+        self.is_checkpoint_stale |= end.offset < self.classifier().checkpointed_end_offset();
         Ok(true)
     }
 
@@ -542,7 +563,7 @@ impl LogRecovery<'_> {
         let first = sealed.first().unwrap_or(active);
         let mut log_start = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.log_start);
         if log_start < first.base() {
-            match decide(
+            match decide_recovery_action(
                 DamageKind::StartMissing,
                 DamageLocation::BelowRecoveryPoint,
                 self.context.config.get_on_corruption(),
@@ -564,16 +585,20 @@ impl LogRecovery<'_> {
         let recovery_point = self.checkpoint.map_or(first.base(), |checkpoint| checkpoint.recovery_point);
         Ok(RecoveredState {
             log_start,
-            recovery_point: recovery_point.min(active.written().offset),
+            recovery_point: recovery_point.min(active.written_end().offset),
             cleaner_offset: self.checkpoint.map_or(0, |checkpoint| checkpoint.cleaner_offset),
-            recovery_position: if self.is_checkpoint_stale {
+            recovery_point_position: if self.is_checkpoint_stale {
                 None
             } else {
-                self.recovery_position(active.base()).map(|end| RecoveryPosition { base: active.base(), end })
+                self.recovery_point_position(active.base())
+                    .map(|end| RecoveryPointPosition { base: active.base(), end })
             },
             epochs: self.leader_epochs(active)?,
-            damaged: std::mem::take(&mut self.damaged),
-            producers: ProducerStateManager::unloaded(self.usable_snapshots(first.base()), self.is_closed),
+            damaged_ranges: std::mem::take(&mut self.damaged),
+            producers: ProducerStateManager::new_unloaded(
+                self.prune_and_list_snapshots(first.base()),
+                self.was_closed_cleanly,
+            ),
         })
     }
 
@@ -582,10 +607,10 @@ impl LogRecovery<'_> {
     fn scan_file(&mut self, context: SegmentContext, len: FilePos) -> Result<ScannedSegment> {
         let path = context.path(SegmentFile::Log);
         let file = self
-            .open_verified_on_device(&context, &path, len)
+            .open_with_cache_matching_disk(&context, &path, len)
             .map_err(|error| self.io_error("verify the on-disk content of", &path, error))?;
         let beginning = SegmentEnd { offset: context.base, file_pos: 0 };
-        let from = self.verified_recovery_position(&context, len)?.unwrap_or(beginning);
+        let from = self.verified_recovery_point_position(&context, len)?.unwrap_or(beginning);
         let mut scanned = self.scan_batches(&context, &*file, from, len)?;
         let nothing_follows = from != beginning && scanned.0.valid_end == from.file_pos;
         let ends_there =
@@ -597,7 +622,7 @@ impl LogRecovery<'_> {
             scanned = self.scan_batches(&context, &*file, beginning, len)?;
         }
         let (found, indexes) = scanned;
-        let (file_len, len) = (len, self.len_without_tail(&found, len));
+        let (file_len, len) = (len, self.len_without_preallocated_tail(&found, len));
         Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
     }
 
@@ -606,7 +631,7 @@ impl LogRecovery<'_> {
     /// The page cache can keep pages that the kernel has not written, because they are mapped or because a write
     /// failed. In that case the file is replaced by a copy. Rewriting the file in place is only a fallback, because
     /// some file systems report success for such a rewrite and then read back zeros.
-    fn open_verified_on_device(
+    fn open_with_cache_matching_disk(
         &self,
         context: &SegmentContext,
         path: &Path,
@@ -615,15 +640,16 @@ impl LogRecovery<'_> {
         let disk = &*context.disk;
         let file = disk.open(path, OpenMode::Write)?;
         let durable = self
-            .recovery_position(context.base)
+            .recovery_point_position(context.base)
             .map(|recovery_position| recovery_position.file_pos)
             .filter(|durable| *durable <= len);
         let unverified =
             u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
         // A failed sync is not fatal here. The unwritten pages may still be in the page cache, and copying the file can
         // then save them.
-        let is_synced = erase_beyond_end(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
-        if is_synced && (file.drop_cache()? || file.matches_device(unverified)) {
+        let is_synced =
+            erase_stale_bytes_past_eof(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
+        if is_synced && (file.drop_cache()? || file.page_cache_matches_disk(unverified)) {
             return Ok(file);
         }
         // Keep the file open during the copy, so that the kernel does not drop unwritten pages. Windows may be unable
@@ -635,7 +661,7 @@ impl LogRecovery<'_> {
             {
                 let file = disk.open(path, OpenMode::Write)?;
                 // Rewrite in place, which needs no free space and works while other processes have the file open.
-                rewrite(&*file, u64::from(len))?;
+                rewrite_in_place(&*file, u64::from(len))?;
                 file.sync(SyncPoint::RecoveredCopy)?;
                 Ok(file)
             }
@@ -648,17 +674,17 @@ impl LogRecovery<'_> {
         if self.epochs != LeaderEpochs::default() {
             return Ok(self.epochs.clone());
         }
-        if active.written().file_pos == 0 {
+        if active.written_end().file_pos == 0 {
             return Ok(LeaderEpochs::starting_at(0, 0));
         }
         let io_error = |error| self.io_error("read the segment", &active.path(), error);
-        let last = match active.reader().map_err(io_error)?.last_batch(active.written()) {
+        let last = match active.reader().map_err(io_error)?.last_batch(active.written_end()) {
             Ok(last) => last.map(|(_, batch)| (batch.leader_epoch(), batch.base_offset())),
             Err(ReadFailure::Damage(_)) => None,
             Err(ReadFailure::Io(error)) => return Err(io_error(error)),
         };
-        let (epoch, recovered_state) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
-        Ok(LeaderEpochs::starting_at(epoch, recovered_state))
+        let (epoch, start_offset) = last.filter(|(epoch, _)| 0 < *epoch).unwrap_or((0, 0)); // epoch 0 starts at offset 0
+        Ok(LeaderEpochs::starting_at(epoch, start_offset))
     }
 
     /// Validates the batches of a file from the batch boundary `from` on. Also returns the indexes if that is the start
@@ -671,22 +697,26 @@ impl LogRecovery<'_> {
         len: FilePos,
     ) -> Result<(ScanResult, Option<Indexes>)> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(context.index_interval));
-        let offsets = ScanOffsets { base: context.base, from: from.offset, gaps_below: context.gaps_below };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: context.base,
+            first_batch_offset: from.offset,
+            offset_gaps_allowed_below: context.offset_gaps_allowed_below,
+        };
         let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
             indexer.index_batch(context.base, file_pos, batch, &indexes);
         })
         .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
         indexer.add_time_entry(&indexes);
-        self.recovery.scanned_bytes += u64::from(self.len_without_tail(&found, len) - from.file_pos);
+        self.recovery.scanned_bytes += u64::from(self.len_without_preallocated_tail(&found, len) - from.file_pos);
         Ok((found, (from.file_pos == 0).then_some(indexes)))
     }
 
     /// Returns the position of the recovery point in a segment, if the checkpoint records it and the file is consistent
     /// with it.
-    fn verified_recovery_position(&self, context: &SegmentContext, len: FilePos) -> Result<Option<SegmentEnd>> {
+    fn verified_recovery_point_position(&self, context: &SegmentContext, len: FilePos) -> Result<Option<SegmentEnd>> {
         // After a clean close, this is reached only if the checkpoint did not match the log.
         let recovery_position =
-            self.recovery_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
+            self.recovery_point_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
         let Some(recovery_position) = recovery_position else { return Ok(None) };
         if recovery_position.file_pos == len && len > 0 {
             // No batch follows the checkpoint's file position, so confirm the position by checking that a valid batch
@@ -699,19 +729,20 @@ impl LogRecovery<'_> {
     }
 
     /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
-    pub(in crate::log) fn recovery_position(&self, base: Offset) -> Option<SegmentEnd> {
-        self.checkpoint.filter(|checkpoint| checkpoint.active_base == base)?.recovery_position()
+    pub(in crate::log) fn recovery_point_position(&self, base: Offset) -> Option<SegmentEnd> {
+        self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base)?.recovery_point_position()
     }
 
     /// Returns whether any valid batch follows the point at which the scan stopped.
-    fn has_later_batch(
+    fn has_valid_batch_after_damage(
         &self,
         ScannedSegment { segment_context: context, file_len, scan: found, .. }: &ScannedSegment,
     ) -> Result<bool> {
         let path = context.path(SegmentFile::Log);
         let io_error = |error| self.io_error("read the segment", &path, error);
         let file = context.disk.open(&path, OpenMode::Read).map_err(io_error)?;
-        has_batch_after(&*file, found.valid_end..*file_len, context.base, found.next_offset).map_err(io_error)
+        has_valid_batch_after_damage(&*file, found.valid_end..*file_len, context.base, found.next_offset)
+            .map_err(io_error)
     }
 
     pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {

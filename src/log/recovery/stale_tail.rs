@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use crate::log::log::LogContext;
-use crate::log::producer::txn_index::{aborted_index_base, truncate_aborted_index};
+use crate::log::producer::txn_index::{truncate_txn_index, txn_index_base_offset};
 use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error};
 use crate::types::Offset;
@@ -17,7 +17,7 @@ use crate::types::Offset;
 ///
 /// Truncating frees the blocks after the last one. Rewriting the last byte marks the last block dirty, and the kernel writes it
 /// with zeros after the end of the file.
-pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
+pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
     if disk.entry(path)?.names > 1 {
         return Ok(()); // shared with a backup: the first append goes to a copy
     }
@@ -46,10 +46,10 @@ pub(in crate::log) fn erase_beyond_end(disk: &dyn Disk, file: &dyn DiskFile, pat
 /// release closed, because that release did not erase such bytes when it recovered from a crash.
 ///
 /// A failure is only logged, because the log must stay readable.
-pub(in crate::log) fn erase_after_legacy_close(context: &LogContext, base: Offset) {
-    let (disk, path) = (&*context.disk, context.segment(base).path(SegmentFile::Log));
+pub(in crate::log) fn erase_stale_bytes_left_by_old_release(context: &LogContext, base: Offset) {
+    let (disk, path) = (&*context.disk, context.segment_context(base).path(SegmentFile::Log));
     let erased = disk.open(&path, OpenMode::Write).and_then(|file| {
-        erase_beyond_end(disk, &*file, &path)?;
+        erase_stale_bytes_past_eof(disk, &*file, &path)?;
         file.sync(SyncPoint::RecoveredSegment)
     });
     if let Err(error) = erased {
@@ -61,15 +61,15 @@ pub(in crate::log) fn erase_after_legacy_close(context: &LogContext, base: Offse
 /// offsets.
 ///
 /// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
-pub(in crate::log) fn truncate_aborted_indexes(
+pub(in crate::log) fn truncate_txn_indexes(
     context: &LogContext,
     names: &[String],
     active_base: Offset,
     log_end: Offset,
 ) {
-    for name in names.iter().filter(|name| aborted_index_base(name).is_some_and(|base| active_base <= base)) {
+    for name in names.iter().filter(|name| txn_index_base_offset(name).is_some_and(|base| active_base <= base)) {
         let path = context.dir.join(name);
-        match truncate_aborted_index(&*context.disk, &path, log_end) {
+        match truncate_txn_index(&*context.disk, &path, log_end) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(
                 "the transaction index {} could not be truncated and may list aborted transactions beyond the \
                  log end; remove the file before a Kafka broker takes over the log: {error}",

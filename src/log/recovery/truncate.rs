@@ -6,7 +6,7 @@ use super::quarantine::{quarantine_file, quarantine_range};
 use super::recover::{LogRecovery, ScannedSegment};
 use super::report::Cut;
 use crate::error::Result;
-use crate::log::log::sync_failed;
+use crate::log::log::sync_failure_error;
 use crate::segment::{Damage, SegmentEnd, SegmentFile};
 use crate::sys::{OpenMode, SyncPoint, is_disk_full_error, replace_with_copy};
 use crate::types::{FilePos, Offset};
@@ -30,24 +30,23 @@ impl LogRecovery<'_> {
         scanned: &ScannedSegment,
         following: &[(Offset, FilePos)],
         reason: String,
-        keep: QuarantineScope,
+        quarantine: QuarantineScope,
     ) -> Result<()> {
         let ScannedSegment { segment_context, file_len, len, .. } = scanned;
         let (path, end) = (segment_context.path(SegmentFile::Log), scanned.end());
         let mut kept_in = Vec::new();
         let mut following_bytes = 0;
         for (base, len) in following.iter().rev() {
-            let len = self.segment_len_without_tail(*base, *len);
+            let len = self.segment_len_without_preallocated_tail(*base, *len);
             following_bytes += u64::from(len);
-            kept_in.extend(self.remove_segment(*base, len, keep)?);
+            kept_in.extend(self.remove_segment(*base, len, quarantine)?);
         }
-        if keep == QuarantineScope::Everything && end.file_pos < *len {
+        if quarantine == QuarantineScope::Everything && end.file_pos < *len {
             let range = u64::from(end.file_pos)..u64::from(*len);
             let disk = &*self.context.disk;
-            let kept = self
-                .context
-                .reserve
-                .with_io(|| quarantine_range(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone()));
+            let kept = self.context.disk_space_reserve.retry_io_releasing_space(|| {
+                quarantine_range(disk, &*disk.open(&path, OpenMode::Read)?, &path, range.clone())
+            });
             kept_in.push(kept.map_err(|error| self.io_error("quarantine the end of the segment", &path, error))?);
         }
         if end.file_pos < *file_len {
@@ -88,14 +87,15 @@ impl LogRecovery<'_> {
         let io_error = |error| self.io_error("truncate the segment", path, error);
         let file = self.context.disk.open(path, OpenMode::Write).map_err(io_error)?;
         file.set_len(u64::from(end.file_pos)).map_err(io_error)?;
-        file.sync(SyncPoint::CutSegment).map_err(|error| sync_failed(path, error).in_partition(&self.context.partition))
+        file.sync(SyncPoint::CutSegment)
+            .map_err(|error| sync_failure_error(path, error).in_partition(&self.context.partition))
     }
 
-    /// Removes a whole segment from the log. Renames it to a quarantine file unless `keep` is `Nothing`.
-    fn remove_segment(&self, base: Offset, len: FilePos, keep: QuarantineScope) -> Result<Option<PathBuf>> {
-        let (disk, segment_context) = (&*self.context.disk, self.context.segment(base));
+    /// Removes a whole segment from the log. Renames it to a quarantine file unless `quarantine` is `Nothing`.
+    fn remove_segment(&self, base: Offset, len: FilePos, quarantine: QuarantineScope) -> Result<Option<PathBuf>> {
+        let (disk, segment_context) = (&*self.context.disk, self.context.segment_context(base));
         let path = segment_context.path(SegmentFile::Log);
-        let kept_in = match keep {
+        let kept_in = match quarantine {
             QuarantineScope::Nothing => disk.remove_file(&path).map(|()| None),
             _ => quarantine_file(disk, &path, u64::from(len)),
         };

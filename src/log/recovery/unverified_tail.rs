@@ -4,7 +4,7 @@
 //! then succeeds although the device lacks the data. The data therefore counts as durable only after it has been synced
 //! and read back from the device with all checksums verified. Until then:
 //!
-//! - [`Log::durable`] and the recovery point do not advance. The first operation that would advance them waits for the
+//! - [`Log::durable_offset`] and the recovery point do not advance. The first operation that would advance them waits for the
 //!   verification.
 //! - Nothing is appended after the data in the same file, because some file systems lose writes to a location where a
 //!   write has failed. The first append starts a new segment, unless there is so little data that it can wait for the
@@ -19,19 +19,20 @@ use std::io;
 use std::path::Path;
 
 use crate::error::{Error, Result};
-use crate::log::log::{Log, LogContext, sync_failed};
-use crate::segment::{ScanOffsets, Segment, SegmentEnd, scan_valid_prefix};
+use crate::log::log::{Log, LogContext, sync_failure_error};
+use crate::segment::{ExpectedOffsets, Segment, SegmentEnd, scan_valid_prefix};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::sys::{
-    DiskFile, OpenMode, SyncPoint, UNVERIFIED_TEMPORARY, is_disk_full_error, is_out_of_handles, replace_via_temporary,
+    DiskFile, OpenMode, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, is_disk_full_error, is_out_of_handles,
+    replace_via_temporary,
 };
 use crate::types::FilePos;
 
 /// The ranges of a log that a killed process wrote and that have not been verified yet.
 #[derive(Debug, Default)]
-pub(in crate::log) struct UnverifiedTail {
+pub(in crate::log) struct UnverifiedLogTail {
     /// Whether verification is incomplete. Stored while `ranges` is locked. A stale `true` only costs taking that lock.
-    is_pending: AtomicBool,
+    is_verification_pending: AtomicBool,
     /// Whether verifying the data of a killed process found damage. If so, nothing more is appended to the segment that
     /// was active at the time of the kill.
     is_damaged: AtomicBool,
@@ -51,20 +52,20 @@ pub(in crate::log) struct UnverifiedRange {
 
 /// If the data that a killed process left unverified has at most this many bytes, the first append verifies that it is
 /// on disk. Otherwise the append rolls to a new segment instead of waiting.
-const INLINE_VERIFY_BYTES_MAX: FilePos = 4 << 20;
+const VERIFY_ON_APPEND_BYTES_MAX: FilePos = 4 << 20;
 
-impl UnverifiedTail {
+impl UnverifiedLogTail {
     pub(in crate::log) fn new(ranges: Vec<UnverifiedRange>) -> Self {
-        UnverifiedTail {
-            is_pending: AtomicBool::new(!ranges.is_empty()),
+        UnverifiedLogTail {
+            is_verification_pending: AtomicBool::new(!ranges.is_empty()),
             is_damaged: AtomicBool::new(false),
             ranges: Mutex::new(ranges),
         }
     }
 
     /// Returns whether some data may still be missing from the device.
-    pub(in crate::log) fn is_pending(&self) -> bool {
-        self.is_pending.load(Ordering::Acquire)
+    pub(in crate::log) fn is_verification_pending(&self) -> bool {
+        self.is_verification_pending.load(Ordering::Acquire)
     }
 
     /// Returns whether verification found data that is neither on the device nor in the page cache.
@@ -75,7 +76,7 @@ impl UnverifiedTail {
     /// Returns whether another thread is verifying that the data of a killed process is on disk. That can take seconds,
     /// so a caller that also serves other logs should retry later.
     pub(in crate::log) fn is_verifying(&self) -> bool {
-        self.is_pending() && self.ranges.try_lock().is_none()
+        self.is_verification_pending() && self.ranges.try_lock().is_none()
     }
 
     /// Ensures that everything the killed process wrote is on the device. Every operation that declares data durable
@@ -86,24 +87,24 @@ impl UnverifiedTail {
     /// `StorageFull` or `Io` for a lack of disk space or file descriptors, which can be retried. `Storage` if the log
     /// has failed.
     #[inline]
-    pub(in crate::log) fn verify(&self, log: &Log) -> Result<()> {
-        if self.is_pending() { self.verify_all(log) } else { Ok(()) }
+    pub(in crate::log) fn verify_on_disk(&self, log: &Log) -> Result<()> {
+        if self.is_verification_pending() { self.verify_all_ranges(log) } else { Ok(()) }
     }
 
     #[cold]
-    fn verify_all(&self, log: &Log) -> Result<()> {
+    fn verify_all_ranges(&self, log: &Log) -> Result<()> {
         let mut ranges = self.ranges.lock();
         while !ranges.is_empty() {
-            self.verify_last(log, &mut ranges)?;
+            self.verify_last_range(log, &mut ranges)?;
         }
-        log.check_failure()?; // the directory may have been deleted
+        log.check_not_failed()?; // the directory may have been deleted
         let LogContext { disk, dir, .. } = &log.context;
         disk.sync_dir(dir, SyncPoint::RecoveredNames).map_err(|error| verification_error(log, dir, error))?;
-        self.is_pending.store(false, Ordering::Release);
+        self.is_verification_pending.store(false, Ordering::Release);
         Ok(())
     }
 
-    fn verify_last(&self, log: &Log, ranges: &mut Vec<UnverifiedRange>) -> Result<()> {
+    fn verify_last_range(&self, log: &Log, ranges: &mut Vec<UnverifiedRange>) -> Result<()> {
         let Some(range) = ranges.last() else { return Ok(()) };
         let is_intact =
             verify_range(log, range).map_err(|error| verification_error(log, &range.segment.path(), error))?;
@@ -127,14 +128,14 @@ impl UnverifiedTail {
     /// Returns whether the first append of this process may use the active segment, instead of rolling to a new one.
     #[inline]
     pub(in crate::log) fn can_append_to(&self, log: &Log, active: &Arc<Segment>) -> bool {
-        if active.written().file_pos == 0 {
+        if active.written_end().file_pos == 0 {
             return true; // the segment is empty
         }
-        if self.is_pending() {
+        if self.is_verification_pending() {
             // Do not wait for another thread's verification, which can take long.
             let Some(mut ranges) = self.ranges.try_lock() else { return false };
             match ranges.last().filter(|range| Arc::ptr_eq(&range.segment, active)).map(UnverifiedRange::len) {
-                Some(len) if INLINE_VERIFY_BYTES_MAX < len || self.verify_last(log, &mut ranges).is_err() => {
+                Some(len) if VERIFY_ON_APPEND_BYTES_MAX < len || self.verify_last_range(log, &mut ranges).is_err() => {
                     return false;
                 }
                 _ => {}
@@ -152,8 +153,11 @@ impl UnverifiedRange {
     /// Returns whether `file` contains the batches of this range with valid checksums.
     fn is_intact_in(&self, file: &dyn DiskFile) -> io::Result<bool> {
         let segment_context = self.segment.context();
-        let offsets =
-            ScanOffsets { base: segment_context.base, from: self.from.offset, gaps_below: segment_context.gaps_below };
+        let offsets = ExpectedOffsets {
+            segment_base_offset: segment_context.base,
+            first_batch_offset: self.from.offset,
+            offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
+        };
         let found = scan_valid_prefix(file, self.from.file_pos..self.end.file_pos, offsets, |_, _| {})?;
         Ok(found.damage.is_none())
     }
@@ -177,7 +181,7 @@ fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
         _ => {}
     }
     let len = u64::from(range.end.file_pos);
-    let copy = || replace_via_temporary(disk, UNVERIFIED_TEMPORARY, &path, len, SyncPoint::RecoveredCopy);
+    let copy = || replace_via_temporary(disk, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, &path, len, SyncPoint::RecoveredCopy);
     range.segment.replace_file(copy)?;
     range.is_intact_in(&*disk.open(&path, OpenMode::Read)?)
 }
@@ -186,5 +190,5 @@ fn verification_error(log: &Log, path: &Path, error: io::Error) -> Error {
     if is_disk_full_error(&error) || is_out_of_handles(&error) {
         return Error::io("sync the data that a killed process wrote to", path, error).in_partition(log.partition());
     }
-    log.fail(sync_failed(path, error))
+    log.mark_failed(sync_failure_error(path, error))
 }

@@ -14,12 +14,12 @@
 //! slice is dropped.
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::clean::{UnfinishedOffsets, complete_swaps};
-use crate::log::flush::seal::SealScope;
+use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps};
+use crate::log::flush::seal::SegmentSealScope;
 use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::log::log::{Log, LogContext};
 use crate::log::producer::manager::{remove_snapshots_below, write_snapshot};
-use crate::log::producer::txn_index::remove_aborted_index;
+use crate::log::producer::txn_index::remove_txn_index;
 use crate::log::writer::LogWriter;
 use crate::segment::Segment;
 use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
@@ -33,7 +33,7 @@ pub(crate) struct OldestSegment {
     /// The log end offset when the candidate was chosen.
     log_end: Offset,
     /// The segment's largest record timestamp, or the file's modification time if no record has one.
-    pub(crate) timestamp: Timestamp,
+    pub(crate) largest_timestamp: Timestamp,
 }
 
 /// The number and total size of the segments that retention deleted.
@@ -64,7 +64,7 @@ pub(in crate::log) struct Retention {
     share_finished_below: AtomicI64,
     /// The number of times that a share group has started or been reset on this log. When it changes, any set of
     /// unfinished offsets that was computed earlier is outdated.
-    share_rewinds: AtomicU64,
+    share_group_reset_count: AtomicU64,
 }
 
 impl Retention {
@@ -73,7 +73,7 @@ impl Retention {
         Retention {
             removing: RankedMutex::new(LockRank::Removing, false),
             share_finished_below: AtomicI64::new(0),
-            share_rewinds: AtomicU64::new(0),
+            share_group_reset_count: AtomicU64::new(0),
         }
     }
 
@@ -84,24 +84,24 @@ impl Retention {
 
     /// Records the offset below which all share groups have durably finished every record. With `retention.share.hold`,
     /// retention deletes nothing beyond that offset.
-    pub(in crate::log) fn record_share_progress(&self, unfinished: &UnfinishedOffsets) {
-        if self.share_rewinds() == unfinished.rewinds {
-            self.share_finished_below.store(unfinished.start(), Ordering::SeqCst);
+    pub(in crate::log) fn record_share_group_progress(&self, unfinished: &UnfinishedJobOffsets) {
+        if self.share_group_reset_count() == unfinished.share_group_reset_count {
+            self.share_finished_below.store(unfinished.first_offset(), Ordering::SeqCst);
         }
-        if self.share_rewinds() != unfinished.rewinds {
+        if self.share_group_reset_count() != unfinished.share_group_reset_count {
             self.share_finished_below.store(0, Ordering::SeqCst); // the store above may have overwritten a new group's start
         }
     }
 
     /// Records that a share group starts at `start` or is reset to it, so that the records from there on are retained.
     pub(in crate::log) fn on_share_group_start(&self, start: Offset) {
-        self.share_rewinds.fetch_add(1, Ordering::SeqCst);
+        self.share_group_reset_count.fetch_add(1, Ordering::SeqCst);
         self.share_finished_below.fetch_min(start, Ordering::SeqCst);
     }
 
     /// Returns the number of times that a share group has started or been reset.
-    pub(in crate::log) fn share_rewinds(&self) -> u64 {
-        self.share_rewinds.load(Ordering::SeqCst)
+    pub(in crate::log) fn share_group_reset_count(&self) -> u64 {
+        self.share_group_reset_count.load(Ordering::SeqCst)
     }
 
     /// Durably advances the log start offset to `before`, unless it is already higher, and returns the log start
@@ -120,15 +120,15 @@ impl Retention {
              write tombstones";
             return Err(Error::new(ErrorKind::PolicyViolation { reason }).in_partition(log.partition()));
         }
-        log.check_failure()?;
-        let _removing = self.lock_removing(log)?;
+        log.check_not_failed()?;
+        let _removing = self.lock_for_deletion(log)?;
         let high_watermark = log.high_watermark();
         if before < 0 || high_watermark < before {
             let (log_start, log_end) = (log.log_start(), log.log_end());
             let kind = ErrorKind::OffsetOutOfRange { requested: before, log_start, high_watermark, log_end };
             return Err(Error::new(kind).in_partition(log.partition()));
         }
-        remove_below(log, before, now)?;
+        remove_records_below(log, before, now)?;
         Ok(log.log_start())
     }
 
@@ -145,53 +145,59 @@ impl Retention {
         now: Timestamp,
         expire_by_age: bool,
     ) -> Result<RetentionStats> {
-        if !log.view.damaged().is_empty() {
+        if !log.view.damaged_ranges().is_empty() {
             return Ok(RetentionStats::default()); // a damaged log is never modified
         }
-        log.check_failure()?;
-        let _removing = self.lock_removing(log)?;
-        let mut removed = remove_below(log, log.log_start(), now)?;
+        log.check_not_failed()?;
+        let _removing = self.lock_for_deletion(log)?;
+        let mut removed = remove_records_below(log, log.log_start(), now)?;
         let log_end = log.log_end(); // read before the segments are examined
-        removed += remove_first(log, self.count_to_remove(log, now, expire_by_age), log_end, now)?;
+        removed += remove_first_segments(log, self.count_segments_to_remove(log, now, expire_by_age), log_end, now)?;
         Ok(removed)
     }
 
     /// Returns the first segment if it is fully visible and the settings allow deleting it. With `is_active`, returns
     /// it only if it is the active segment; otherwise only if it is not.
-    pub(in crate::log) fn oldest_segment(&self, log: &Log, is_active: bool, now: Timestamp) -> Option<OldestSegment> {
+    pub(in crate::log) fn oldest_evictable_segment(
+        &self,
+        log: &Log,
+        is_active: bool,
+        now: Timestamp,
+    ) -> Option<OldestSegment> {
         let view = log.view.load_full();
         let first = view.segments().first().filter(|_| (view.segments().len() == 1) == is_active)?;
-        let is_deletable = is_deletable(self.deletable_end(log))(&first) && log.view.damaged().is_empty();
-        if !is_deletable || !log.config().get_cleanup_policy().deletes() || log.failure.get().is_some() {
+        let is_deletable =
+            deletable_below_predicate(self.deletable_end_offset(log))(&first) && log.view.damaged_ranges().is_empty();
+        if !is_deletable || !log.config().get_cleanup_policy().deletes() || log.fatal_error.get().is_some() {
             return None;
         }
         let log_end = view.log_end();
-        Some(OldestSegment { base: first.base(), log_end, timestamp: largest_timestamp(first, now) })
+        Some(OldestSegment { base: first.base(), log_end, largest_timestamp: largest_timestamp(first, now) })
     }
 
-    /// Deletes a segment that [`oldest_segment`](Log::oldest_segment) returned, unless it has been deleted since. The
+    /// Deletes a segment that [`oldest_evictable_segment`](Log::oldest_evictable_segment) returned, unless it has been deleted since. The
     /// log start offset advances past it durably.
-    pub(in crate::log) fn remove_oldest(
+    pub(in crate::log) fn remove_oldest_segment(
         &self,
         log: &Log,
         oldest: OldestSegment,
         now: Timestamp,
     ) -> Result<RetentionStats> {
-        log.check_failure()?;
-        let _removing = self.lock_removing(log)?;
+        log.check_not_failed()?;
+        let _removing = self.lock_for_deletion(log)?;
         let is_first = log.view.load().segments().first().is_some_and(|first| first.base() == oldest.base);
-        if is_first { remove_first(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
+        if is_first { remove_first_segments(log, 1, oldest.log_end, now) } else { Ok(RetentionStats::default()) }
     }
 
     /// Takes the lock that serializes deletions. Fails with `Closed` once the log is closed.
-    pub(in crate::log) fn lock_removing(&self, log: &Log) -> Result<RankedGuard<'_, bool>> {
+    pub(in crate::log) fn lock_for_deletion(&self, log: &Log) -> Result<RankedGuard<'_, bool>> {
         let guard = Some(self.removing.lock()).filter(|closed| !**closed);
         guard.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
     }
 
     /// Returns the end (exclusive) of the offsets that retention may delete: the high watermark, and with
     /// `retention.share.hold` at most the offset that all share groups have finished.
-    fn deletable_end(&self, log: &Log) -> Offset {
+    fn deletable_end_offset(&self, log: &Log) -> Offset {
         let high_watermark = log.high_watermark();
         if !log.config().get_retention_share_hold() {
             return high_watermark;
@@ -200,18 +206,18 @@ impl Retention {
     }
 
     /// Counts the oldest segments that exceed the size or age limit.
-    fn count_to_remove(&self, log: &Log, now: Timestamp, expire_by_age: bool) -> usize {
+    fn count_segments_to_remove(&self, log: &Log, now: Timestamp, expire_by_age: bool) -> usize {
         if !log.config().get_cleanup_policy().deletes() {
             return 0;
         }
         let view = log.view.load_full();
-        let end = self.deletable_end(log);
-        let candidates = || view.segments().iter().take_while(is_deletable(end));
+        let end = self.deletable_end_offset(log);
+        let candidates = || view.segments().iter().take_while(deletable_below_predicate(end));
         let by_size = log.config().get_retention_bytes().map_or(0, |limit| {
             let mut excess = log.size().saturating_sub(limit);
             candidates()
                 .take_while(|segment| {
-                    let size = u64::from(segment.written().file_pos);
+                    let size = u64::from(segment.written_end().file_pos);
                     let fits = size <= excess;
                     excess = excess.saturating_sub(size);
                     fits
@@ -225,8 +231,8 @@ impl Retention {
 
     /// Rolls the active segment unless it is empty, even on a full disk. Returns the base offset of the active segment.
     pub(in crate::log) fn roll_now(&self, log: &Log) -> Result<Offset> {
-        log.check_failure()?;
-        let _removing = self.lock_removing(log)?;
+        log.check_not_failed()?;
+        let _removing = self.lock_for_deletion(log)?;
         let mut writer = log.writer.lock();
         if !writer.is_closed() && writer.end().file_pos > 0 {
             roll_for_deletion(log, &mut writer)?;
@@ -237,7 +243,7 @@ impl Retention {
 
 /// Deletes the first `count` segments, which were selected when the log end offset was `log_end`. Rolls first if they
 /// include the active segment.
-fn remove_first(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Result<RetentionStats> {
+fn remove_first_segments(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Result<RetentionStats> {
     if count == 0 {
         return Ok(RetentionStats::default());
     }
@@ -251,18 +257,18 @@ fn remove_first(log: &Log, count: usize, log_end: Offset, now: Timestamp) -> Res
     }
     let view = log.view.load_full();
     let Some(first_kept) = view.segments().get(count) else { return Ok(RetentionStats::default()) };
-    remove_below(log, first_kept.base(), now)
+    remove_records_below(log, first_kept.base(), now)
 }
 
 /// Returns whether `retention.ms` has passed for a segment. A queue with zero retention does not consult the clock, so that
 /// neither a clock jump nor a timestamp in the future keeps its finished jobs.
 pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> bool {
     let Some(limit) = log.config().get_retention() else { return false };
-    if limit.is_zero() && log.is_queue() {
+    if limit.is_zero() && log.is_job_queue() {
         return true;
     }
     let limit = Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
-    let now = log.context.usage.expiry_time(now);
+    let now = log.context.disk_usage.retention_clock_time(now);
     now.saturating_sub(largest_timestamp(segment, now)) > limit
 }
 
@@ -270,7 +276,7 @@ pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: 
 pub(in crate::log) fn largest_timestamp(segment: &Arc<Segment>, now: Timestamp) -> Timestamp {
     match segment.largest_timestamp() {
         Ok(Some((timestamp, _))) => timestamp,
-        Ok(None) => segment.modified().unwrap_or(now),
+        Ok(None) => segment.modification_time().unwrap_or(now),
         Err(_) => now, // an unreadable segment does not expire
     }
 }
@@ -292,36 +298,39 @@ fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usiz
 /// Rolls so that the active segment can be deleted. The new segment file must be created before any space is freed, so
 /// it may use the disk space reserve.
 fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
-    log.context.reserve.with(|| log.roll_without_preallocation(writer), |error| *error.kind() == ErrorKind::StorageFull)
+    log.context.disk_space_reserve.retry_releasing_space(
+        || log.roll_without_preallocation(writer),
+        |error| *error.kind() == ErrorKind::StorageFull,
+    )
 }
 
 /// Raises the log start offset to `to`, first on disk and then for readers. Then deletes all segments that lie entirely
 /// below it, including the active one.
-fn remove_below(log: &Log, to: Offset, now: Timestamp) -> Result<RetentionStats> {
+fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<RetentionStats> {
     let log_start = log.log_start();
     let (moves_start, to) = (log_start < to, to.max(log_start));
-    let has_rolled = match roll_if_below(log, to) {
+    let has_rolled = match roll_if_all_records_below(log, to) {
         Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
     let is_segment_base = log.view.load().segments().iter().any(|segment| segment.base() == to);
     if moves_start && is_segment_base {
-        log.unverified_tail.verify(log)?;
-        log.checkpointer.advance_start_to_segment(log, to)?;
+        log.unverified_tail.verify_on_disk(log)?;
+        log.checkpointer.advance_log_start_to_segment_base(log, to)?;
     } else if moves_start || has_rolled {
         if moves_start {
             log.sync_to(to)?; // after a crash, the log must not end before its start
         }
-        log.checkpointer.seal_with_start(log, SealScope::Rolled, to)?;
+        log.checkpointer.seal_and_advance_log_start(log, SegmentSealScope::Rolled, to)?;
     }
     if moves_start {
-        log.context.usage.record_deleted(log.partition(), log_start..to);
+        log.context.disk_usage.record_deleted(log.partition(), log_start..to);
     }
-    remove_below_start(log, now)
+    remove_segments_below_log_start(log, now)
 }
 
 /// Rolls if all records of the active segment are below `to`. Returns whether it rolled.
-fn roll_if_below(log: &Log, to: Offset) -> Result<bool> {
+fn roll_if_all_records_below(log: &Log, to: Offset) -> Result<bool> {
     let mut writer = log.writer.lock();
     let end = writer.end();
     if writer.is_closed() || end.file_pos == 0 || to < end.offset {
@@ -332,9 +341,9 @@ fn roll_if_below(log: &Log, to: Offset) -> Result<bool> {
 
 /// Removes the segments that lie entirely below the log start offset from the segment list, and deletes their files,
 /// oldest first.
-fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
-    complete_swaps(log)?; // finishes any segment replacement that a compaction run left incomplete
-    let sealing = log.checkpointer.lock_sealing(); // so that no indexes are written for deleted segments
+fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
+    complete_segment_swaps(log)?; // finishes any segment replacement that a compaction run left incomplete
+    let sealing = log.checkpointer.lock_for_sealing(); // so that no indexes are written for deleted segments
     let (deleted, needs_snapshot, first_base) = {
         let mut writer = log.writer.lock(); // required to replace the segment list
         let view = log.view.load_full();
@@ -347,28 +356,32 @@ fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
         }
         let first_base = kept.first().map_or(log_start, |first| first.base());
         let log_end = writer.end().offset;
-        let needs_snapshot = writer.producers().preserve_before_deletion(log, first_base, log_end, now);
+        let needs_snapshot = writer.producers().preserve_state_before_segment_deletion(log, first_base, log_end, now);
         let sealed = kept.split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
-        log.context.usage.remove(deleted.iter().map(|segment| u64::from(segment.written().file_pos)).sum());
+        log.context.disk_usage.remove(deleted.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum());
         (deleted.to_vec(), needs_snapshot, first_base)
     };
     if needs_snapshot {
-        write_snapshot(log, SealScope::Rolled);
+        write_snapshot(log, SegmentSealScope::Rolled);
     }
     remove_snapshots_below(log, first_base);
     for segment in &deleted {
-        log.context.usage.pin(segment.retire(), u64::from(segment.written().file_pos), now);
+        log.context.disk_usage.track_deleted_segment_in_use(
+            segment.mark_removed(),
+            u64::from(segment.written_end().file_pos),
+            now,
+        );
     }
     drop(sealing);
     let mut removed = RetentionStats::default();
     for segment in deleted {
-        remove_aborted_index(&log.context, segment.base());
+        remove_txn_index(&log.context, segment.base());
         segment
             .remove_files()
             .map_err(|error| Error::io("remove the segment", &segment.path(), error).in_partition(log.partition()))?;
         removed.segments += 1;
-        removed.bytes += u64::from(segment.written().file_pos);
+        removed.bytes += u64::from(segment.written_end().file_pos);
     }
     // One directory sync for all deleted files suffices. Any file that a crash brings back is below the log start
     // offset, so the next open deletes it.
@@ -379,9 +392,9 @@ fn remove_below_start(log: &Log, now: Timestamp) -> Result<RetentionStats> {
 }
 
 /// Returns a predicate for non-empty segments that lie entirely below offset `below`.
-fn is_deletable(below: Offset) -> impl Fn(&&Arc<Segment>) -> bool {
+fn deletable_below_predicate(below: Offset) -> impl Fn(&&Arc<Segment>) -> bool {
     move |segment| {
-        let end = segment.written();
+        let end = segment.written_end();
         end.offset <= below && end.file_pos > 0
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::deleted_ranges::DeletedRanges;
 use crate::error::{Error, ErrorKind};
-use crate::segment::ReaderToken;
+use crate::segment::ReaderLivenessToken;
 use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -22,57 +22,57 @@ pub(crate) struct DiskUsage {
     bytes: CachePadded<AtomicU64>,
     /// Total bytes ever appended to the logs. If it has changed since the last attempt to reclaim disk space, another
     /// attempt may free more.
-    appended: CachePadded<AtomicU64>,
+    total_appended_bytes: CachePadded<AtomicU64>,
     /// The size limit in bytes, if there is one.
-    limit: Option<u64>,
-    /// Held from checking `bytes` until the wait on `freed` starts, and taken before notifying, so that no wake-up is
+    limit_bytes: Option<u64>,
+    /// Held from checking `bytes` until the wait on `space_freed` starts, and taken before notifying, so that no wake-up is
     /// lost.
-    waiting: Mutex<()>,
-    freed: Condvar,
+    space_wait_lock: Mutex<()>,
+    space_freed: Condvar,
     /// Held by the thread that evicts records to free space.
-    eviction: Mutex<()>,
+    eviction_lock: Mutex<()>,
     /// Whether a record was rejected for exceeding the size limit since the background thread last read this flag. A
     /// stale value delays reclaiming disk space until that thread's next check.
-    has_rejected: AtomicBool,
-    pins: Mutex<Vec<PinnedSegment>>,
+    has_rejected_append: AtomicBool,
+    deleted_segments_in_use: Mutex<Vec<DeletedSegmentInUse>>,
     deletions: DeletedRanges,
     /// An upper bound on the time that retention and compaction use as "now" when they compute the age of records. It
     /// protects records from a sudden jump of the wall clock, and is updated before each round of retention and
     /// compaction. A stale value only delays expiry.
-    expiry_time: Mutex<Option<Timestamp>>,
+    retention_clock_time: Mutex<Option<Timestamp>>,
 }
 
 /// A segment that was removed from its log but is still referenced by readers.
 #[derive(Debug)]
-struct PinnedSegment {
-    readers: Weak<ReaderToken>,
+struct DeletedSegmentInUse {
+    readers: Weak<ReaderLivenessToken>,
     bytes: u64,
-    since: Timestamp,
+    deleted_at: Timestamp,
 }
 
 /// The disk space of removed segments that readers still reference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PinnedSpace {
+pub(crate) struct DeletedSpaceInUse {
     pub(crate) bytes: u64,
     /// Time since the oldest of these segments was removed.
-    pub(crate) oldest: Option<Duration>,
+    pub(crate) oldest_segment_age: Option<Duration>,
 }
 
 impl DiskUsage {
     /// Creates an empty total with an optional `limit` in bytes.
     pub(crate) fn new(limit: Option<u64>) -> Self {
-        DiskUsage { limit, ..DiskUsage::default() }
+        DiskUsage { limit_bytes: limit, ..DiskUsage::default() }
     }
 
     /// Returns the time that retention and compaction use as "now" to compute the age of records. It is `now`, or an
     /// earlier time if the wall clock has jumped forward.
-    pub(in crate::log) fn expiry_time(&self, now: Timestamp) -> Timestamp {
-        self.expiry_time.lock().map_or(now, |latest| latest.min(now))
+    pub(in crate::log) fn retention_clock_time(&self, now: Timestamp) -> Timestamp {
+        self.retention_clock_time.lock().map_or(now, |latest| latest.min(now))
     }
 
     /// Sets the upper bound on the time that retention and compaction use as "now" to compute the age of records.
-    pub(crate) fn set_expiry_time(&self, latest: Timestamp) {
-        *self.expiry_time.lock() = Some(latest);
+    pub(crate) fn set_retention_clock_limit(&self, latest: Timestamp) {
+        *self.retention_clock_time.lock() = Some(latest);
     }
 
     /// Returns the bytes of record batches in all logs.
@@ -81,26 +81,26 @@ impl DiskUsage {
     }
 
     /// Returns the size limit in bytes, if there is one.
-    pub(crate) fn limit(&self) -> Option<u64> {
-        self.limit
+    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+        self.limit_bytes
     }
 
     /// Returns whether `size` more bytes fit within the limit.
     #[inline]
     pub(crate) fn has_space(&self, size: u64) -> bool {
-        self.limit.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
+        self.limit_bytes.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
     }
 
     /// Returns the total size in bytes to which eviction must shrink the logs to admit `size` more bytes. At least 5 %
     /// of the limit is left free, so that the next record does not trigger eviction again.
-    pub(crate) fn bytes_to_keep(&self, size: u64) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
+    pub(crate) fn eviction_target_bytes(&self, size: u64) -> u64 {
+        self.limit_bytes.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
     }
 
     /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
     /// [wake-up](DiskUsage::wake_all). Returns whether the bytes fit.
     pub(crate) fn wait_for_space(&self, size: u64, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> bool {
-        let mut waiting = self.waiting.lock();
+        let mut waiting = self.space_wait_lock.lock();
         loop {
             if self.has_space(size) {
                 return true;
@@ -109,8 +109,8 @@ impl DiskUsage {
                 return false;
             }
             match deadline {
-                None => self.freed.wait(&mut waiting),
-                Some(deadline) if self.freed.wait_until(&mut waiting, deadline).timed_out() => {
+                None => self.space_freed.wait(&mut waiting),
+                Some(deadline) if self.space_freed.wait_until(&mut waiting, deadline).timed_out() => {
                     return self.has_space(size);
                 }
                 Some(_) => {}
@@ -120,25 +120,25 @@ impl DiskUsage {
 
     /// Wakes all threads that wait for space, so that they check again.
     pub(crate) fn wake_all(&self) {
-        drop(self.waiting.lock()); // any thread that has already checked `bytes` is now waiting on `freed`
-        self.freed.notify_all();
+        drop(self.space_wait_lock.lock()); // any thread that has already checked `bytes` is now waiting on `space_freed`
+        self.space_freed.notify_all();
     }
 
     /// Takes the eviction lock, waiting for any thread that is evicting records.
     pub(crate) fn lock_eviction(&self) -> impl Drop + '_ {
-        self.eviction.lock()
+        self.eviction_lock.lock()
     }
 
     /// Builds the error for a record that exceeds the size limit, and records that one was rejected.
     #[cold]
-    pub(crate) fn full_error(&self) -> Error {
-        self.has_rejected.store(true, Ordering::Relaxed);
-        Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit.unwrap_or(u64::MAX) })
+    pub(crate) fn reject_as_full(&self) -> Error {
+        self.has_rejected_append.store(true, Ordering::Relaxed);
+        Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit_bytes.unwrap_or(u64::MAX) })
     }
 
-    /// Returns whether [`full_error`](DiskUsage::full_error) has been called since the last call of this method.
-    pub(crate) fn take_rejected(&self) -> bool {
-        self.has_rejected.swap(false, Ordering::Relaxed)
+    /// Returns whether [`reject_as_full`](DiskUsage::reject_as_full) has been called since the last call of this method.
+    pub(crate) fn take_rejected_append_flag(&self) -> bool {
+        self.has_rejected_append.swap(false, Ordering::Relaxed)
     }
 
     /// Adds `bytes` to the total.
@@ -149,28 +149,33 @@ impl DiskUsage {
     /// Adds an appended batch of `bytes` to the total.
     pub(in crate::log) fn add_appended(&self, bytes: u64) {
         self.add(bytes);
-        self.appended.fetch_add(bytes, Ordering::Relaxed);
+        self.total_appended_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Returns the bytes appended to all logs since they were opened.
-    pub(crate) fn appended(&self) -> u64 {
-        self.appended.load(Ordering::Relaxed)
+    pub(crate) fn total_appended_bytes(&self) -> u64 {
+        self.total_appended_bytes.load(Ordering::Relaxed)
     }
 
     /// Subtracts `bytes` from the total, and wakes the threads that wait for space.
     pub(in crate::log) fn remove(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if self.limit.is_some() {
+        if self.limit_bytes.is_some() {
             self.wake_all();
         }
     }
 
     /// Tracks a segment of `bytes` that was removed from its log at `now`, for as long as it has readers.
-    pub(in crate::log) fn pin(&self, readers: Weak<ReaderToken>, bytes: u64, now: Timestamp) {
+    pub(in crate::log) fn track_deleted_segment_in_use(
+        &self,
+        readers: Weak<ReaderLivenessToken>,
+        bytes: u64,
+        now: Timestamp,
+    ) {
         if readers.strong_count() > 0 && bytes > 0 {
-            let mut pins = self.pins.lock();
+            let mut pins = self.deleted_segments_in_use.lock();
             pins.retain(|pin| pin.readers.strong_count() > 0);
-            pins.push(PinnedSegment { readers, bytes, since: now });
+            pins.push(DeletedSegmentInUse { readers, bytes, deleted_at: now });
         }
     }
 
@@ -181,17 +186,17 @@ impl DiskUsage {
 
     /// Returns the offsets deleted from the start of each log since the last call, for comparison with the consumed
     /// offsets.
-    pub(crate) fn take_deleted(&self) -> HashMap<TopicPartition, Range<Offset>> {
+    pub(crate) fn take_deleted_ranges(&self) -> HashMap<TopicPartition, Range<Offset>> {
         self.deletions.take()
     }
 
     /// Returns the size and age of the removed segments that readers still reference at `now`.
-    pub(crate) fn pinned(&self, now: Timestamp) -> PinnedSpace {
-        let mut pins = self.pins.lock();
+    pub(crate) fn deleted_space_in_use(&self, now: Timestamp) -> DeletedSpaceInUse {
+        let mut pins = self.deleted_segments_in_use.lock();
         pins.retain(|pin| pin.readers.strong_count() > 0);
-        let since = pins.iter().map(|pin| pin.since).min();
+        let since = pins.iter().map(|pin| pin.deleted_at).min();
         let age = |since| Duration::from_millis(u64::try_from(now.saturating_sub(since)).unwrap_or(0));
-        PinnedSpace { bytes: pins.iter().map(|pin| pin.bytes).sum(), oldest: since.map(age) }
+        DeletedSpaceInUse { bytes: pins.iter().map(|pin| pin.bytes).sum(), oldest_segment_age: since.map(age) }
     }
 }
 
@@ -212,10 +217,13 @@ mod tests {
         let usage = DiskUsage::new(Some(100));
         usage.add(90);
         assert!(usage.has_space(10) && !usage.has_space(11) && !usage.has_space(u64::MAX));
-        assert_eq!((usage.bytes_to_keep(1), usage.bytes_to_keep(30), usage.bytes_to_keep(101)), (95, 70, 0));
+        assert_eq!(
+            (usage.eviction_target_bytes(1), usage.eviction_target_bytes(30), usage.eviction_target_bytes(101)),
+            (95, 70, 0)
+        );
         usage.remove(1);
         assert!(usage.has_space(11));
-        assert_eq!(usage.full_error().kind(), &ErrorKind::StoreFull { used: 89, limit: 100 });
+        assert_eq!(usage.reject_as_full().kind(), &ErrorKind::StoreFull { used: 89, limit: 100 });
     }
 
     #[test]
@@ -251,19 +259,23 @@ mod tests {
 
     #[test]
     fn deleted_segments_count_as_pinned_space_until_their_readers_are_dropped() {
-        let (usage, first, second) = (DiskUsage::default(), Arc::new(ReaderToken), Arc::new(ReaderToken));
-        usage.pin(Weak::new(), 1000, 0);
-        assert_eq!(usage.pinned(0), PinnedSpace::default());
-        usage.pin(Arc::downgrade(&first), 10, 1000);
-        usage.pin(Arc::downgrade(&second), 20, 3000);
-        assert_eq!(usage.pinned(4000), PinnedSpace { bytes: 30, oldest: Some(Duration::from_secs(3)) });
+        let (usage, first, second) =
+            (DiskUsage::default(), Arc::new(ReaderLivenessToken), Arc::new(ReaderLivenessToken));
+        usage.track_deleted_segment_in_use(Weak::new(), 1000, 0);
+        assert_eq!(usage.deleted_space_in_use(0), DeletedSpaceInUse::default());
+        usage.track_deleted_segment_in_use(Arc::downgrade(&first), 10, 1000);
+        usage.track_deleted_segment_in_use(Arc::downgrade(&second), 20, 3000);
+        assert_eq!(
+            usage.deleted_space_in_use(4000),
+            DeletedSpaceInUse { bytes: 30, oldest_segment_age: Some(Duration::from_secs(3)) }
+        );
         drop(first);
         assert_eq!(
-            usage.pinned(2000),
-            PinnedSpace { bytes: 20, oldest: Some(Duration::ZERO) },
+            usage.deleted_space_in_use(2000),
+            DeletedSpaceInUse { bytes: 20, oldest_segment_age: Some(Duration::ZERO) },
             "the clock was set back"
         );
         drop(second);
-        assert_eq!(usage.pinned(4000), PinnedSpace::default());
+        assert_eq!(usage.deleted_space_in_use(4000), DeletedSpaceInUse::default());
     }
 }

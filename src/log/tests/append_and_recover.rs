@@ -30,11 +30,11 @@ fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
         open_files: crate::sys::OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 
@@ -65,7 +65,7 @@ fn fsync() -> TopicConfig {
 fn creating_log_on_full_disk_returns_storage_full() {
     let dir = tempfile::tempdir().unwrap();
     let disk = FaultyDisk::default();
-    disk.faults().full.store(true, Ordering::SeqCst);
+    disk.faults().is_disk_full.store(true, Ordering::SeqCst);
     let log_context = LogContext { disk: Arc::new(disk), ..log_context(dir.path(), fsync()) };
     let error = Log::open(log_context, crate::log::LastShutdown::Close).unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
@@ -114,12 +114,12 @@ fn checkpoint_is_written_before_records_in_new_segment_are_reported_durable() {
         assert_eq!(recovery_point(dir.path()), log.view.load().active().base());
     }
     // If the checkpoint cannot be written, the synced records are still acknowledged, and the checkpoint follows later.
-    while !append(&log, &[&[7; 50]]).unwrap().rolled {}
-    *faults.next_rename.lock() = Some(io::ErrorKind::StorageFull);
-    *faults.next_len.lock() = Some(io::ErrorKind::StorageFull); // fails the in-place write too
+    while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
+    *faults.next_rename_error.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_file_len_error.lock() = Some(io::ErrorKind::StorageFull); // fails the in-place write too
     log.sync_to(log.log_end()).unwrap();
     assert!(recovery_point(dir.path()) < log.view.load().active().base());
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     assert_eq!(recovery_point(dir.path()), log.view.load().active().base());
 }
 
@@ -161,7 +161,7 @@ fn truncate_file(path: &Path, len: u64) {
 fn emptied_first_segment_recovers_as_empty_log() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
-    while !append(&log, &[&[7; 50]]).unwrap().rolled {}
+    while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
     let crash = after_power_cut(dir.path(), |dir| truncate_file(&dir.join("00000000000000000000.log"), 0));
     for _ in 0..2 {
         let (log, _) = open(crash.path(), fsync());
@@ -178,12 +178,12 @@ fn recovery_truncates_at_offset_gap_in_records_appended_after_log_was_imported()
     log.close().unwrap();
     std::fs::remove_file(dir.path().join("thalweg-checkpoint")).unwrap(); // as if the log were imported
     let (log, _) = open(dir.path(), os());
-    while !append(&log, &[&[7; 50]]).unwrap().rolled {}
+    while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
     append(&log, &[&[7; 50]]).unwrap();
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     let active = Arc::clone(log.view.load().active());
-    let half = u64::from(active.written().file_pos) / 2;
-    while !append(&log, &[&[7; 50]]).unwrap().rolled {}
+    let half = u64::from(active.written_end().file_pos) / 2;
+    while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
     let crash = after_power_cut(dir.path(), |dir| {
         truncate_file(&dir.join(active.path().file_name().unwrap()), half); // at a batch boundary
     });
@@ -203,9 +203,9 @@ fn records_can_be_deleted_on_a_full_disk() {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.sync_to(10).unwrap();
-    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_create_error.lock() = Some(io::ErrorKind::StorageFull);
     assert_eq!(log.delete_records(5, 0).unwrap(), 5);
-    assert_eq!(faults.next_create.lock().take(), None, "the injected failure should have been triggered");
+    assert_eq!(faults.next_create_error.lock().take(), None, "the injected failure should have been triggered");
     assert_eq!(log.view.load().segments().len(), 5);
     drop(log);
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
@@ -220,10 +220,10 @@ fn retention_deletes_sealed_segments_when_roll_fails_on_full_disk() {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.sync_to(10).unwrap();
-    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_create_error.lock() = Some(io::ErrorKind::StorageFull);
     assert_eq!(log.enforce_retention(i64::MAX, true).unwrap().segments, 9);
     assert_eq!(log.enforce_retention(i64::MAX, true).unwrap().segments, 1);
-    assert_eq!((log.log_start(), log.size(), log.context.usage.bytes()), (10, 0, 0));
+    assert_eq!((log.log_start(), log.size(), log.context.disk_usage.bytes()), (10, 0, 0));
 }
 
 /// Defends D9.
@@ -235,10 +235,10 @@ fn log_start_does_not_advance_if_checkpoint_write_fails() {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.sync_to(10).unwrap();
-    *faults.next_rename.lock() = Some(io::ErrorKind::Other);
+    *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
     log.delete_records(5, 0).unwrap_err();
     assert_eq!((log.log_start(), values(&log).len()), (0, 10));
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
     log.delete_records(5, 0).unwrap_err();
     assert_eq!((log.log_start(), values(&log).len()), (0, 10));
 }
@@ -249,21 +249,22 @@ fn abandoned_log_closes_all_files() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"a"]).unwrap();
-    log.abandon(Error::new(ErrorKind::Closed), 0);
+    log.abandon_before_deletion(Error::new(ErrorKind::Closed), 0);
     assert_eq!(Arc::strong_count(&faults), 2, "only the disk and this test should hold a reference, and no open file");
 }
 
 /// After a close or abandon, the directory may belong to another log.
 #[test]
 fn concurrent_sealing_writes_no_checkpoint_after_close_or_abandon() {
-    let ends: [fn(&Log); 2] = [|log| log.close().unwrap(), |log| log.abandon(Error::new(ErrorKind::Closed), 0)];
+    let ends: [fn(&Log); 2] =
+        [|log| log.close().unwrap(), |log| log.abandon_before_deletion(Error::new(ErrorKind::Closed), 0)];
     for end in ends.into_iter().cycle().take(search_size(2, 20)) {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), fsync().durability(Durability::Os).internal_segment_bytes(300));
         (0..100).for_each(|_| _ = append(&log, &[&[7; 200]]).unwrap());
         let (first, checkpoint) = (Arc::clone(&log.view.load().segments()[0]), dir.path().join("thalweg-checkpoint"));
         thread::scope(|scope| {
-            scope.spawn(|| _ = log.seal_rolled());
+            scope.spawn(|| _ = log.seal_rolled_segments());
             while !first.is_sealed() {
                 thread::yield_now();
             }
@@ -282,7 +283,7 @@ fn open_deletes_segment_files_left_below_log_start() {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.sync_to(10).unwrap();
-    *faults.next_remove.lock() = Some(io::ErrorKind::Other);
+    *faults.next_remove_error.lock() = Some(io::ErrorKind::Other);
     log.delete_records(5, 0).unwrap_err();
     assert_eq!(log.log_start(), 5, "the log start offset should be written before files are deleted");
     drop(log);
@@ -301,10 +302,10 @@ fn sealing_does_not_retry_failed_sync() {
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
     append(&log, &[&[7; 200]]).unwrap(); // rolls
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
     log.sync_to(2).unwrap_err();
     for _ in 0..2 {
-        log.seal_rolled().unwrap_err();
+        log.seal_rolled_segments().unwrap_err();
     }
     assert_eq!(recovery_point(dir.path()), 0);
 }
@@ -315,7 +316,7 @@ fn sync_error_fails_all_later_syncs_of_the_file() {
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
     let segment = Arc::clone(log.view.load().active());
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
     segment.sync(SyncPoint::Commit).unwrap_err();
     segment.sync(SyncPoint::Commit).unwrap_err();
     assert!(log.sync_to(1).is_err());
@@ -330,7 +331,7 @@ fn sealing_segments_after_close_does_not_move_checkpoint_backwards() {
         append(&log, &[&[7; 200]]).unwrap();
     }
     log.close().unwrap();
-    log.seal_rolled().unwrap(); // requested by the last roll, but runs after the close
+    log.seal_rolled_segments().unwrap(); // requested by the last roll, but runs after the close
     assert_eq!(recovery_point(dir.path()), 5);
     assert_eq!(Log::open(log.context.clone(), crate::log::LastShutdown::Close).unwrap().1.scanned_bytes, 0);
 }
@@ -340,13 +341,13 @@ fn write_error_other_than_full_disk_makes_next_append_roll_the_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
-    *faults.next_write.lock() = Some(io::ErrorKind::Other);
+    *faults.next_write_error.lock() = Some(io::ErrorKind::Other);
     append(&log, &[b"lost"]).unwrap_err();
     let appended = append(&log, &[b"second"]).unwrap();
-    assert!(appended.rolled && appended.base_offset == 1);
-    *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
+    assert!(appended.has_rolled_segment && appended.base_offset == 1);
+    *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
     append(&log, &[b"lost"]).unwrap_err();
-    assert!(!append(&log, &[b"third"]).unwrap().rolled);
+    assert!(!append(&log, &[b"third"]).unwrap().has_rolled_segment);
     log.sync_to(3).unwrap();
     assert_eq!(values(&log), [&b"first"[..], b"second", b"third"]);
 }
@@ -356,11 +357,11 @@ fn failed_roll_leaves_no_empty_segment_file_that_would_hide_later_records() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 100]]).unwrap();
-    *faults.next_len.lock() = Some(io::ErrorKind::OutOfMemory); // fails before the file is mapped
+    *faults.next_file_len_error.lock() = Some(io::ErrorKind::OutOfMemory); // fails before the file is mapped
     append(&log, &[&[7; 200]]).unwrap_err();
     assert!(!dir.path().join("00000000000000000001.log").exists());
-    assert!(!append(&log, &[b"fits"]).unwrap().rolled);
-    assert!(append(&log, &[&[7; 200]]).unwrap().rolled);
+    assert!(!append(&log, &[b"fits"]).unwrap().has_rolled_segment);
+    assert!(append(&log, &[&[7; 200]]).unwrap().has_rolled_segment);
     log.close().unwrap();
     // Even if the empty file remained, it must not be mistaken for the segment that contains the record.
     for left_by in [crate::log::LastShutdown::Close, crate::log::LastShutdown::Crash] {
@@ -379,7 +380,7 @@ fn failed_sync_rejects_appends_and_keeps_visible_records() {
     append(&log, &[b"good"]).unwrap();
     log.sync_to(1).unwrap();
     append(&log, &[b"doubtful"]).unwrap();
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
     for _ in 0..2 {
         let error = log.sync_to(2).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::Storage { .. }), "{error}");
@@ -401,7 +402,7 @@ fn failed_write_is_undone_and_its_offset_reused() {
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
     for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
-        *faults.next_write.lock() = Some(kind);
+        *faults.next_write_error.lock() = Some(kind);
         assert!(append(&log, &[&[9; 5000]]).unwrap_err().is_retriable());
     }
     assert_eq!(append(&log, &[b"second"]).unwrap().base_offset, 1);
@@ -415,8 +416,8 @@ fn write_that_cannot_be_undone_fails_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
-    *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
-    *faults.next_set_len.lock() = Some(io::ErrorKind::Other);
+    *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_set_len_error.lock() = Some(io::ErrorKind::Other);
     let error = append(&log, &[&[9; 5000]]).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::Storage { .. }), "{error}");
     assert!(append(&log, &[b"second"]).is_err());
@@ -430,10 +431,10 @@ fn failed_roll_is_retried_by_next_append() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 200]]).unwrap();
-    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_create_error.lock() = Some(io::ErrorKind::StorageFull);
     assert!(append(&log, &[&[7; 200]]).unwrap_err().is_retriable());
     let appended = append(&log, &[&[7; 200]]).unwrap();
-    assert!(appended.rolled && appended.base_offset == 1);
+    assert!(appended.has_rolled_segment && appended.base_offset == 1);
     log.sync_to(2).unwrap();
     assert_eq!(values(&log).len(), 2);
 }
@@ -443,12 +444,12 @@ fn concurrent_waiters_share_one_fsync() {
     const WAITERS: i64 = 16;
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
-    let before = faults.syncs.load(Ordering::SeqCst);
-    faults.hold_syncs();
+    let before = faults.sync_count.load(Ordering::SeqCst);
+    faults.block_syncs();
     thread::scope(|scope| {
         append(&log, &[b"first"]).unwrap();
         scope.spawn(|| log.sync_to(1).unwrap());
-        while faults.syncs.load(Ordering::SeqCst) == before {
+        while faults.sync_count.load(Ordering::SeqCst) == before {
             thread::yield_now(); // until the first sync has started
         }
         for offset in 1..=WAITERS {
@@ -456,11 +457,11 @@ fn concurrent_waiters_share_one_fsync() {
             let log = &log;
             scope.spawn(move || log.sync_to(offset + 1).unwrap());
         }
-        faults.release();
+        faults.unblock_all();
     });
-    assert_eq!(log.durable(), WAITERS + 1);
+    assert_eq!(log.durable_offset(), WAITERS + 1);
     assert_eq!(
-        faults.syncs.load(Ordering::SeqCst) - before,
+        faults.sync_count.load(Ordering::SeqCst) - before,
         2,
         "expected one fsync for the first record and one for all others"
     );
@@ -471,8 +472,8 @@ fn concurrent_waiters_share_one_fsync() {
 fn failed_sync_fails_all_waiters() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
-    faults.hold_syncs();
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
+    faults.block_syncs();
     thread::scope(|scope| {
         for _ in 0..8 {
             append(&log, &[b"doubtful"]).unwrap();
@@ -485,7 +486,7 @@ fn failed_sync_fails_all_waiters() {
                 })
             })
             .collect();
-        faults.release();
+        faults.unblock_all();
         assert!(threads.into_iter().all(|thread| thread.join().unwrap().is_err()));
     });
 }
@@ -497,7 +498,7 @@ fn segment_rolls_by_record_timestamp() {
     let append_at = |timestamp| {
         let mut builder = BatchBuilder::new();
         builder.push(timestamp, None, Some(b"v"), std::iter::empty());
-        log.append(builder.finish(Compression::None, None).unwrap(), 0).unwrap().rolled
+        log.append(builder.finish(Compression::None, None).unwrap(), 0).unwrap().has_rolled_segment
     };
     let rolls: Vec<_> = [1000, 1100, 1101, 1050, 1201, 1202].map(append_at).into();
     assert_eq!(
@@ -527,14 +528,14 @@ proptest! {
             let appended = append(&log, &vec![value.as_slice(); *count]);
             let size = log.size() as usize - model.iter().map(|(_, _, size)| size).sum::<usize>();
             if let Ok(appended) = appended {
-                model.push((appended.base_offset, appended.end, size));
+                model.push((appended.base_offset, appended.end_offset, size));
             }
         }
         let log_end = model.last().map_or(0, |(_, end, _)| *end);
         for offset in 0..log_end {
             for budget in &budgets {
                 for at_least_one in [true, false] {
-                    let fetched = log.fetch(offset, FetchBudget { at_least_one, ..FetchBudget::new(*budget) }).unwrap();
+                    let fetched = log.fetch(offset, FetchBudget { at_least_one_batch: at_least_one, ..FetchBudget::new(*budget) }).unwrap();
                     let (mut len, mut next_offset) = (0, offset);
                     for (index, (_, end, size)) in model.iter().filter(|(_, end, _)| offset < *end).enumerate() {
                         if len + size > *budget && !(at_least_one && index == 0) {
@@ -559,10 +560,10 @@ fn periodic_checkpoint_bounds_recovery_scan() {
     for _ in 0..6 {
         append(&log, &[&[7; 1_000_000]]).unwrap();
     }
-    log.checkpoint().unwrap();
+    log.checkpoint_if_due().unwrap();
     assert_eq!(recovery_point(dir.path()), 6);
     append(&log, &[&[8; 100]]).unwrap();
-    log.checkpoint().unwrap();
+    log.checkpoint_if_due().unwrap();
     assert_eq!(recovery_point(dir.path()), 6, "too few new bytes to justify a checkpoint");
     drop(log); // without a close, like a kill
     let log_context = log_context(dir.path(), os());
@@ -578,14 +579,14 @@ fn idle_segment_rolls_by_wall_clock_only_if_roll_timer_is_enabled() {
         let dir = tempfile::tempdir().unwrap();
         let config = fsync().segment_age(std::time::Duration::from_millis(50)).segment_roll_timer(on);
         let (log, _) = open(dir.path(), config);
-        assert!(!log.roll_by_clock(1_000_000).unwrap(), "an empty segment should not roll");
+        assert!(!log.roll_if_due_by_wall_clock(1_000_000).unwrap(), "an empty segment should not roll");
         append(&log, &[b"a"]).unwrap(); // at time 1000
-        assert!(!log.roll_by_clock(1050).unwrap());
-        assert_eq!(log.roll_by_clock(1051).unwrap(), rolls);
-        assert!(!log.roll_by_clock(9999).unwrap());
+        assert!(!log.roll_if_due_by_wall_clock(1050).unwrap());
+        assert_eq!(log.roll_if_due_by_wall_clock(1051).unwrap(), rolls);
+        assert!(!log.roll_if_due_by_wall_clock(9999).unwrap());
         assert_eq!(log.view.load().segments().len(), if rolls { 2 } else { 1 });
         log.sync_to(1).unwrap();
-        log.seal_rolled().unwrap();
+        log.seal_rolled_segments().unwrap();
         assert_eq!(values(&log), [b"a"]);
     }
 }
@@ -609,7 +610,7 @@ fn log_can_be_reopened_on_full_disk_while_a_reader_has_it_mapped() {
         return println!("skipped: this file system has no device, or cannot report cached pages");
     }
     let disk = FaultyDisk::default();
-    *disk.faults().next_create.lock() = Some(io::ErrorKind::StorageFull); // fails the copy
+    *disk.faults().next_create_error.lock() = Some(io::ErrorKind::StorageFull); // fails the copy
     let opened = Log::open(
         LogContext { disk: Arc::new(disk), ..log_context(dir.path(), fsync()) },
         crate::log::LastShutdown::Crash,

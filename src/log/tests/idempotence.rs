@@ -20,11 +20,11 @@ fn log_context(dir: &Path, config: TopicConfig) -> LogContext {
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
         open_files: crate::sys::OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 
@@ -66,8 +66,8 @@ fn assert_deduplicates(log: &Log, offsets: &[Offset]) {
     let newest = offsets.iter().enumerate().rev().take(5);
     for (at, offset) in newest.rev() {
         let again = append(log, at as i32 * 2).unwrap_or_else(|error| panic!("batch {at}: {error}"));
-        assert!(again.is_duplicate && !again.rolled, "batch {at}: {again:?}");
-        assert_eq!((again.base_offset, again.end), (*offset, offset + 2), "batch {at}");
+        assert!(again.is_duplicate && !again.has_rolled_segment, "batch {at}: {again:?}");
+        assert_eq!((again.base_offset, again.end_offset), (*offset, offset + 2), "batch {at}");
     }
     assert_eq!(log.log_end(), end, "a duplicate must not be written");
     if let Some(old) = offsets.len().checked_sub(6) {
@@ -122,7 +122,7 @@ fn append_enforces_every_sequence_and_epoch_rule() {
         19,
         "a batch without a producer id is not checked"
     );
-    assert!(log.check_failure().is_ok());
+    assert!(log.check_not_failed().is_ok());
 }
 
 #[test]
@@ -157,9 +157,9 @@ fn retry_of_failed_append_is_not_a_duplicate() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open_faulty(dir.path());
     append(&log, 0).unwrap();
-    faults.full.store(true, Ordering::SeqCst);
+    faults.is_disk_full.store(true, Ordering::SeqCst);
     assert_eq!(*append(&log, 2).unwrap_err().kind(), ErrorKind::StorageFull);
-    faults.full.store(false, Ordering::SeqCst);
+    faults.is_disk_full.store(false, Ordering::SeqCst);
     let written = append(&log, 2).unwrap();
     assert_eq!((written.base_offset, written.is_duplicate), (2, false));
 }
@@ -190,7 +190,7 @@ fn transient_read_error_does_not_discard_snapshot() {
         LastShutdown::Close,
     )
     .unwrap();
-    *faults.next_len.lock() = Some(std::io::ErrorKind::OutOfMemory);
+    *faults.next_file_len_error.lock() = Some(std::io::ErrorKind::OutOfMemory);
     let error = append(&log, 0).unwrap_err();
     assert!(error.is_retriable(), "{error}");
     let again = append(&log, 0).unwrap();
@@ -233,8 +233,8 @@ fn last_five_batches_are_deduplicated_after_crash() {
             for _ in 0..7 {
                 let appended = append(&log, offsets.len() as i32 * 2).unwrap();
                 offsets.push(appended.base_offset);
-                if appended.rolled && seals {
-                    log.seal_rolled().unwrap();
+                if appended.has_rolled_segment && seals {
+                    log.seal_rolled_segments().unwrap();
                 }
             }
             let bases: Vec<_> = log.view.load().segments().iter().map(|segment| segment.base()).collect();
@@ -273,7 +273,7 @@ fn producer_state_is_replayed_when_snapshots_are_unusable() {
         let dir = tempfile::tempdir().unwrap();
         let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
         let offsets = fill(&log, 20);
-        log.seal_rolled().unwrap();
+        log.seal_rolled_segments().unwrap();
         drop(log);
         corrupt(dir.path());
         let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
@@ -361,7 +361,7 @@ fn producer_state_not_yet_loaded_into_memory_survives_retention() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     drop(log);
     let log = open_with(dir.path(), small_segments().retention_bytes(Some(0)), LastShutdown::Crash);
     assert!(log.enforce_retention(NOW, true).unwrap().segments > 1);
@@ -423,9 +423,9 @@ fn producers_expire_by_append_time_not_record_timestamp() {
 
 /// Returns the producer state without the time of the last append, which a replay cannot recover.
 fn producer_state(log: &Log) -> Vec<ProducerEntry> {
-    let mut producer_state = log.known_producers();
-    producer_state.iter_mut().for_each(|entry| entry.state.last_append_time = 0);
-    producer_state
+    let mut entries = log.producer_snapshot_entries();
+    entries.iter_mut().for_each(|entry| entry.state.last_append_time = 0);
+    entries
 }
 
 #[test]
@@ -442,7 +442,7 @@ fn backup_preserves_producer_state() {
             drop(log);
             log = open_with(dir.path(), config.clone(), LastShutdown::Close);
         }
-        log.copy_to(target.path()).unwrap();
+        log.back_up_to(target.path()).unwrap();
         let copy = open_with(target.path(), config, LastShutdown::Close);
         assert_eq!(snapshot_files(target.path()).len(), 1);
         assert_deduplicates(&copy, &offsets);
@@ -474,10 +474,10 @@ fn producer_state_replayed_from_kafka_logs_equals_state_in_kafka_snapshots() {
         for (replayed, kafkas) in replayed.iter().zip(&kafkas) {
             let (ours, theirs) = (&replayed.state, &kafkas.state);
             let of = |state: &ProducerState| {
-                (state.epoch, state.coordinator_epoch, state.last_timestamp, state.transaction_start)
+                (state.epoch, state.coordinator_epoch, state.last_timestamp, state.open_transaction_first_offset)
             };
             assert_eq!((replayed.producer_id, of(ours)), (kafkas.producer_id, of(theirs)), "{}", fixture.display());
-            assert_eq!(ours.batches().last(), theirs.batches().last(), "{}", fixture.display());
+            assert_eq!(ours.recent_batches().last(), theirs.recent_batches().last(), "{}", fixture.display());
             compared += 1;
         }
     }
@@ -535,7 +535,7 @@ fn producer_state_matches_log_after_any_power_cut() {
         let (log, _) = Log::open(log_context(&data, Arc::new(disk.clone())), left_by).unwrap();
         for at in 0..9 {
             let appended = append(&log, sequence).unwrap();
-            log.sync_to(appended.end).unwrap();
+            log.sync_to(appended.end_offset).unwrap();
             append_from(&log, 8 + at % 3, 0, (at / 3 + session * 3) as i32, 1).unwrap();
             sequence += 2;
         }

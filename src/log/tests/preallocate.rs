@@ -27,11 +27,11 @@ fn log_context(dir: &Path, disk: Arc<dyn Disk>, config: TopicConfig) -> LogConte
         dir: dir.into(),
         disk,
         open_files,
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 
@@ -85,7 +85,7 @@ fn file_lens(dir: &Path) -> Vec<u64> {
 }
 
 fn sizes(log: &Log) -> Vec<u64> {
-    log.view.load().segments().iter().map(|segment| u64::from(segment.written().file_pos)).collect()
+    log.view.load().segments().iter().map(|segment| u64::from(segment.written_end().file_pos)).collect()
 }
 
 fn copy(dir: &Path) -> tempfile::TempDir {
@@ -111,7 +111,7 @@ fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
     assert_eq!((file_lens(dir.path()), log.size()), (vec![CAPACITY], sizes(&log)[0]));
     fill(&log, 3);
     assert_eq!(file_lens(dir.path()), [CAPACITY, CAPACITY], "a rolled segment is trimmed only when it is sealed");
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     assert_eq!(file_lens(dir.path()), [sizes(&log)[0], CAPACITY]);
     log.close().unwrap();
     assert_eq!(file_lens(dir.path()), sizes(&log));
@@ -150,7 +150,7 @@ fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
             fill(&log, 1);
             check(end);
             match end % 5 {
-                1 => log.seal_rolled().unwrap(),
+                1 => log.seal_rolled_segments().unwrap(),
                 2 => log.sync_to(end).unwrap(),
                 3 if end % 2 == 0 => {
                     log.close().unwrap();
@@ -179,7 +179,7 @@ fn crash_at_every_operation(left_by: LastShutdown, config: &TopicConfig) {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config.clone());
         faults.keeps_failing.store(true, Ordering::SeqCst);
-        *faults.changes_left.lock() = Some(stop);
+        *faults.mutations_until_failure.lock() = Some(stop);
         let mut acknowledged = 0;
         for offset in 0..12 {
             if append(&log, &value(offset)).is_err() || log.sync_to(offset + 1).is_err() {
@@ -210,7 +210,7 @@ fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
     let assert_rejected = |offset| {
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
             let before = file_lens(dir.path());
-            *faults.next_reserve.lock() = Some(kind);
+            *faults.next_preallocate_error.lock() = Some(kind);
             let error = append(&log, &value(offset)).unwrap_err();
             assert!(matches!(error.kind(), ErrorKind::StorageFull), "{error}");
             assert_eq!(file_lens(dir.path()), before);
@@ -218,7 +218,7 @@ fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
     };
     assert_rejected(0);
     fill(&log, 3);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     assert_rejected(3); // needs a roll
     fill(&log, 1);
     assert_eq!(file_lens(dir.path()), [sizes(&log)[0], CAPACITY].map(|len| len.max(CAPACITY)));
@@ -248,7 +248,7 @@ fn failed_write_truncates_preallocated_space_and_written_bytes_never_reappear() 
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 1);
-    *faults.next_write.lock() = Some(io::ErrorKind::StorageFull);
+    *faults.next_write_error.lock() = Some(io::ErrorKind::StorageFull);
     append(&log, &[9; 600]).unwrap_err();
     assert_eq!(file_lens(dir.path()), sizes(&log));
     let half = copy(dir.path());
@@ -320,16 +320,16 @@ fn failure_to_trim_preallocated_space_delays_recovery_point_but_not_durability()
     let (log, faults) = open(dir.path(), config());
     fill(&log, 4);
     let recovery_point = || Checkpoint::load(&RealDisk::default(), dir.path()).unwrap().0.unwrap().recovery_point;
-    *faults.next_set_len.lock() = Some(io::ErrorKind::StorageFull);
-    log.seal_rolled().unwrap_err();
+    *faults.next_set_len_error.lock() = Some(io::ErrorKind::StorageFull);
+    log.seal_rolled_segments().unwrap_err();
     assert_eq!((recovery_point(), file_lens(dir.path())), (0, vec![CAPACITY, CAPACITY]));
-    *faults.next_set_len.lock() = Some(io::ErrorKind::Other);
+    *faults.next_set_len_error.lock() = Some(io::ErrorKind::Other);
     log.sync_to(4).unwrap(); // durability does not depend on the trim
     let copied = copy(dir.path());
     let (left, recovery) = reopen(copied.path(), config(), LastShutdown::Crash);
     assert!(recovery.cut.is_none());
     check_values(&left, 4);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     assert_eq!((recovery_point(), file_lens(dir.path())), (3, vec![sizes(&log)[0], CAPACITY]));
     fill(&log, 1);
     log.close().unwrap();
@@ -360,12 +360,12 @@ fn preallocate_setting_can_change_while_active_segment_is_preallocated() {
     let plain = config().preallocate(false).durability(Durability::Os);
     let (log, _) = open(dir.path(), config());
     fill(&log, 1);
-    log.alter(&Arc::new(plain.clone()));
+    log.alter_config(&Arc::new(plain.clone()));
     fill(&log, 3);
     assert_eq!(file_lens(dir.path()), [CAPACITY, sizes(&log)[1]]);
-    log.alter(&Arc::new(config()));
+    log.alter_config(&Arc::new(config()));
     fill(&log, 3);
-    log.seal_rolled().unwrap();
+    log.seal_rolled_segments().unwrap();
     assert_eq!(file_lens(dir.path()), [&sizes(&log)[..2], &[CAPACITY]].concat());
     // Trailing zeros are a preallocated tail, regardless of the current setting.
     let (log, recovery) = reopen(dir.path(), plain, LastShutdown::Crash);
@@ -387,17 +387,17 @@ fn read_only_log_never_accesses_preallocated_tail() {
     fill(&owner, 9);
     owner.roll(&mut owner.writer.lock()).unwrap();
     fill(&owner, 10);
-    early.refresh().unwrap();
+    early.refresh_from_disk().unwrap();
     let late = Log::open_read_only(log_context(dir.path(), Arc::new(RealDisk::default()), large.clone())).unwrap();
     assert_eq!(file_lens(dir.path()), [20_000, 20_000]);
     check_values(&late, 20); // maps both
-    owner.seal_rolled().unwrap();
+    owner.seal_rolled_segments().unwrap();
     fill(&owner, 10);
     owner.roll(&mut owner.writer.lock()).unwrap();
     owner.close().unwrap();
     assert_eq!(file_lens(dir.path()), sizes(&owner));
     for log in [&early, &late] {
-        log.refresh().unwrap();
+        log.refresh_from_disk().unwrap();
         check_values(log, 30);
         assert_eq!(sizes(log), sizes(&owner));
     }
@@ -411,7 +411,7 @@ fn close_trims_preallocated_space_even_if_checkpoint_is_up_to_date() {
     for _ in 0..5 {
         append(&log, &[7; 1_000_000]).unwrap();
     }
-    log.checkpoint().unwrap();
+    log.checkpoint_if_due().unwrap();
     for appended in [5, 5] {
         assert_eq!(file_lens(dir.path()).last(), Some(&(20 << 20)));
         log.close().unwrap();
@@ -420,7 +420,7 @@ fn close_trims_preallocated_space_even_if_checkpoint_is_up_to_date() {
         assert_eq!((recovery.scanned_bytes, again.log_end()), (0, appended));
         // Repeat with an empty active segment that the checkpoint also covers.
         again.roll(&mut again.writer.lock()).unwrap();
-        again.seal_rolled().unwrap();
+        again.seal_rolled_segments().unwrap();
         log = again;
     }
 }
@@ -433,7 +433,7 @@ fn recovery_scans_nothing_if_only_preallocated_zeros_follow_the_checkpoint() {
     for _ in 0..5 {
         append(&log, &[7; 1_000_000]).unwrap();
     }
-    log.checkpoint().unwrap();
+    log.checkpoint_if_due().unwrap();
     let (log, recovery) = reopen(copy(dir.path()).path(), large, LastShutdown::Crash);
     assert_eq!((recovery.scanned_bytes, log.log_end(), recovery.cut.is_none()), (0, 5, true));
 }

@@ -119,11 +119,11 @@ fn log_context(disk: Arc<dyn Disk>, dir: &Path, config: TopicConfig) -> LogConte
         dir: dir.into(),
         disk,
         open_files: OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 fn os() -> TopicConfig {
@@ -264,13 +264,13 @@ fn interrupted_truncation_still_raises_leader_epoch() {
         let len = std::fs::metadata(&path).unwrap().len();
         File::options().write(true).open(&path).unwrap().set_len(len - 5).unwrap(); // a power cut with `os`
         let (log_context, faults) = faulty_context(dir.path(), os());
-        *faults.changes_left.lock() = Some(changes);
+        *faults.mutations_until_failure.lock() = Some(changes);
         faults.keeps_failing.store(true, Ordering::SeqCst);
         let _ = Log::open(log_context, crate::log::LastShutdown::Crash);
         let (log_context, _) = faulty_context(dir.path(), os());
         let log = open(&log_context);
         assert_eq!(log.log_end(), 9);
-        assert!((1..=2).contains(&log.epochs.latest()), "crash after {changes} changes");
+        assert!((1..=2).contains(&log.leader_epochs.latest()), "crash after {changes} changes");
     }
 }
 
@@ -282,9 +282,9 @@ fn read_only_log_does_not_retry_failed_sync() {
     let (log_context, faults) = faulty_context(dir.path(), config);
     let reader = Log::open_read_only(log_context).unwrap();
     append_at(&log, 5, b"x");
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
-    reader.refresh().unwrap_err();
-    let _ = reader.refresh();
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
+    reader.refresh_from_disk().unwrap_err();
+    let _ = reader.refresh_from_disk();
     assert_eq!(reader.high_watermark(), 0, "records should stay hidden after a failed sync");
 }
 
@@ -301,12 +301,12 @@ fn read_only_log_does_not_skip_damage_after_roll() {
     }
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
     crate::sys::FileExt::write_all_at(&file, &[8], pos + 100).unwrap(); // corrupts the second batch
-    reader.refresh().unwrap();
+    reader.refresh_from_disk().unwrap();
     assert_eq!(reader.high_watermark(), 1);
     for _ in 0..20 {
         append_at(&log, 5, &[7; 50]); // rolls
     }
-    reader.refresh().unwrap();
+    reader.refresh_from_disk().unwrap();
     let (mut at, mut seen) = (0, Vec::new());
     while at < reader.high_watermark() {
         let Ok(records) = reader.fetch(at, FetchBudget::new(1 << 20)).and_then(|fetched| fetched.decode(true)) else {
@@ -372,7 +372,7 @@ fn read_only_log_syncs_rolled_segments_before_exposing_them() {
     assert_eq!(log.high_watermark(), 0);
     let (log_context, faults) = faulty_context(dir.path(), config);
     let reader = Log::open_read_only(log_context).unwrap();
-    let (syncs, segments) = (faults.syncs.load(Ordering::SeqCst), log.view.load().segments().len());
+    let (syncs, segments) = (faults.sync_count.load(Ordering::SeqCst), log.view.load().segments().len());
     assert!(
         reader.high_watermark() == 0 || syncs >= segments,
         "high watermark {}, {syncs} syncs, {segments} segments",
@@ -398,13 +398,13 @@ fn transient_refresh_error_leaves_read_only_log_consistent() {
     };
     sized(100);
     sized(300);
-    reader.refresh().unwrap();
+    reader.refresh_from_disk().unwrap();
     sized(200); // rolls
     sized(200);
     sized(90);
     *disk.0.fail_open_of.lock() = Some("partition.metadata");
-    reader.refresh().unwrap_err();
-    reader.refresh().unwrap();
+    reader.refresh_from_disk().unwrap_err();
+    reader.refresh_from_disk().unwrap();
     assert_eq!(read_all(&reader), [0, 1, 2, 3, 4]);
 }
 
@@ -431,13 +431,13 @@ fn rolled_segment_awaits_sealing_even_if_the_append_that_rolled_it_fails() {
     let (log_context, faults) = faulty_context(dir.path(), os().internal_segment_bytes(300));
     let log = open(&log_context);
     append_at(&log, 5, &[7; 100]);
-    faults.full.store(true, Ordering::SeqCst);
+    faults.is_disk_full.store(true, Ordering::SeqCst);
     let mut builder = BatchBuilder::new();
     builder.push(5, None, Some(&[7; 200]), std::iter::empty());
     log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap_err();
-    faults.full.store(false, Ordering::SeqCst);
+    faults.is_disk_full.store(false, Ordering::SeqCst);
     assert_eq!(log.view.load().segments().len(), 2, "rolled");
-    assert!(log.has_unsealed(), "the first segment should still need sealing");
+    assert!(log.has_unsealed_rolled_segments(), "the first segment should still need sealing");
 }
 
 #[test]
@@ -447,7 +447,7 @@ fn close_writes_index_files_even_if_checkpoint_is_up_to_date() {
     for _ in 0..50 {
         append_at(&log, 5, &[7; 100_000]);
     }
-    log.checkpoint().unwrap();
+    log.checkpoint_if_due().unwrap();
     log.close().unwrap();
     let len = std::fs::metadata(dir.path().join("00000000000000000000.index")).map_or(0, |file| file.len());
     assert!(len > 0, "{len}");
@@ -484,7 +484,7 @@ fn slice_stays_readable_when_recovery_truncates_its_segment() {
     append_at(&log, 5, &[7; 4026]);
     append_at(&log, 5, &[7; 100_000]);
     let held = log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
-    *faults.next_sync.lock() = Some(io::ErrorKind::Other);
+    *faults.next_sync_error.lock() = Some(io::ErrorKind::Other);
     log.close().unwrap_err(); // the error advises reopening
     drop(log);
     let file = File::options().write(true).open(dir.path().join("00000000000000000000.log")).unwrap();
@@ -503,7 +503,7 @@ fn retention_frees_space_on_full_disk() {
     for _ in 0..5 {
         append_at(&log, 5, &[7; 150]);
     }
-    *faults.next_create.lock() = Some(io::ErrorKind::StorageFull); // no new file can be created
+    *faults.next_create_error.lock() = Some(io::ErrorKind::StorageFull); // no new file can be created
     let removed = log.enforce_retention(100_000, true);
     assert!(log.log_start() > 0, "{removed:?}");
 }
@@ -532,9 +532,9 @@ fn leader_epoch_comes_from_epoch_file_or_last_batch() {
     std::fs::write(dir.path().join("leader-epoch-checkpoint"), "0\n1\n7 0\n").unwrap();
     let log = open(&log_context);
     append_at(&log, 5, b"b");
-    assert_eq!(log.epochs.latest(), 7);
+    assert_eq!(log.leader_epochs.latest(), 7);
     log.close().unwrap();
     std::fs::write(dir.path().join("leader-epoch-checkpoint"), "").unwrap(); // the epochs are lost
     let log = open(&log_context);
-    assert_eq!(log.epochs.latest(), 7, "the epoch should be recovered from the last batch");
+    assert_eq!(log.leader_epochs.latest(), 7, "the epoch should be recovered from the last batch");
 }

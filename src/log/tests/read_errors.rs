@@ -22,18 +22,18 @@ fn open(
 ) -> Result<(Log, PartitionRecovery)> {
     let disk = FaultyDisk::default();
     *faults = Some(disk.faults());
-    *disk.faults().reads_left.lock() = Some(reads);
+    *disk.faults().reads_until_failure.lock() = Some(reads);
     let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(2000).index_interval_bytes(100);
     let context = LogContext {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(disk),
         open_files: OpenFiles::with_mode(ReadMode::Pread, 4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     };
     Log::open(context, left_by)
 }
@@ -92,7 +92,7 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
         let mut faults = None;
         let (log, _) = open(dir.path(), LastShutdown::Close, &mut faults, usize::MAX).unwrap();
         let faults = faults.unwrap();
-        *faults.reads_left.lock() = Some(reads);
+        *faults.reads_until_failure.lock() = Some(reads);
         match read(&log) {
             Ok(found) => assert_eq!(found, expected, "read {reads}"), // a failed index read causes a rebuild
             Err(error) => {
@@ -100,7 +100,7 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
                 errors += 1;
             }
         }
-        let is_done = faults.reads_left.lock().take().is_some();
+        let is_done = faults.reads_until_failure.lock().take().is_some();
         assert_eq!(read(&log).unwrap(), expected, "the failure of read {reads} should have no lasting effect");
         assert_eq!(timestamps(&log, 1000).unwrap(), all());
         append(&log, 0).unwrap(); // not covered by the checkpoint
@@ -138,12 +138,12 @@ fn fetch_returns_batches_read_before_error() {
     let faults = faults.unwrap();
     assert_eq!(log.fetch(0, FetchBudget::new(100_000)).unwrap().next_offset(), RECORDS);
     for reads in 0..4 {
-        *faults.reads_left.lock() = Some(reads);
+        *faults.reads_until_failure.lock() = Some(reads);
         match log.fetch(0, FetchBudget::new(100_000)) {
             Ok(fetched) => assert!(fetched.next_offset() < RECORDS && !fetched.is_empty()),
             Err(error) => assert_names_the_segment(&error),
         }
-        *faults.reads_left.lock() = None;
+        *faults.reads_until_failure.lock() = None;
     }
 }
 
@@ -182,7 +182,7 @@ fn read_error_during_recovery_truncates_nothing() {
             create_filled_log(dir.path(), true);
             let mut faults = None;
             let result = open(dir.path(), left_by, &mut faults, reads);
-            let is_done = faults.unwrap().reads_left.lock().take().is_some();
+            let is_done = faults.unwrap().reads_until_failure.lock().take().is_some();
             match result {
                 Ok((log, recovery)) => {
                     opened += 1;

@@ -119,12 +119,12 @@ fn open(dir: &Path, disk: FaultyDisk) -> Result<Log> {
         partition: TopicPartition::new("t", 0),
         dir: dir.into(),
         disk: Arc::new(disk),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         open_files: OpenFiles::new(4, 4),
         config: TopicConfig::new().durability(Durability::Os),
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     };
     Ok(Log::open(context, LastShutdown::Crash)?.0)
 }
@@ -178,9 +178,9 @@ fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
                 let faults = disk.faults();
                 faults.keeps_failing.store(true, Ordering::SeqCst);
                 faults.skips_syncs.store(true, Ordering::SeqCst);
-                *faults.changes_left.lock() = Some(changes);
+                *faults.mutations_until_failure.lock() = Some(changes);
                 let opened = open(dir.path(), disk);
-                let done = faults.are_changes_left();
+                let done = faults.has_mutations_left_before_failure();
                 assert!(!done || opened.is_ok());
                 drop(opened);
                 let log = open(dir.path(), FaultyDisk::default()).unwrap();

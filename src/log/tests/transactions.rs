@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::config::{CleanupPolicy, IsolationLevel, TopicConfig};
 use crate::error::ErrorKind;
-use crate::log::{CleanerMemory, FetchBudget, Fetched, LastShutdown, Log, LogContext, Records};
+use crate::log::{CleanerMemoryLimit, FetchBudget, Fetched, LastShutdown, Log, LogContext, Records};
 use crate::record::{BatchBuilder, BatchFields, Compression, ControlType};
 use crate::search_size::search_size;
 use crate::sync::Arc;
@@ -110,7 +110,7 @@ impl TransactionScript {
     }
 
     fn fetch(&self, offset: Offset, bytes_max: usize) -> Fetched {
-        self.log.fetch_isolated(IsolationLevel::ReadCommitted, offset, FetchBudget::new(bytes_max)).unwrap()
+        self.log.fetch_with_isolation_level(IsolationLevel::ReadCommitted, offset, FetchBudget::new(bytes_max)).unwrap()
     }
 
     /// Asserts that a fetch from any offset returns exactly the committed records in its range, however the result is
@@ -150,11 +150,11 @@ fn log_context(dir: &Path, segment_bytes: u64) -> LogContext {
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
         open_files: OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config: TopicConfig::new().durability(Durability::Os).internal_segment_bytes(segment_bytes),
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     }
 }
 
@@ -201,7 +201,7 @@ proptest! {
             for log in [&script.log, &follower].into_iter().filter(|_| reads) {
                 let (mut offset, mut returned) = (stable.start, Vec::new());
                 loop {
-                    let fetched = log.fetch_isolated(IsolationLevel::ReadCommitted, offset, FetchBudget::new(budget)).unwrap();
+                    let fetched = log.fetch_with_isolation_level(IsolationLevel::ReadCommitted, offset, FetchBudget::new(budget)).unwrap();
                     returned.extend(offsets(&fetched.decode(true).unwrap()));
                     offset = fetched.next_offset();
                     if fetched.is_empty() {
@@ -292,7 +292,8 @@ fn fetch_from_outdated_segment_list_is_retried() {
     script.fetch(base, 1 << 20);
     assert!(script.log.aborted_transactions.is_scan_started());
     assert!(script.log.apply_read_committed(early, &before).unwrap().is_none(), "the fetch should have to be retried");
-    let again = script.log.fetch_isolated(IsolationLevel::ReadCommitted, 0, FetchBudget::new(1 << 20)).unwrap_err();
+    let again =
+        script.log.fetch_with_isolation_level(IsolationLevel::ReadCommitted, 0, FetchBudget::new(1 << 20)).unwrap_err();
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");
 }
 
@@ -332,7 +333,7 @@ fn compaction_removes_aborted_records_even_beyond_range_of_offset_map() {
     let mut later = BatchBuilder::new();
     later.push(i64::MAX / 2, Some(b"b"), None, std::iter::empty()); // late enough to roll the segment
     log.append(later.finish(Compression::None, None).unwrap(), 1000).unwrap();
-    let one_key = CleanerMemory { bytes: 0, load_factor: 0.9 };
+    let one_key = CleanerMemoryLimit { dedupe_buffer_bytes: 0, load_factor: 0.9 };
     assert_eq!(log.clean(one_key, 2000, &|_| true).unwrap().records_removed, 3);
     let left = log.fetch(0, FetchBudget::new(1 << 20)).unwrap().decode(true).unwrap();
     assert_eq!(offsets(&left), [0, 1, 6, 7]);
@@ -403,7 +404,7 @@ fn unrepaired_log_damage_makes_transaction_outcomes_unknown() {
         damage(&script, 4, at);
         std::fs::remove_file(script.dir.path().join("thalweg-checkpoint")).unwrap();
         script.log = open(script.dir.path(), script.log.config().get_segment_bytes());
-        assert!(!script.log.view.damaged().is_empty());
+        assert!(!script.log.view.damaged_ranges().is_empty());
         if last == 2 {
             assert_unknown(&script, 2);
         } else {

@@ -24,11 +24,11 @@ fn open_with(dir: &Path, config: TopicConfig, left_by: LastShutdown) -> (Log, Pa
         dir: dir.into(),
         disk: Arc::new(RealDisk::default()),
         open_files: crate::sys::OpenFiles::new(4, 4),
-        usage: Arc::default(),
-        reserve: Arc::default(),
-        uses_reserve: false,
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        may_use_disk_space_reserve: false,
         config,
-        gaps_below: Offset::MAX,
+        offset_gaps_allowed_below: Offset::MAX,
     };
     Log::open(context, left_by).unwrap()
 }
@@ -76,10 +76,10 @@ fn recovery_after_kill_scans_only_headers_and_trusts_nothing_as_durable() {
         let (log, recovery) = open(dir.path(), LastShutdown::Kill);
         assert!(recovery.scanned_bytes < 2 * VALUE_LEN as u64, "{recovery:?}");
         let end = count as Offset;
-        assert_eq!((log.log_end(), log.high_watermark(), log.durable()), (end, end, 0));
+        assert_eq!((log.log_end(), log.high_watermark(), log.durable_offset()), (end, end, 0));
         assert!((0..end).all(|offset| is_readable(&log, offset)));
         log.sync_to(1).unwrap();
-        assert_eq!((log.durable(), log.has_unverified_tail()), (end, false));
+        assert_eq!((log.durable_offset(), log.has_unverified_tail()), (end, false));
     }
 }
 
@@ -108,7 +108,7 @@ fn log_in_fsync_mode_is_fully_scanned_after_process_kill() {
     fill(&open(dir.path(), LastShutdown::Crash).0, 20);
     let (log, recovery) = open_with(dir.path(), config().durability(Durability::Fsync), LastShutdown::Kill);
     assert!(20 * VALUE_LEN as u64 <= recovery.scanned_bytes, "{recovery:?}");
-    assert_eq!((log.high_watermark(), log.durable(), log.has_unverified_tail()), (20, 20, false));
+    assert_eq!((log.high_watermark(), log.durable_offset(), log.has_unverified_tail()), (20, 20, false));
 }
 
 /// Nothing is appended after unverified data in the same file, but a small amount is verified by the append itself.
@@ -188,7 +188,7 @@ fn damage_that_a_process_kill_cannot_cause_triggers_full_recovery_scan() {
         fs::write(&path, garbage(fs::read(&path).unwrap())).unwrap();
         let (log, recovery) = open(dir.path(), LastShutdown::Kill);
         assert_eq!(log.log_end(), [3, 2, 1][number]);
-        assert_eq!((log.durable(), log.has_unverified_tail()), (log.log_end(), false), "{number}");
+        assert_eq!((log.durable_offset(), log.has_unverified_tail()), (log.log_end(), false), "{number}");
         assert_eq!(recovery.cut.map(|cut| cut.kept_in.len()), Some(1), "{number}");
     }
 }

@@ -18,18 +18,18 @@ pub(crate) struct AppendInfo {
     pub(crate) base_offset: Offset,
     /// The offset after the batch's last record. The batch is durable or visible once the durable offset or high
     /// watermark reaches it.
-    pub(crate) end: Offset,
+    pub(crate) end_offset: Offset,
     /// The timestamp of all its records, if the topic uses `LogAppendTime`.
     pub(crate) log_append_time: Option<Timestamp>,
-    /// Whether the append rolled a segment, so that [`Log::seal_rolled`] has work to do.
-    pub(crate) rolled: bool,
+    /// Whether the append rolled a segment, so that [`Log::seal_rolled_segments`] has work to do.
+    pub(crate) has_rolled_segment: bool,
     /// Whether the batch duplicates an earlier one of its producer. Nothing was written then, and the offsets and
     /// timestamp are those of the original.
     pub(crate) is_duplicate: bool,
 }
 
 /// Returns the size in bytes of the largest batch that an append accepts under the given settings.
-type SizeLimit = fn(&TopicConfig) -> usize;
+type BatchSizeLimitFn = fn(&TopicConfig) -> usize;
 
 impl Log {
     /// Assigns offsets to one complete batch and appends it. The caller has validated its records against the topic's
@@ -45,64 +45,73 @@ impl Log {
         if let Some(appended) = self.append_mapped(batch, now) {
             return Ok(appended);
         }
-        self.append_with_reserve(batch, now, TopicConfig::get_max_message_bytes)
+        self.append_with_disk_full_handling(batch, now, TopicConfig::get_max_message_bytes)
     }
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
     ///
     /// Used to copy records into a queue or a dead-letter topic. On a full disk, such a copy may use the disk space
     /// that is reserved for queues, because the original records can be deleted afterwards.
-    pub(crate) fn append_copy(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
-        if self.is_queue() {
-            return self.context.reserve.for_move(|| self.append_once(batch, now, |_| usize::MAX), is_disk_full);
+    pub(crate) fn append_copy_of_stored_records(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
+        if self.is_job_queue() {
+            return self
+                .context
+                .disk_space_reserve
+                .run_job_move_with_workspace(|| self.append_without_retry(batch, now, |_| usize::MAX), is_disk_full);
         }
-        self.append_with_reserve(batch, now, |_| usize::MAX)
+        self.append_with_disk_full_handling(batch, now, |_| usize::MAX)
     }
 
-    fn append_with_reserve(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<AppendInfo> {
-        let reserve = &self.context.reserve;
-        if self.context.uses_reserve || is_marker(batch) {
-            return reserve.with(|| self.append_once(batch, now, limit), is_disk_full);
+    fn append_with_disk_full_handling(
+        &self,
+        batch: &mut [u8],
+        now: Timestamp,
+        limit: BatchSizeLimitFn,
+    ) -> Result<AppendInfo> {
+        let reserve = &self.context.disk_space_reserve;
+        if self.context.may_use_disk_space_reserve || is_transaction_marker(batch) {
+            return reserve.retry_releasing_space(|| self.append_without_retry(batch, now, limit), is_disk_full);
         }
         // Refilling the disk space reserve takes priority over ordinary appends.
         let refilled = reserve.restore_if_depleted();
         refilled
             .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
-        if !self.is_queue() {
-            return self.append_once(batch, now, limit).inspect_err(|error| {
+        if !self.is_job_queue() {
+            return self.append_without_retry(batch, now, limit).inspect_err(|error| {
                 if is_disk_full(error) {
                     reserve.mark_depleted();
                 }
             });
         }
-        let appended = reserve.for_push(|| self.append_once(batch, now, limit), is_disk_full)?;
-        self.grow_workspace(batch.len());
+        let appended =
+            reserve.run_job_append_with_workspace(|| self.append_without_retry(batch, now, limit), is_disk_full)?;
+        self.grow_queue_disk_workspace(batch.len());
         Ok(appended)
     }
 
-    fn append_once(&self, batch: &mut [u8], now: Timestamp, limit: SizeLimit) -> Result<AppendInfo> {
+    fn append_without_retry(&self, batch: &mut [u8], now: Timestamp, limit: BatchSizeLimitFn) -> Result<AppendInfo> {
         let stamped = self.config().get_message_timestamp_type() == TimestampType::LogAppendTime;
         if stamped {
             record::stamp_log_append_time(batch, now);
         }
 
         let mut writer = self.writer.lock();
-        self.check_failure()?;
+        self.check_not_failed()?;
         if writer.closed {
             return Err(Error::new(ErrorKind::Closed).in_partition(self.partition()));
         }
         self.check_size(batch, limit)?; // under the lock, so that the settings cannot change
-        let base_offset = writer.active.written().offset;
-        record::assign_offsets(batch, base_offset, self.epochs.latest());
-        let batch = Batch::first(batch).ok().flatten().ok_or_else(|| {
+        let base_offset = writer.active.written_end().offset;
+        record::assign_offsets(batch, base_offset, self.leader_epochs.latest());
+        let batch = Batch::parse_first(batch).ok().flatten().ok_or_else(|| {
             Error::new(ErrorKind::InvalidRecord { reason: "the bytes to append are not a complete record batch" })
         })?;
         if let Some(original) = writer.producers.find_duplicate(self, &batch, now)? {
             return Ok(AppendInfo {
                 base_offset: original.base_offset(),
-                end: original.end(),
+                end_offset: original.end_offset(),
                 log_append_time: stamped.then_some(original.timestamp),
-                rolled: false,
+                has_rolled_segment: false,
                 is_duplicate: true,
             });
         }
@@ -112,41 +121,56 @@ impl Log {
         if rolled {
             // An append that may use the disk space reserve must not refill the reserve here. It would take back the
             // space that was just released for it, and retry forever.
-            if !self.context.uses_reserve && !self.is_queue() && !batch.is_control() {
-                let _ = self.context.reserve.reacquire(); // refill it before creating a new file
+            if !self.context.may_use_disk_space_reserve && !self.is_job_queue() && !batch.is_control() {
+                let _ = self.context.disk_space_reserve.reacquire(); // refill it before creating a new file
             }
             self.roll(&mut writer)?;
         }
-        let LogWriter { active, segment_writer: Some(segment_writer), must_roll, first_append, producers, .. } =
-            &mut *writer
+        let LogWriter {
+            active,
+            segment_writer: Some(segment_writer),
+            must_roll,
+            first_append_time: first_append,
+            producers,
+            ..
+        } = &mut *writer
         else {
             return Err(Error::illegal_state("there is no segment to append to").in_partition(self.partition()));
         };
         segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
-        let mut write =
-            || active.append(segment_writer, &batch).map_err(|failure| self.write_failed(active, must_roll, failure));
+        let mut write = || {
+            active
+                .append(segment_writer, &batch)
+                .map_err(|failure| self.handle_write_failure(active, must_roll, failure))
+        };
         if batch.is_transactional() {
             self.open_transactions.write_transactional(self, active, &batch, write)
         } else {
             write()
         }?;
-        self.context.usage.add_appended(batch.size() as u64);
+        self.context.disk_usage.add_appended(batch.size() as u64);
         first_append.get_or_insert(now);
         producers.on_append(&batch, now);
         drop(guard);
-        if !self.shows_durable_only() {
-            active.advance_visible(active.written());
+        if !self.exposes_only_durable_records() {
+            active.advance_visible_end(active.written_end());
         }
-        self.on_written(&mut writer, batch.size());
+        self.on_batch_written_with_pwrite(&mut writer, batch.size());
         let (end, log_append_time) = (batch.next_offset(), stamped.then_some(now));
-        Ok(AppendInfo { base_offset, end, log_append_time, rolled: rolled || rolled_on_open, is_duplicate: false })
+        Ok(AppendInfo {
+            base_offset,
+            end_offset: end,
+            log_append_time,
+            has_rolled_segment: rolled || rolled_on_open,
+            is_duplicate: false,
+        })
     }
 
-    fn check_size(&self, batch: &[u8], limit: SizeLimit) -> Result<()> {
+    fn check_size(&self, batch: &[u8], limit: BatchSizeLimitFn) -> Result<()> {
         let size = batch.len();
         let segment = usize::try_from(self.config().get_segment_bytes()).unwrap_or(usize::MAX);
         let limit = limit(&self.config()).min(segment);
-        if size <= limit || is_marker(batch) {
+        if size <= limit || is_transaction_marker(batch) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
@@ -157,17 +181,17 @@ impl Log {
     fn open_for_writing(&self, writer: &mut LogWriter) -> Result<bool> {
         if writer.segment_writer.is_none() {
             if !self.unverified_tail.can_append_to(self, &writer.active) {
-                self.check_failure()?; // the verification may have failed the log
+                self.check_not_failed()?; // the verification may have failed the log
                 return self.roll(writer).map(|()| true);
             }
             let active = &writer.active;
             let opened = active.writer(self.append_options()).map_err(|error| self.open_error(active, error))?;
             writer.segment_writer = Some(opened);
             // Readers cannot scan past a damaged header, so they would not find a batch that is appended after it.
-            let (active, end) = (&writer.active, writer.active.written());
+            let (active, end) = (&writer.active, writer.active.written_end());
             let reader = active.reader().map_err(|error| self.open_error(active, error))?;
             if end.file_pos > 0
-                && matches!(reader.find(end.offset - 1, end), Err(crate::segment::ReadFailure::Damage(_)))
+                && matches!(reader.find_batch(end.offset - 1, end), Err(crate::segment::ReadFailure::Damage(_)))
             {
                 return self.roll(writer).map(|()| true);
             }
@@ -179,12 +203,12 @@ impl Log {
         Error::io("open the log", &active.path(), error).in_partition(self.partition())
     }
 
-    fn write_failed(&self, active: &Segment, must_roll: &mut bool, failure: WriteFailure) -> Error {
-        let file_pos = u64::from(active.written().file_pos);
+    fn handle_write_failure(&self, active: &Segment, must_roll: &mut bool, failure: WriteFailure) -> Error {
+        let file_pos = u64::from(active.written_end().file_pos);
         let torn = |error| {
             let reason = "a write failed and could not be undone, so the partition accepts no more writes; close the broker \
              and open it again";
-            self.fail(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
+            self.mark_failed(Error::storage(reason).at_file(&active.path()).at_file_pos(file_pos).caused_by(error))
         };
         match failure {
             WriteFailure::RolledBack(error) if is_out_of_handles(&error) => self.open_error(active, error),
@@ -195,7 +219,7 @@ impl Log {
                     // An empty segment cannot be rolled, because the next one would have the same name.
                     let reason = "the first write to a segment failed, so the partition accepts no more writes; close the \
                      broker and open it again";
-                    return self.fail(Error::storage(reason).at_file(&active.path()).caused_by(error));
+                    return self.mark_failed(Error::storage(reason).at_file(&active.path()).caused_by(error));
                 }
                 error
             }
@@ -205,7 +229,7 @@ impl Log {
 
     /// Returns whether the number of unsynced records has reached `flush.messages`.
     pub(crate) fn is_flush_due(&self) -> bool {
-        let unsynced = self.log_end().saturating_sub(self.durable());
+        let unsynced = self.log_end().saturating_sub(self.durable_offset());
         u64::try_from(unsynced).unwrap_or(0) >= self.config().get_flush_messages()
     }
 }
@@ -216,7 +240,7 @@ fn is_disk_full(error: &Error) -> bool {
 
 /// Returns whether the batch is a transaction marker. `read_committed` readers wait for markers, so a marker may use
 /// the disk space reserve and is exempt from size limits.
-fn is_marker(batch: &[u8]) -> bool {
+fn is_transaction_marker(batch: &[u8]) -> bool {
     BatchHeader::from_prefix_unchecked(batch).is_some_and(BatchHeader::is_control)
 }
 
@@ -230,7 +254,7 @@ struct AppendPanicGuard<'a> {
 impl Drop for AppendPanicGuard<'_> {
     fn drop(&mut self) {
         if !self.was_panicking && std::thread::panicking() {
-            self.log.fail(Error::storage(
+            self.log.mark_failed(Error::storage(
                 "an append panicked, so the partition accepts no more writes; open the broker again",
             ));
         }

@@ -7,7 +7,7 @@
 use super::{AppendInfo, LogWriter};
 use crate::log::Log;
 use crate::record::{self, BatchHeader};
-use crate::segment::MAPPED_APPEND_MAX;
+use crate::segment::MAPPED_APPEND_BYTES_MAX;
 use crate::types::{Durability, Offset, Timestamp, TimestampType};
 
 /// Number of small batches that are written with `pwrite` before appends switch to a writable memory map. Opening that
@@ -18,15 +18,15 @@ const WRITES_BEFORE_MAPPING: u32 = 8;
 #[derive(Debug, Default)]
 pub(super) struct MappedAppendState {
     /// Maximum size of a mapped batch in bytes, or 0 if there is no write map.
-    size_max: usize,
+    batch_bytes_max: usize,
     /// The largest batch timestamp that does not roll the segment.
-    timestamp_max: Timestamp,
+    max_timestamp_before_roll: Timestamp,
     /// Whether the topic uses `LogAppendTime`.
     uses_log_append_time: bool,
     /// Whether the write map has been used since the last idle check.
-    is_used: bool,
+    used_since_idle_check: bool,
     /// Number of small batches written with `pwrite` since this state was reset.
-    written: u32,
+    small_pwrite_count: u32,
 }
 
 /// The error for a batch that does not fit into the current write map.
@@ -38,7 +38,7 @@ impl Log {
     #[inline]
     pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         let mut writer = self.writer.try_lock()?;
-        if writer.mapped.uses_log_append_time {
+        if writer.mapped_append_state.uses_log_append_time {
             return None; // `try_append_mapped` returns only the offset, and not the append time
         }
         self.copy_into_map(&mut writer, batch, now)?.ok()
@@ -49,7 +49,7 @@ impl Log {
     #[inline]
     pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<AppendInfo> {
         let mut writer = self.writer.lock();
-        let uses_log_append_time = writer.mapped.uses_log_append_time;
+        let uses_log_append_time = writer.mapped_append_state.uses_log_append_time;
         if uses_log_append_time {
             record::stamp_log_append_time(batch, now);
         }
@@ -57,7 +57,7 @@ impl Log {
             Ok(base_offset) => base_offset,
             Err(WriteMapFull) => {
                 self.open_write_map(&mut writer);
-                if writer.mapped.uses_log_append_time != uses_log_append_time {
+                if writer.mapped_append_state.uses_log_append_time != uses_log_append_time {
                     return None;
                 }
                 self.copy_into_map(&mut writer, batch, now)?.ok()?
@@ -66,9 +66,9 @@ impl Log {
         let end = BatchHeader::from_prefix_unchecked(batch).map_or(base_offset, BatchHeader::next_offset);
         Some(AppendInfo {
             base_offset,
-            end,
+            end_offset: end,
             log_append_time: uses_log_append_time.then_some(now),
-            rolled: false,
+            has_rolled_segment: false,
             is_duplicate: false,
         })
     }
@@ -81,20 +81,22 @@ impl Log {
         batch: &mut [u8],
         now: Timestamp,
     ) -> Option<Result<Offset, WriteMapFull>> {
-        let LogWriter { active, segment_writer: Some(segment_writer), mapped, producers, .. } = writer else {
+        let LogWriter { active, segment_writer: Some(segment_writer), mapped_append_state: mapped, producers, .. } =
+            writer
+        else {
             return None;
         };
-        if mapped.size_max < batch.len() || self.failure.get().is_some() {
+        if mapped.batch_bytes_max < batch.len() || self.fatal_error.get().is_some() {
             return None;
         }
-        let base_offset = active.written().offset;
-        record::assign_offsets(batch, base_offset, self.epochs.latest());
+        let base_offset = active.written_end().offset;
+        record::assign_offsets(batch, base_offset, self.leader_epochs.latest());
         let header = BatchHeader::from_prefix_unchecked(batch)?;
-        if mapped.timestamp_max < header.max_timestamp() {
+        if mapped.max_timestamp_before_roll < header.max_timestamp() {
             return None;
         }
         let producer = match header.producer_id() {
-            Some(_) => Some(producers.state_if_in_sequence(header)?), // the regular path handles errors and duplicates
+            Some(_) => Some(producers.producer_state_if_next_in_sequence(header)?), // the regular path handles errors and duplicates
             None => None,
         };
         if !active.append_mapped(segment_writer, batch, header) {
@@ -103,19 +105,19 @@ impl Log {
         if let Some(producer) = producer {
             producer.record_append(header, now);
         }
-        mapped.is_used = true;
-        self.context.usage.add_appended(batch.len() as u64);
+        mapped.used_since_idle_check = true;
+        self.context.disk_usage.add_appended(batch.len() as u64);
         Some(Ok(base_offset))
     }
 
     /// Counts a batch that was written with `pwrite`, and opens a write map after enough small ones.
-    pub(super) fn on_written(&self, writer: &mut LogWriter, size: usize) {
-        if size > MAPPED_APPEND_MAX as usize {
+    pub(super) fn on_batch_written_with_pwrite(&self, writer: &mut LogWriter, size: usize) {
+        if size > MAPPED_APPEND_BYTES_MAX as usize {
             return writer.close_write_map(); // it may have passed the end of the write map
         }
-        let mapped = &mut writer.mapped;
-        mapped.written = mapped.written.saturating_add(1);
-        if mapped.written == WRITES_BEFORE_MAPPING {
+        let mapped = &mut writer.mapped_append_state;
+        mapped.small_pwrite_count = mapped.small_pwrite_count.saturating_add(1);
+        if mapped.small_pwrite_count == WRITES_BEFORE_MAPPING {
             self.open_write_map(writer);
         }
     }
@@ -124,18 +126,18 @@ impl Log {
     #[cold]
     fn open_write_map(&self, writer: &mut LogWriter) {
         writer.close_write_map();
-        writer.mapped.written = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
+        writer.mapped_append_state.small_pwrite_count = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
         let config = self.config();
-        if self.is_large_for_queue(writer.end().file_pos) {
+        if self.should_roll_queue_segment_early(writer.end().file_pos) {
             return; // the next batch takes the regular path, which rolls
         }
-        self.grow_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
+        self.grow_queue_disk_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
         // Refilling the disk space reserve takes priority over allocating file space for a write map.
         let may_map = config.get_durability() == Durability::Os
             && !writer.must_roll
-            && self.context.reserve.restore_if_depleted().is_ok();
-        let timestamp_max = self.timestamp_max(writer);
-        let LogWriter { active, segment_writer, mapped, .. } = writer;
+            && self.context.disk_space_reserve.restore_if_depleted().is_ok();
+        let timestamp_max = self.max_timestamp_before_roll(writer);
+        let LogWriter { active, segment_writer, mapped_append_state: mapped, .. } = writer;
         let (Some(timestamp_max), Some(segment_writer)) = (timestamp_max.filter(|_| may_map), segment_writer) else {
             return;
         };
@@ -143,20 +145,26 @@ impl Log {
         // lowered below that capacity.
         let is_possible = segment_writer.capacity() <= self.segment_bytes() && segment_writer.supports_write_maps();
         if is_possible && active.open_write_map(segment_writer).is_ok() {
-            let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_MAX as usize);
+            let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_BYTES_MAX as usize);
             let uses_log_append_time = config.get_message_timestamp_type() == TimestampType::LogAppendTime;
-            *mapped = MappedAppendState { size_max, timestamp_max, uses_log_append_time, is_used: true, written: 0 };
+            *mapped = MappedAppendState {
+                batch_bytes_max: size_max,
+                max_timestamp_before_roll: timestamp_max,
+                uses_log_append_time,
+                used_since_idle_check: true,
+                small_pwrite_count: 0,
+            };
         }
     }
 
     /// Closes the write map if it has not been used since the last call, and shrinks later maps if the append rate is
     /// low.
     pub(super) fn close_idle_write_map(&self, writer: &mut LogWriter) {
-        if !std::mem::take(&mut writer.mapped.is_used) {
+        if !std::mem::take(&mut writer.mapped_append_state.used_since_idle_check) {
             writer.close_write_map(); // also allows a failed open to be retried
         }
         if !writer.closed
-            && self.failure.get().is_none()
+            && self.fatal_error.get().is_none()
             && let Some(segment_writer) = &mut writer.segment_writer
         {
             segment_writer.shrink_write_map();
@@ -167,7 +175,7 @@ impl Log {
 impl LogWriter {
     /// Closes the write map, so that batches take the regular path until a new one is opened.
     pub(in crate::log) fn close_write_map(&mut self) {
-        self.mapped = MappedAppendState::default();
+        self.mapped_append_state = MappedAppendState::default();
         if let Some(segment_writer) = &mut self.segment_writer {
             segment_writer.close_write_map();
         }
@@ -192,11 +200,11 @@ mod tests {
             dir: dir.into(),
             disk: Arc::new(RealDisk::with_read_mode(mode)),
             open_files: OpenFiles::with_mode(mode, 8, 8),
-            usage: Arc::default(),
-            reserve: Arc::default(),
-            uses_reserve: false,
+            disk_usage: Arc::default(),
+            disk_space_reserve: Arc::default(),
+            may_use_disk_space_reserve: false,
             config: config.clone(),
-            gaps_below: Offset::MAX,
+            offset_gaps_allowed_below: Offset::MAX,
         };
         Log::open(context, LastShutdown::Crash).unwrap().0
     }
@@ -210,7 +218,7 @@ mod tests {
     }
 
     fn has_write_map(log: &Log) -> bool {
-        log.writer.lock().mapped.size_max > 0
+        log.writer.lock().mapped_append_state.batch_bytes_max > 0
     }
 
     fn values(log: &Log) -> Vec<(u8, usize)> {
@@ -221,7 +229,7 @@ mod tests {
     /// Appends small batches and one that is too large for a write map, with rolls by size and by time.
     fn fill(log: &Log) {
         for number in 0..200 {
-            let len = if number == 50 { MAPPED_APPEND_MAX as usize + 1 } else { 40 + number as usize };
+            let len = if number == 50 { MAPPED_APPEND_BYTES_MAX as usize + 1 } else { 40 + number as usize };
             let timestamp = if number < 120 { 1000 } else { 1_000_000 };
             assert_eq!(append(log, number, timestamp, len).base_offset, Offset::from(number));
         }
@@ -288,19 +296,19 @@ mod tests {
             println!("skipped: the temporary file system does not support mapped appends");
             return;
         }
-        log.roll_by_clock(1000).unwrap();
+        log.roll_if_due_by_wall_clock(1000).unwrap();
         assert!(has_write_map(&log));
-        log.roll_by_clock(1000).unwrap();
+        log.roll_if_due_by_wall_clock(1000).unwrap();
         assert!(!has_write_map(&log), "a write map that is unused between two checks should be closed");
         let len = std::fs::metadata(dir.path().join("00000000000000000000.log")).unwrap().len();
         assert_eq!(len, log.size(), "the preallocated tail should be released");
         assert!(append_some(&log));
-        log.alter(&Arc::new(config.clone().durability(Durability::Fsync)));
+        log.alter_config(&Arc::new(config.clone().durability(Durability::Fsync)));
         assert!(!append_some(&log));
         assert_eq!(log.high_watermark(), 41, "new records should wait for a sync");
-        log.alter(&Arc::new(config));
+        log.alter_config(&Arc::new(config));
         assert!(append_some(&log));
-        log.fail(crate::error::Error::storage("a sync failed"));
+        log.mark_failed(crate::error::Error::storage("a sync failed"));
         let mut builder = BatchBuilder::new();
         builder.push(1000, None, Some(b"x"), std::iter::empty());
         log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap_err();
@@ -316,7 +324,7 @@ mod tests {
         let is_mapped = has_write_map(&log);
         append(&log, 20, 1000, 20_000);
         assert!(!is_mapped || log.size() < len(), "the write map should have left a preallocated tail");
-        log.roll_by_clock(1000).unwrap();
+        log.roll_if_due_by_wall_clock(1000).unwrap();
         assert_eq!(len(), log.size());
     }
 

@@ -34,16 +34,16 @@ pub(super) struct LogWriter {
     segment_writer: Option<SegmentWriter>,
     /// The time of this process's first append to the active segment. If the records have no timestamps, the segment's
     /// age for `segment.ms` is measured from this time.
-    first_append: Option<Timestamp>,
+    first_append_time: Option<Timestamp>,
     /// The random amount by which the active segment rolls earlier than `segment.ms`. Drawn on first use.
-    jitter: Option<Duration>,
+    roll_jitter: Option<Duration>,
     /// Whether a write to the active segment failed for a reason other than a lack of space. The next append then
     /// rolls, because some file systems report success for another write to the same location and read back zeros.
     must_roll: bool,
     /// The state of the idempotent producers.
     producers: ProducerStateManager,
     /// The conditions under which a batch may take the mapped fast path.
-    mapped: MappedAppendState,
+    mapped_append_state: MappedAppendState,
     /// Whether the log has been closed and rejects appends.
     closed: bool,
 }
@@ -54,18 +54,18 @@ impl LogWriter {
         LogWriter {
             active,
             segment_writer: None,
-            first_append: None,
-            jitter: None,
+            first_append_time: None,
+            roll_jitter: None,
             must_roll: false,
             producers,
-            mapped: MappedAppendState::default(),
+            mapped_append_state: MappedAppendState::default(),
             closed: false,
         }
     }
 
     /// Returns the offset and file position of the next batch.
     pub(super) fn end(&self) -> SegmentEnd {
-        self.active.written()
+        self.active.written_end()
     }
 
     /// Returns the state of the idempotent producers.
@@ -82,7 +82,7 @@ impl LogWriter {
     pub(super) fn close(&mut self) -> bool {
         self.close_write_map();
         if let Some(segment_writer) = self.segment_writer.as_ref().filter(|_| !self.closed) {
-            segment_writer.finish();
+            segment_writer.add_final_time_index_entry();
         }
         std::mem::replace(&mut self.closed, true)
     }

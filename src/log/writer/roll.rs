@@ -18,86 +18,88 @@ impl Log {
     ///
     /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
     pub(super) fn must_roll(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
-        let (base, end) = (writer.active.base(), writer.active.written());
+        let (base, end) = (writer.active.base(), writer.active.written_end());
         // A segment that was already larger than `segment.bytes` when it was opened has a larger capacity, but
         // `segment.bytes` still limits appends to it.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
-            || self.is_large_for_queue(end.file_pos);
+            || self.should_roll_queue_segment_early(end.file_pos);
         let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
-        full || is_offset_overflow || writer.must_roll || (end.file_pos > 0 && self.is_too_old(writer, batch, now))
+        full || is_offset_overflow
+            || writer.must_roll
+            || (end.file_pos > 0 && self.must_roll_by_age(writer, batch, now))
     }
 
     /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of
     /// the segment's first batch, or the wall-clock time since the first append if the first batch has no timestamp.
-    fn is_too_old(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
-        let age_max = self.age_max(writer);
+    fn must_roll_by_age(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
+        let age_max = self.segment_age_max_ms(writer);
         let age = match first_timestamp(writer) {
             Some(timestamp) => batch.max_timestamp().saturating_sub(timestamp),
-            None => now.saturating_sub(writer.first_append.unwrap_or(now)),
+            None => now.saturating_sub(writer.first_append_time.unwrap_or(now)),
         };
         age > age_max
     }
 
     /// Returns the largest batch timestamp that does not roll the active segment, or `None` if its age depends on the
     /// wall clock.
-    pub(super) fn timestamp_max(&self, writer: &mut LogWriter) -> Option<Timestamp> {
-        let age_max = self.age_max(writer);
+    pub(super) fn max_timestamp_before_roll(&self, writer: &mut LogWriter) -> Option<Timestamp> {
+        let age_max = self.segment_age_max_ms(writer);
         first_timestamp(writer).map(|first| first.saturating_add(age_max))
     }
 
     /// Rolls the active segment if `segment.roll.timer` is set and the segment is old enough at `now`. Returns whether
-    /// it rolled, in which case [`seal_rolled`](Log::seal_rolled) has work to do. Also closes an idle write map.
+    /// it rolled, in which case [`seal_rolled_segments`](Log::seal_rolled_segments) has work to do. Also closes an idle write map.
     ///
     /// # Errors
     ///
     /// An I/O error from creating the new segment. The active segment is then unchanged.
-    pub(crate) fn roll_by_clock(&self, now: Timestamp) -> Result<bool> {
+    pub(crate) fn roll_if_due_by_wall_clock(&self, now: Timestamp) -> Result<bool> {
         let mut writer = self.writer.lock();
         self.close_idle_write_map(&mut writer);
-        let is_empty = writer.active.written().file_pos == 0;
-        if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.failure.get().is_some() {
+        let is_empty = writer.active.written_end().file_pos == 0;
+        if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.fatal_error.get().is_some() {
             return Ok(false);
         }
         // For data from an earlier process, take the age from the first batch's timestamp, unless that is in the
         // future.
         let written = first_timestamp(&writer).filter(|timestamp| *timestamp <= now).unwrap_or(now);
-        let began = *writer.first_append.get_or_insert(written);
-        if now.saturating_sub(began) <= self.age_max(&mut writer) {
+        let began = *writer.first_append_time.get_or_insert(written);
+        if now.saturating_sub(began) <= self.segment_age_max_ms(&mut writer) {
             return Ok(false);
         }
         self.roll(&mut writer).map(|()| true)
     }
 
     /// Returns the age in milliseconds at which the active segment rolls. The jitter is drawn once per segment.
-    fn age_max(&self, writer: &mut LogWriter) -> i64 {
+    fn segment_age_max_ms(&self, writer: &mut LogWriter) -> i64 {
         let (mut age, jitter) = (self.config().get_segment_age(), self.config().get_segment_jitter());
         if self.config().get_cleanup_policy().compacts() {
             age = age.min(self.config().get_max_compaction_lag()); // the active segment is never compacted
         }
-        let drawn = *writer.jitter.get_or_insert_with(|| random_below(jitter.min(age)));
+        let drawn = *writer.roll_jitter.get_or_insert_with(|| random_below(jitter.min(age)));
         i64::try_from((age - drawn.min(age)).as_millis()).unwrap_or(i64::MAX)
     }
 
     /// Starts a new active segment at the log end offset. The old one is sealed later, outside the writer lock, by
-    /// [`seal_rolled`](Log::seal_rolled). An empty active segment is enlarged instead of rolled.
+    /// [`seal_rolled_segments`](Log::seal_rolled_segments). An empty active segment is enlarged instead of rolled.
     pub(in crate::log) fn roll(&self, writer: &mut LogWriter) -> Result<()> {
-        if writer.active.written().file_pos == 0 {
+        if writer.active.written_end().file_pos == 0 {
             return self.enlarge_empty_segment(writer);
         }
-        self.roll_to(writer, self.append_options())
+        self.roll_with_options(writer, self.append_options())
     }
 
     /// Like [`roll`](Log::roll), for a non-empty active segment that is about to be deleted. Preallocation of the new
     /// segment is deferred to its first append, because the disk may be full until then.
     pub(in crate::log) fn roll_without_preallocation(&self, writer: &mut LogWriter) -> Result<()> {
-        self.roll_to(writer, AppendOptions { preallocate: false, ..self.append_options() })?;
+        self.roll_with_options(writer, AppendOptions { preallocate: false, ..self.append_options() })?;
         writer.segment_writer = None; // the first append reopens it with the current settings
         Ok(())
     }
 
-    fn roll_to(&self, writer: &mut LogWriter, options: AppendOptions) -> Result<()> {
-        let base = writer.active.written().offset;
+    fn roll_with_options(&self, writer: &mut LogWriter, options: AppendOptions) -> Result<()> {
+        let base = writer.active.written_end().offset;
         let segment_context = self.new_segment_context(base);
         let path = segment_context.path(SegmentFile::Log);
         let (active, segment_writer) = Segment::create(segment_context, options).map_err(|error| {
@@ -106,19 +108,19 @@ impl Log {
             if is_file_left {
                 let reason = "a new segment could be neither created nor removed again, so the partition accepts no more \
                  writes; close the broker and open it again";
-                return self.fail(Error::storage(reason).at_file(&path).caused_by(error));
+                return self.mark_failed(Error::storage(reason).at_file(&path).caused_by(error));
             }
             error
         })?;
         if let Some(segment_writer) = &writer.segment_writer {
-            segment_writer.finish();
+            segment_writer.add_final_time_index_entry();
         }
-        self.view.replace(writer, self.view.load().rolled_to(Arc::clone(&active)));
+        self.view.replace(writer, self.view.load().with_new_active_segment(Arc::clone(&active)));
         writer.close_write_map();
         writer.active = active;
         writer.segment_writer = Some(segment_writer);
-        writer.first_append = None;
-        writer.jitter = None;
+        writer.first_append_time = None;
+        writer.roll_jitter = None;
         writer.must_roll = false;
         writer.producers.on_roll(base);
         Ok(())
@@ -128,8 +130,9 @@ impl Log {
     ///
     /// The file is reused, because a failure to recreate it would leave the log without an active segment.
     fn enlarge_empty_segment(&self, writer: &mut LogWriter) -> Result<()> {
-        let active = Arc::new(Segment::open(self.new_segment_context(writer.active.base()), writer.active.written()));
-        active.mark_entry_unsynced(); // `Segment::open` assumes that the file's name is durable
+        let active =
+            Arc::new(Segment::open(self.new_segment_context(writer.active.base()), writer.active.written_end()));
+        active.mark_dir_entry_unsynced(); // `Segment::open` assumes that the file's name is durable
         let segment_writer = active
             .writer(self.append_options())
             .map_err(|error| Error::io("open the segment", &active.path(), error).in_partition(self.partition()))?;
@@ -148,7 +151,7 @@ impl Log {
 fn first_timestamp(writer: &LogWriter) -> Option<Timestamp> {
     match &writer.segment_writer {
         Some(segment_writer) => segment_writer.first_timestamp(),
-        None => writer.active.reader().ok()?.first_timestamp(writer.active.written()),
+        None => writer.active.reader().ok()?.first_timestamp(writer.active.written_end()),
     }
 }
 

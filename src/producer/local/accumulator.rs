@@ -19,22 +19,22 @@ mod writing;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-pub(in crate::producer) use self::direct_append::{DIRECT_APPEND_MAX, DirectAppend};
+pub(in crate::producer) use self::direct_append::{DirectAppend, UNBATCHED_APPEND_BYTES_MAX};
 use self::writing::{WriteAttempt, WriterState};
 use super::batch::SentBatch;
 use super::callbacks::Callbacks;
 use super::compression_ratio::CompressionRatio;
-use super::memory::{GrantedRequests, Reservation};
+use super::memory::{BufferReservation, GrantedRequests};
 use super::producer_core::ProducerCore;
 use super::sending::SendAttempt;
-use super::split::SplitProgress;
+use super::split::BatchSplitProgress;
 use crate::client::ProducerRecord;
 use crate::config::Acks;
 use crate::producer::stats::DirectAppendCounts;
 use crate::record::BatchBuilder;
 use crate::sync::{Arc, AtomicI64, AtomicU64, CachePadded, Mutex, MutexGuard, Ordering, Weak};
 use crate::sys::prefetch_for_write;
-use crate::topic::{OpenBatches, Partition};
+use crate::topic::{Partition, UnwrittenProducerBatches};
 use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
 
 /// The settings that determine when a batch is closed and how it is written.
@@ -66,7 +66,7 @@ pub(in crate::producer) struct PartitionQueue {
     /// `store.max.bytes`.
     queued_bytes: AtomicU64,
     /// End offset of the last append from this queue, or -1 if there was none. Increased under `writer`.
-    appended_end: AtomicI64,
+    last_append_end_offset: AtomicI64,
     /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) direct_stats: Arc<DirectAppendCounts>,
     pub(in crate::producer) callbacks: Callbacks,
@@ -84,21 +84,21 @@ struct QueueState {
     partition: Option<Arc<Partition>>,
     open_batch: Option<PendingBatch>,
     /// Closed batches that wait to be written, oldest first.
-    closed: VecDeque<PendingBatch>,
+    closed_batches: VecDeque<PendingBatch>,
     /// The batch that is being written or retried.
     in_flight: Option<Arc<SentBatch>>,
-    next_number: u64,
+    next_batch_number: u64,
     /// The index that orders the callback of the next record that is appended without batching. It is negative, so that
     /// the callback runs before the callbacks of the next batch.
-    next_direct_index: i32,
+    next_direct_append_callback_order: i32,
     /// The time for which this queue is scheduled on the linger timer, if any.
-    scheduled_at: Option<Instant>,
+    linger_timer_deadline: Option<Instant>,
 }
 
 /// A batch that has not been written yet, with its encoded records.
 #[derive(Debug)]
 struct PendingBatch {
-    reservation: Reservation,
+    reservation: BufferReservation,
     batch: Arc<SentBatch>,
     /// The highest durability that any of its records requested. It applies if it exceeds the topic's.
     durability: Durability,
@@ -107,7 +107,7 @@ struct PendingBatch {
     /// Maximum size of the batch in bytes, before compression.
     len_max: usize,
     /// The results so far, if the batch had to be split.
-    split_progress: SplitProgress,
+    split_progress: BatchSplitProgress,
 }
 
 /// The result of adding a record to a batch. It is written into the send attempt instead of being returned, which
@@ -135,14 +135,14 @@ pub(in crate::producer) enum PushError {
 
 /// Maximum uncompressed size of a compressed batch, as a multiple of `batch.size`. It is bounded because readers
 /// decompress whole batches.
-const UNCOMPRESSED_FACTOR_MAX: usize = 16;
+const UNCOMPRESSED_BATCH_SIZE_MULTIPLE_MAX: usize = 16;
 
 /// Maximum number of bytes of the batch buffer to prefetch for the next record.
-const PREFETCH_MAX: usize = 2048;
+const PREFETCH_BYTES_MAX: usize = 2048;
 
 /// Maximum number of batches that one call writes before it leaves the rest to the timer thread. Without a limit, a
 /// sender could be kept writing for as long as other threads keep filling batches.
-const BATCHES_PER_CALL_MAX: usize = 32;
+const BATCHES_WRITTEN_PER_CALL_MAX: usize = 32;
 
 impl PartitionQueue {
     pub(super) fn new(
@@ -152,7 +152,7 @@ impl PartitionQueue {
         limits: BatchLimits,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| PartitionQueue {
-            core: core.this(),
+            core: core.weak_self(),
             this: Weak::clone(this),
             ratio: Arc::clone(ratio),
             name: partition.name().clone(),
@@ -160,16 +160,16 @@ impl PartitionQueue {
                 limits,
                 partition: Some(partition),
                 open_batch: None,
-                closed: VecDeque::new(),
+                closed_batches: VecDeque::new(),
                 in_flight: None,
-                next_number: 0,
-                next_direct_index: i32::MIN,
-                scheduled_at: None,
+                next_batch_number: 0,
+                next_direct_append_callback_order: i32::MIN,
+                linger_timer_deadline: None,
             })
             .into(),
             writer: Mutex::default().into(),
             queued_bytes: AtomicU64::new(0),
-            appended_end: AtomicI64::new(-1),
+            last_append_end_offset: AtomicI64::new(-1),
             direct_stats: core.stats.register_partition(),
             callbacks: Callbacks::default(),
             unnotified: Mutex::default(),
@@ -209,15 +209,16 @@ impl PartitionQueue {
             let Some(pending) = &mut state.open_batch else { break };
             let builder = &mut pending.reservation.builder;
             let batch = Arc::clone(&pending.batch); // clone first: the atomic increment would wait for the stores below
-            let pushed = builder.push_within(pending.len_max, timestamp, record.key, record.value, &record.headers);
+            let pushed = builder.push_if_fits(pending.len_max, timestamp, record.key, record.value, &record.headers);
             if let Some(size) = pushed {
                 let before = builder.len();
-                attempt.following_added = push_following(builder, pending.len_max, timestamp, attempt.following);
+                attempt.following_added =
+                    push_records_while_they_fit(builder, pending.len_max, timestamp, attempt.following);
                 let size = size + builder.len() - before;
                 let is_full = builder.len() >= pending.len_max || attempt.following_added < attempt.following.len();
                 // Prefetch the part of the buffer that the next record will use. Releasing the mutex waits for all
                 // pending CPU stores, so a cache miss there would slow down the next send.
-                prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_MAX)));
+                prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_BYTES_MAX)));
                 let delta = builder.last_offset_delta() - attempt.following_added as i32; // a batch's record count fits
                 attempt.pushed = PushResult { delta, size, is_full };
                 pending.durability = pending.durability.max(record.durability);
@@ -238,12 +239,12 @@ impl PartitionQueue {
             self.write_closed_batches(core);
             state = self.state.lock();
         }
-        self.push_first(state, core, attempt)
+        self.push_into_new_batch(state, core, attempt)
     }
 
     /// Opens a new batch with the attempt's record as its first.
     #[inline(never)]
-    fn push_first(
+    fn push_into_new_batch(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, QueueState>,
         core: &ProducerCore,
@@ -262,19 +263,20 @@ impl PartitionQueue {
         let Some(mut reservation) = reservation else { return Err(PushError::NeedsMemory(needed)) };
         let len_max = if limits.size == 0 { needed } else { reservation.bytes };
         let opened = core.engine.clock.instant();
-        let batch = SentBatch::new(Arc::clone(self), partition, state.next_number, limits.acks, opened);
-        state.next_number += 1;
-        state.next_direct_index = i32::MIN;
-        let pushed = reservation.builder.push_within(usize::MAX, timestamp, record.key, record.value, &record.headers);
+        let batch = SentBatch::new(Arc::clone(self), partition, state.next_batch_number, limits.acks, opened);
+        state.next_batch_number += 1;
+        state.next_direct_append_callback_order = i32::MIN;
+        let pushed = reservation.builder.push_if_fits(usize::MAX, timestamp, record.key, record.value, &record.headers);
         let before = reservation.builder.len();
-        attempt.following_added = push_following(&mut reservation.builder, len_max, timestamp, attempt.following);
+        attempt.following_added =
+            push_records_while_they_fit(&mut reservation.builder, len_max, timestamp, attempt.following);
         let size = pushed.unwrap_or_default() + reservation.builder.len() - before; // the first push has no size limit
         core.expiry.on_batch_opened(core, opened);
         let linger_deadline = opened + limits.linger;
         let is_full = reservation.builder.len() >= len_max
             || limits.size == 0
             || attempt.following_added < attempt.following.len();
-        let (batch, split_progress) = (Arc::new(batch), SplitProgress::default());
+        let (batch, split_progress) = (Arc::new(batch), BatchSplitProgress::default());
         let pending = PendingBatch {
             reservation,
             batch: Arc::clone(&batch),
@@ -305,21 +307,21 @@ impl PartitionQueue {
         }
         let compressed = self.ratio.estimated_size(limits.compression, 0, limits.size).max(1);
         let plain = limits.size.saturating_mul(limits.size) / compressed;
-        plain.min(limits.size.saturating_mul(UNCOMPRESSED_FACTOR_MAX)).min(memory / 4).max(limits.size)
+        plain.min(limits.size.saturating_mul(UNCOMPRESSED_BATCH_SIZE_MULTIPLE_MAX)).min(memory / 4).max(limits.size)
     }
 
     /// Closes the open batch, if there is one, and queues it for writing.
     fn close_open_batch(&self, state: &mut QueueState) {
         if let Some(pending) = state.open_batch.take() {
             self.queued_bytes.fetch_add(pending.reservation.builder.len() as u64, Ordering::Relaxed);
-            state.closed.push_back(pending);
+            state.closed_batches.push_back(pending);
         }
     }
 
     /// Schedules the linger timer to visit this queue at `at`, unless it is already due earlier.
     fn schedule_timer(self: &Arc<Self>, state: &mut QueueState, core: &ProducerCore, at: Instant) {
-        if state.scheduled_at.is_none_or(|scheduled_at| at < scheduled_at) {
-            state.scheduled_at = Some(at);
+        if state.linger_timer_deadline.is_none_or(|scheduled_at| at < scheduled_at) {
+            state.linger_timer_deadline = Some(at);
             core.linger_schedule.add(at, self, core);
         }
     }
@@ -328,14 +330,14 @@ impl PartitionQueue {
     fn write_closed_batches(self: &Arc<Self>, core: &ProducerCore) {
         let mut batches_written = 0;
         loop {
-            let resume_at = match self.write_next(core, self.writer.try_lock(), false) {
+            let resume_at = match self.write_next_batch(core, self.writer.try_lock(), false) {
                 WriteAttempt::WriterBusy => return,
                 WriteAttempt::Empty => None,
                 WriteAttempt::Completed(batch, granted) => {
                     granted.wake();
                     self.notify_completed(&batch);
                     batches_written += 1;
-                    (batches_written == BATCHES_PER_CALL_MAX).then(|| core.engine.clock.instant())
+                    (batches_written == BATCHES_WRITTEN_PER_CALL_MAX).then(|| core.engine.clock.instant())
                 }
                 WriteAttempt::RetryAt(at) => Some(at),
             };
@@ -353,7 +355,7 @@ impl PartitionQueue {
     }
 
     /// Schedules the timer thread to write any batches that are ready now.
-    fn schedule_remaining(self: &Arc<Self>, core: &ProducerCore) {
+    fn schedule_write_of_ready_batches(self: &Arc<Self>, core: &ProducerCore) {
         let now = core.engine.clock.instant();
         let mut state = self.state.lock();
         if state.has_ready_batch(core) {
@@ -394,7 +396,8 @@ impl PartitionQueue {
     pub(super) fn start_flush(self: &Arc<Self>, core: &ProducerCore) -> Option<Arc<SentBatch>> {
         let mut state = self.state.lock();
         self.close_open_batch(&mut state);
-        let last = state.closed.back().map(|pending| Arc::clone(&pending.batch)).or_else(|| state.in_flight.clone());
+        let last =
+            state.closed_batches.back().map(|pending| Arc::clone(&pending.batch)).or_else(|| state.in_flight.clone());
         drop(state);
         self.write_closed_batches(core);
         last.filter(|last| !last.is_completed())
@@ -404,7 +407,7 @@ impl PartitionQueue {
     pub(super) fn drain(self: &Arc<Self>, core: &ProducerCore) -> Option<Arc<SentBatch>> {
         let last = self.start_flush(core)?;
         while !last.is_completed()
-            && let WriteAttempt::Completed(batch, granted) = self.write_next(core, self.writer.try_lock(), false)
+            && let WriteAttempt::Completed(batch, granted) = self.write_next_batch(core, self.writer.try_lock(), false)
         {
             granted.wake();
             self.notify_completed(&batch);
@@ -431,29 +434,29 @@ impl PartitionQueue {
     pub(in crate::producer) fn schedule_flush(self: &Arc<Self>, core: &ProducerCore) {
         let mut state = self.state.lock();
         self.close_open_batch(&mut state);
-        if !state.closed.is_empty() {
+        if !state.closed_batches.is_empty() {
             self.schedule_timer(&mut state, core, core.engine.clock.instant());
         }
     }
 
     /// Returns the partition and the end offset of this queue's last append, or `None` if the queue has appended
     /// nothing or has been shut down.
-    pub(in crate::producer) fn appended_end(&self) -> Option<(Arc<Partition>, Offset)> {
+    pub(in crate::producer) fn last_append_end_offset(&self) -> Option<(Arc<Partition>, Offset)> {
         let partition = self.state.lock().partition.clone()?;
-        Some((partition, self.appended_end.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)
+        Some((partition, self.last_append_end_offset.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)
     }
 }
 
 /// Adds `records` to the batch for as long as they fit. Returns how many were added.
 #[inline]
-fn push_following(
+fn push_records_while_they_fit(
     builder: &mut BatchBuilder,
     len_max: usize,
     timestamp: Timestamp,
     records: &[ProducerRecord<'_>],
 ) -> usize {
     let push = |record: &&ProducerRecord<'_>| {
-        builder.push_within(len_max, timestamp, record.key, record.value, &record.headers).is_some()
+        builder.push_if_fits(len_max, timestamp, record.key, record.value, &record.headers).is_some()
     };
     records.iter().take_while(push).count()
 }
@@ -461,23 +464,23 @@ fn push_following(
 impl QueueState {
     /// Returns whether a batch should be written now.
     fn has_ready_batch(&self, core: &ProducerCore) -> bool {
-        !self.closed.is_empty()
+        !self.closed_batches.is_empty()
             || self.open_batch.is_some()
                 && (self.limits.linger.is_zero() || core.memory.has_waiters() || core.is_broker_closing())
     }
 }
 
-impl OpenBatches for PartitionQueue {
+impl UnwrittenProducerBatches for PartitionQueue {
     fn write(&self) -> bool {
         let (Some(core), Some(this)) = (self.core.upgrade(), self.this.upgrade()) else { return false };
         let end = {
             let mut state = self.state.lock();
             self.close_open_batch(&mut state);
-            state.next_number
+            state.next_batch_number
         };
         let mut is_awaited = false;
         loop {
-            match self.write_next(&core, Some(self.writer.lock()), true) {
+            match self.write_next_batch(&core, Some(self.writer.lock()), true) {
                 WriteAttempt::Completed(batch, granted) => {
                     let is_last = end <= batch.number + 1;
                     if batch.has_waiters() || !self.callbacks.is_empty() || !granted.is_empty() {
@@ -496,7 +499,7 @@ impl OpenBatches for PartitionQueue {
                 WriteAttempt::Empty | WriteAttempt::WriterBusy => break,
             }
         }
-        this.schedule_remaining(&core); // other senders may have queued batches while the lock was held here
+        this.schedule_write_of_ready_batches(&core); // other senders may have queued batches while the lock was held here
         is_awaited
     }
 

@@ -22,7 +22,7 @@ pub(in crate::producer) struct SentBatch {
     pub(in crate::producer) opened: Instant,
     /// Set once, when the batch is written, fails or expires.
     outcome: OnceLock<BatchResult>,
-    /// The waiters for the result. They wait for the value [`COMPLETED`].
+    /// The waiters for the result. They wait for the value [`BATCH_COMPLETED_SIGNAL`].
     waiters: Waiters,
 }
 
@@ -45,18 +45,18 @@ impl BatchResult {
         }
     }
 
-    /// Returns how many of the batch's `count` records failed.
-    pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
+    /// Returns how many of the batch's `record_count` records failed.
+    pub(in crate::producer) fn failed_record_count(&self, record_count: i32) -> i32 {
         match self {
             BatchResult::Whole(appended) => {
                 if appended.is_ok() {
                     0
                 } else {
-                    count
+                    record_count
                 }
             }
             BatchResult::Split(parts) => {
-                let ends = parts.iter().skip(1).map(|(from, _)| *from).chain([count]);
+                let ends = parts.iter().skip(1).map(|(from, _)| *from).chain([record_count]);
                 parts
                     .iter()
                     .zip(ends)
@@ -69,7 +69,7 @@ impl BatchResult {
 }
 
 /// The value that waiters register for, and that is signalled when the batch has a result.
-const COMPLETED: i64 = 1;
+const BATCH_COMPLETED_SIGNAL: i64 = 1;
 
 impl SentBatch {
     pub(in crate::producer) fn new(
@@ -91,7 +91,7 @@ impl SentBatch {
 
     /// Wakes the waiters for the result. The caller must hold no lock, because woken tasks may run inside this call.
     pub(super) fn wake(&self) {
-        self.waiters.wake(COMPLETED);
+        self.waiters.wake(BATCH_COMPLETED_SIGNAL);
     }
 
     pub(in crate::producer) fn is_completed(&self) -> bool {
@@ -105,14 +105,17 @@ impl SentBatch {
 
     /// Returns the offset of the record with this offset delta, and the append that contained it. Returns `None` while
     /// the batch has no result.
-    pub(in crate::producer) fn appended(&self, delta: i32) -> Option<Result<(i64, AppendInfo)>> {
+    pub(in crate::producer) fn record_offset_and_append_info(
+        &self,
+        offset_delta: i32,
+    ) -> Option<Result<(i64, AppendInfo)>> {
         let at = |from: i32, appended: &Result<AppendInfo>| {
             let appended = appended.as_ref().map_err(Error::clone)?;
-            Ok((appended.base_offset + i64::from(delta - from), *appended))
+            Ok((appended.base_offset + i64::from(offset_delta - from), *appended))
         };
         Some(match self.outcome.get()? {
             BatchResult::Whole(appended) => at(0, appended),
-            BatchResult::Split(parts) => match parts.iter().rev().find(|(from, _)| *from <= delta) {
+            BatchResult::Split(parts) => match parts.iter().rev().find(|(from, _)| *from <= offset_delta) {
                 Some((from, appended)) => at(*from, appended),
                 None => Err(Error::illegal_state(
                     "internal error: the record's batch was split, but none of the resulting batches contains the \
@@ -127,24 +130,24 @@ impl SentBatch {
         self.outcome.get()?.error()
     }
 
-    /// Returns how many of its `count` records failed.
-    pub(in crate::producer) fn error_count(&self, count: i32) -> i32 {
-        self.outcome.get().map_or(0, |outcome| outcome.error_count(count))
+    /// Returns how many of its `record_count` records failed.
+    pub(in crate::producer) fn failed_record_count(&self, record_count: i32) -> i32 {
+        self.outcome.get().map_or(0, |outcome| outcome.failed_record_count(record_count))
     }
 
     /// Returns the end offset of the last part of the batch that was appended, if any.
-    pub(in crate::producer) fn end(&self) -> Option<i64> {
+    pub(in crate::producer) fn end_offset(&self) -> Option<i64> {
         match self.outcome.get()? {
-            BatchResult::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end),
+            BatchResult::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end_offset),
             BatchResult::Split(parts) => {
-                parts.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end)
+                parts.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end_offset)
             }
         }
     }
 
     /// Registers `waiter` to be woken when the batch has a result. The caller must check the result again afterwards.
     pub(in crate::producer) fn add_waiter(&self, waiter: &Arc<Waiter>) {
-        self.waiters.add(COMPLETED, waiter);
+        self.waiters.add(BATCH_COMPLETED_SIGNAL, waiter);
     }
 
     pub(in crate::producer) fn remove_waiter(&self, waiter: &Arc<Waiter>) {
@@ -153,7 +156,7 @@ impl SentBatch {
 
     /// Returns whether any waiter is registered. Call it after setting the result.
     pub(super) fn has_waiters(&self) -> bool {
-        !Waiters::are_idle([&self.waiters, &self.waiters])
+        !Waiters::are_both_empty([&self.waiters, &self.waiters])
     }
 
     /// Blocks until the batch has a result or `deadline` passes. Returns whether it has one.

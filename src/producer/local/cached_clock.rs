@@ -16,60 +16,62 @@ use crate::types::Timestamp;
 #[derive(Clone, Copy)]
 struct CachedMillisecond {
     timestamp: Timestamp,
-    from: u64,
-    until: u64,
+    valid_from_cpu_tick: u64,
+    valid_until_cpu_tick: u64,
 }
 
 thread_local! {
-    static CACHED: Cell<CachedMillisecond> = const { Cell::new(CachedMillisecond { timestamp: 0, from: 0, until: 0 }) };
+    static CACHED: Cell<CachedMillisecond> = const { Cell::new(CachedMillisecond { timestamp: 0, valid_from_cpu_tick: 0, valid_until_cpu_tick: 0 }) };
 }
 
 /// Returns the current time of `clock`, from the cache if possible.
 #[inline]
 pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
-    let Some(tick) = ticks().filter(|_| clock.is_system()) else { return clock.now() };
+    let Some(tick) = ticks().filter(|_| clock.is_system_clock()) else { return clock.now() };
     match CACHED.try_with(Cell::get) {
-        Ok(last) if last.from <= tick && tick < last.until => last.timestamp,
-        _ => read(clock, tick),
+        Ok(last) if last.valid_from_cpu_tick <= tick && tick < last.valid_until_cpu_tick => last.timestamp,
+        _ => read_clock_and_refresh_cache(clock, tick),
     }
 }
 
 /// Reads the system clock and refreshes the cache. `tick` must have been read just before.
 #[inline(never)]
-fn read(clock: &dyn Clock, tick: u64) -> Timestamp {
+fn read_clock_and_refresh_cache(clock: &dyn Clock, tick: u64) -> Timestamp {
     let since_epoch = clock.since_epoch();
     let timestamp = Timestamp::try_from(since_epoch.as_millis()).unwrap_or(Timestamp::MAX);
-    if let Some(rate) = rate(clock, tick) {
+    if let Some(rate) = cpu_ticks_per_nanosecond(clock, tick) {
         let left = 1_000_000 - u64::from(since_epoch.subsec_nanos()) % 1_000_000;
         let until = tick.saturating_add((left as f64 * rate) as u64);
-        let _ = CACHED.try_with(|last| last.set(CachedMillisecond { timestamp, from: tick, until }));
+        let _ = CACHED.try_with(|last| {
+            last.set(CachedMillisecond { timestamp, valid_from_cpu_tick: tick, valid_until_cpu_tick: until })
+        });
     }
     timestamp
 }
 
 /// Returns a deliberately low estimate of the CPU ticks per nanosecond, or `None` until it has been calibrated.
-fn rate(clock: &dyn Clock, tick: u64) -> Option<f64> {
+fn cpu_ticks_per_nanosecond(clock: &dyn Clock, tick: u64) -> Option<f64> {
     static CALIBRATION_START: OnceLock<(Instant, u64)> = OnceLock::new();
-    static RATE: OnceLock<f64> = OnceLock::new();
-    if let Some(rate) = RATE.get() {
+    static CPU_TICKS_PER_NANOSECOND: OnceLock<f64> = OnceLock::new();
+    if let Some(rate) = CPU_TICKS_PER_NANOSECOND.get() {
         return Some(*rate);
     }
     let now = clock.instant();
     let (started, first_tick) = *CALIBRATION_START.get_or_init(|| (now, tick));
     let elapsed = now.saturating_duration_since(started);
-    if elapsed < CALIBRATION_TIME {
+    if elapsed < TICK_RATE_CALIBRATION_TIME {
         return None;
     }
     // `tick` was read before `now`, so the rate is underestimated. That is safe: cached timestamps only expire early.
-    let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * SAFETY_FACTOR;
-    Some(*RATE.get_or_init(|| rate))
+    let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * TICK_RATE_SAFETY_FACTOR;
+    Some(*CPU_TICKS_PER_NANOSECOND.get_or_init(|| rate))
 }
 
 /// Duration of the calibration. It is long enough that being preempted between two readings hardly matters.
-const CALIBRATION_TIME: Duration = Duration::from_millis(200);
+const TICK_RATE_CALIBRATION_TIME: Duration = Duration::from_millis(200);
 
 /// Factor applied to the tick rate, so that a cached millisecond expires early rather than late.
-const SAFETY_FACTOR: f64 = 0.9;
+const TICK_RATE_SAFETY_FACTOR: f64 = 0.9;
 
 #[cfg(test)]
 mod tests {
@@ -83,12 +85,12 @@ mod tests {
         let end = clock.instant() + Duration::from_millis(300);
         let (mut hits, mut calls) = (0_u64, 0_u64);
         while clock.instant() < end {
-            let (known, before) = (CACHED.get().from, clock.now());
+            let (known, before) = (CACHED.get().valid_from_cpu_tick, clock.now());
             let found = now(&clock);
             let after = clock.now();
             assert!(before <= found && found <= after, "{before} {found} {after}");
             calls += 1;
-            hits += u64::from(known > 0 && CACHED.get().from == known); // a cache hit
+            hits += u64::from(known > 0 && CACHED.get().valid_from_cpu_tick == known); // a cache hit
         }
         assert!(ticks().is_none() || hits > calls / 20, "the cache must be used: {hits} hits in {calls} calls");
     }

@@ -57,8 +57,8 @@ enum DeferredWork {
 
 thread_local! {
     static CALLBACK_DEPTH: Cell<usize> = const { Cell::new(0) };
-    static DEFERRED: RefCell<VecDeque<DeferredWork>> = const { RefCell::new(VecDeque::new()) };
-    /// Whether this thread is currently running the work in `DEFERRED`.
+    static DEFERRED_CALLBACK_WORK: RefCell<VecDeque<DeferredWork>> = const { RefCell::new(VecDeque::new()) };
+    /// Whether this thread is currently running the work in `DEFERRED_CALLBACK_WORK`.
     static IS_RUNNING_DEFERRED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -67,12 +67,12 @@ pub(in crate::producer) fn is_in_callback() -> bool {
     CALLBACK_DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
-/// Runs an application callback. A panic is caught and logged under the name `what`.
-pub(super) fn call(what: &str, work: impl FnOnce()) {
+/// Runs an application callback. A panic is caught and logged under the name `callback_name`.
+pub(super) fn call(callback_name: &str, work: impl FnOnce()) {
     let change = |by: isize| _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get().wrapping_add_signed(by)));
     change(1);
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
-        tracing::error!("{what} panicked");
+        tracing::error!("{callback_name} panicked");
     }
     change(-1);
     if !is_in_callback() {
@@ -81,15 +81,15 @@ pub(super) fn call(what: &str, work: impl FnOnce()) {
 }
 
 /// Like [`call`], but if this thread is already inside a callback, defers `work` until that callback returns.
-pub(in crate::producer) fn call_or_defer(what: &'static str, work: impl FnOnce() + 'static) {
+pub(in crate::producer) fn run_or_defer_callback(callback_name: &'static str, work: impl FnOnce() + 'static) {
     if !is_in_callback() {
-        return call(what, work);
+        return call(callback_name, work);
     }
-    defer(DeferredWork::Call(Box::new(move || call(what, work))));
+    defer(DeferredWork::Call(Box::new(move || call(callback_name, work))));
 }
 
 fn defer(what: DeferredWork) {
-    let _ = DEFERRED.try_with(|later| later.borrow_mut().push_back(what));
+    let _ = DEFERRED_CALLBACK_WORK.try_with(|later| later.borrow_mut().push_back(what));
 }
 
 /// Runs this thread's deferred work, unless an outer call is already doing so.
@@ -97,7 +97,7 @@ fn run_deferred() {
     if IS_RUNNING_DEFERRED.try_with(|is| is.replace(true)).unwrap_or(true) {
         return;
     }
-    while let Ok(Some(next)) = DEFERRED.try_with(|later| later.borrow_mut().pop_front()) {
+    while let Ok(Some(next)) = DEFERRED_CALLBACK_WORK.try_with(|later| later.borrow_mut().pop_front()) {
         match next {
             DeferredWork::Run(queue) => queue.callbacks.run(&queue),
             DeferredWork::Call(call) => call(),
@@ -132,11 +132,11 @@ impl Callbacks {
             let Some(_running) = self.running.try_lock() else { return }; // the holder will check again
             self.recheck.store(false, Ordering::SeqCst);
             let waker = Waker::from(Arc::clone(queue));
-            while self.run_first(&mut Context::from_waker(&waker)) {}
+            while self.run_first_if_completed(&mut Context::from_waker(&waker)) {}
         }
     }
 
-    fn run_first(&self, context: &mut Context<'_>) -> bool {
+    fn run_first_if_completed(&self, context: &mut Context<'_>) -> bool {
         let Some(mut first) = self.pending.lock().pop_front() else { return false };
         match first.ack.poll_without_flushing(context) {
             Poll::Ready(outcome) => {

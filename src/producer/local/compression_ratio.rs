@@ -4,13 +4,13 @@ use crate::sync::{AtomicU32, Ordering};
 use crate::types::Compression;
 
 /// The most that the estimate decreases after a batch that compressed better than expected.
-const IMPROVING_STEP: f32 = 0.005;
+const RATIO_IMPROVING_STEP: f32 = 0.005;
 /// The least that the estimate increases after a batch that compressed worse than expected.
-const DETERIORATE_STEP: f32 = 0.05;
+const RATIO_DETERIORATING_STEP: f32 = 0.05;
 /// Margin on the estimate, so that batches rarely turn out larger. Follows Kafka's `MemoryRecordsBuilder`.
 const SAFETY_FACTOR: f32 = 1.05;
 /// The estimate before the first batch, which assumes no compression gain.
-const INITIAL: f32 = 1.0;
+const INITIAL_RATIO: f32 = 1.0;
 
 /// The expected ratio of compressed to uncompressed batch size, for each codec. There is one per topic.
 ///
@@ -25,7 +25,7 @@ pub(super) struct CompressionRatio {
 
 impl CompressionRatio {
     pub(super) fn new() -> Self {
-        CompressionRatio { ratios: Compression::ALL.map(|_| AtomicU32::new(INITIAL.to_bits())) }
+        CompressionRatio { ratios: Compression::ALL.map(|_| AtomicU32::new(INITIAL_RATIO.to_bits())) }
     }
 
     /// Returns the expected ratio of compressed to uncompressed size. It can be slightly above 1.
@@ -51,9 +51,9 @@ impl CompressionRatio {
         }
         let current = self.estimate(codec);
         let next = if observed > current {
-            (current + DETERIORATE_STEP).max(observed)
+            (current + RATIO_DETERIORATING_STEP).max(observed)
         } else if observed < current {
-            (current - IMPROVING_STEP).max(observed)
+            (current - RATIO_IMPROVING_STEP).max(observed)
         } else {
             return;
         };
@@ -64,7 +64,7 @@ impl CompressionRatio {
     /// Kafka's `RecordAccumulator.splitAndReenqueue`.
     pub(super) fn reset_after_split(&self, codec: Compression, observed: f32) {
         if codec != Compression::None && observed.is_finite() {
-            self.set(codec, observed.max(INITIAL));
+            self.set(codec, observed.max(INITIAL_RATIO));
         }
     }
 
@@ -92,9 +92,9 @@ mod tests {
     #[test]
     fn estimate_updates_match_kafka() {
         let cases = [
-            (0.8, 0.84, 0.8 + DETERIORATE_STEP),
+            (0.8, 0.84, 0.8 + RATIO_DETERIORATING_STEP),
             (0.6, 0.7, 0.7),
-            (0.6, 0.4, 0.6 - IMPROVING_STEP),
+            (0.6, 0.4, 0.6 - RATIO_IMPROVING_STEP),
             (0.004, 0.001, 0.001),
         ];
         for (current, observed, expected) in cases {

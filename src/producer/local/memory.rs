@@ -19,7 +19,7 @@ pub(crate) struct BufferPool {
     state: Mutex<PoolState>,
     /// Number of waiting senders. Changed under `state`. A stale value only causes a batch to be written early, or a
     /// little later.
-    waiting: AtomicUsize,
+    waiting_sender_count: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -27,9 +27,9 @@ struct PoolState {
     /// Bytes that are not reserved by any batch.
     available: usize,
     /// Unused builders, kept for reuse. Their capacity counts as part of `available`.
-    spare: Vec<BatchBuilder>,
+    reusable_builders: Vec<BatchBuilder>,
     /// Total capacity of the builders in `spare`.
-    spare_bytes: usize,
+    reusable_builder_bytes: usize,
     queue: VecDeque<Arc<MemoryRequest>>,
     /// Unused compression buffers. There are as many as were ever in use concurrently.
     compression_buffers: Vec<Vec<u8>>,
@@ -54,7 +54,7 @@ struct MemoryRequest {
 
 /// The memory reserved for one batch, with the builder to fill.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub(crate) struct BufferReservation {
     pub(crate) builder: BatchBuilder,
     /// The number of bytes reserved.
     pub(crate) bytes: usize,
@@ -62,10 +62,15 @@ pub(crate) struct Reservation {
 
 impl BufferPool {
     pub(crate) fn new(limit: usize) -> Self {
-        let (queue, spare, take_compression_buffer) = (VecDeque::new(), Vec::new(), Vec::new());
-        let state =
-            PoolState { available: limit, spare, spare_bytes: 0, queue, compression_buffers: take_compression_buffer };
-        BufferPool { limit, state: Mutex::new(state), waiting: AtomicUsize::new(0) }
+        let (queue, spare, compression_buffers) = (VecDeque::new(), Vec::new(), Vec::new());
+        let state = PoolState {
+            available: limit,
+            reusable_builders: spare,
+            reusable_builder_bytes: 0,
+            queue,
+            compression_buffers,
+        };
+        BufferPool { limit, state: Mutex::new(state), waiting_sender_count: AtomicUsize::new(0) }
     }
 
     /// Returns the size of the pool in bytes.
@@ -80,24 +85,24 @@ impl BufferPool {
 
     /// Returns the total capacity of the buffers kept for reuse.
     #[cfg(test)]
-    pub(super) fn spare_bytes(&self) -> usize {
-        self.state.lock().spare_bytes
+    pub(super) fn reusable_builder_bytes(&self) -> usize {
+        self.state.lock().reusable_builder_bytes
     }
 
     /// Returns whether any sender is waiting for memory, in which case batches should be written without lingering.
     pub(super) fn has_waiters(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+        self.waiting_sender_count.load(Ordering::Relaxed) > 0
     }
 
     /// Reserves `bytes` if they are available and no other sender is waiting.
-    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<BufferReservation> {
         let mut state = self.state.lock();
-        if !state.queue.is_empty() || !state.take(bytes) {
+        if !state.queue.is_empty() || !state.try_deduct_available_bytes(bytes) {
             return None;
         }
         let builder = state.builder(bytes);
         drop(state);
-        Some(Reservation::new(builder, bytes))
+        Some(BufferReservation::new(builder, bytes))
     }
 
     /// Queues a request for `bytes`, which must not exceed the [limit](BufferPool::limit).
@@ -105,30 +110,30 @@ impl BufferPool {
         let request = Arc::new(MemoryRequest { bytes, granted: AtomicBool::new(false), waiter: Arc::default() });
         let mut state = self.state.lock();
         state.queue.push_back(Arc::clone(&request));
-        self.waiting.fetch_add(1, Ordering::Relaxed);
-        let granted = self.grant(&mut state); // memory may have been released in the meantime
+        self.waiting_sender_count.fetch_add(1, Ordering::Relaxed);
+        let granted = self.grant_waiting_requests(&mut state); // memory may have been released in the meantime
         drop(state);
         wake(granted);
         MemoryWait { memory: self, request }
     }
 
     /// Releases a batch's memory, and wakes the senders that it is granted to. The caller must hold no lock.
-    pub(super) fn release(&self, reservation: Reservation) {
+    pub(super) fn release(&self, reservation: BufferReservation) {
         self.release_without_waking(reservation).wake();
     }
 
     /// Like [`release`](BufferPool::release), but returns the senders to wake. For callers that hold a lock, because
     /// woken tasks may run inline.
-    pub(super) fn release_without_waking(&self, reservation: Reservation) -> GrantedRequests {
-        let Reservation { mut builder, bytes } = reservation;
+    pub(super) fn release_without_waking(&self, reservation: BufferReservation) -> GrantedRequests {
+        let BufferReservation { mut builder, bytes } = reservation;
         builder.clear();
         let mut state = self.state.lock();
         state.available += bytes;
-        let granted = self.grant(&mut state);
-        let unused = state.available.saturating_sub(state.spare_bytes);
+        let granted = self.grant_waiting_requests(&mut state);
+        let unused = state.available.saturating_sub(state.reusable_builder_bytes);
         if builder.capacity() <= unused {
-            state.spare_bytes += builder.capacity();
-            state.spare.push(builder);
+            state.reusable_builder_bytes += builder.capacity();
+            state.reusable_builders.push(builder);
         }
         GrantedRequests(granted)
     }
@@ -143,22 +148,22 @@ impl BufferPool {
     fn release_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
         state.available += bytes;
-        let granted = self.grant(&mut state);
+        let granted = self.grant_waiting_requests(&mut state);
         drop(state);
         wake(granted);
     }
 
     /// Grants memory to waiting requests in FIFO order. The caller must wake the returned requests after unlocking.
-    fn grant(&self, state: &mut PoolState) -> Vec<Arc<MemoryRequest>> {
+    fn grant_waiting_requests(&self, state: &mut PoolState) -> Vec<Arc<MemoryRequest>> {
         let mut granted = Vec::new();
         while let Some(next) = state.queue.front() {
             let bytes = next.bytes;
-            if !state.take(bytes) {
+            if !state.try_deduct_available_bytes(bytes) {
                 break;
             }
             if let Some(request) = state.queue.pop_front() {
                 request.granted.store(true, Ordering::Release);
-                self.waiting.fetch_sub(1, Ordering::Relaxed);
+                self.waiting_sender_count.fetch_sub(1, Ordering::Relaxed);
                 granted.push(request);
             }
         }
@@ -177,13 +182,13 @@ impl BufferPool {
 
     /// Returns the error for a sender that could not reserve `bytes`.
     #[cold]
-    pub(crate) fn exhausted(&self, bytes: usize) -> Error {
+    pub(crate) fn buffer_exhausted_error(&self, bytes: usize) -> Error {
         Error::new(ErrorKind::BufferExhausted { requested: bytes as u64, limit: self.limit as u64 })
     }
 }
 
 impl PoolState {
-    fn take(&mut self, bytes: usize) -> bool {
+    fn try_deduct_available_bytes(&mut self, bytes: usize) -> bool {
         let Some(left) = self.available.checked_sub(bytes) else { return false };
         self.available = left;
         true
@@ -193,20 +198,21 @@ impl PoolState {
     /// a small reservation does not hold on to a large buffer. Then drops spare builders until their capacity fits into
     /// `available`.
     fn builder(&mut self, bytes: usize) -> BatchBuilder {
-        let is_fit = |builder: &BatchBuilder| builder.capacity() <= BatchBuilder::reserved(bytes);
-        let builder = self.spare.iter().rposition(is_fit).map(|index| self.spare.remove(index));
-        self.spare_bytes -= builder.as_ref().map_or(0, BatchBuilder::capacity);
-        while self.available < self.spare_bytes {
-            self.spare_bytes -= self.spare.pop().map_or(self.spare_bytes, |builder| builder.capacity());
+        let is_fit = |builder: &BatchBuilder| builder.capacity() <= BatchBuilder::allocation_size_for(bytes);
+        let builder = self.reusable_builders.iter().rposition(is_fit).map(|index| self.reusable_builders.remove(index));
+        self.reusable_builder_bytes -= builder.as_ref().map_or(0, BatchBuilder::capacity);
+        while self.available < self.reusable_builder_bytes {
+            self.reusable_builder_bytes -=
+                self.reusable_builders.pop().map_or(self.reusable_builder_bytes, |builder| builder.capacity());
         }
         builder.unwrap_or_else(BatchBuilder::new)
     }
 }
 
-impl Reservation {
+impl BufferReservation {
     fn new(mut builder: BatchBuilder, bytes: usize) -> Self {
         builder.reserve(bytes);
-        Reservation { builder, bytes }
+        BufferReservation { builder, bytes }
     }
 }
 
@@ -239,7 +245,7 @@ impl MemoryWait<'_> {
     }
 
     /// Takes the reservation, if the request has been granted.
-    pub(crate) fn take(&self) -> Option<Reservation> {
+    pub(crate) fn take_reservation_if_granted(&self) -> Option<BufferReservation> {
         let granted = &self.request.granted;
         // Load before swapping, so that the flag is written only once it is set. Otherwise loom assumes that the swap
         // may hide the store that sets it.
@@ -247,21 +253,25 @@ impl MemoryWait<'_> {
             return None;
         }
         let builder = self.memory.state.lock().builder(self.request.bytes);
-        Some(Reservation::new(builder, self.request.bytes))
+        Some(BufferReservation::new(builder, self.request.bytes))
     }
 
     /// Blocks until the request is granted, `deadline` passes, or `is_cancelled` returns true. `is_cancelled` is
     /// checked before the first wait and after each [wake-up](BufferPool::wake_all).
-    pub(super) fn block(&self, deadline: Option<Instant>, is_cancelled: impl Fn() -> bool) -> Option<Reservation> {
+    pub(super) fn block(
+        &self,
+        deadline: Option<Instant>,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Option<BufferReservation> {
         loop {
             if is_cancelled() {
                 return None;
             }
-            if let Some(reservation) = self.take() {
+            if let Some(reservation) = self.take_reservation_if_granted() {
                 return Some(reservation);
             }
             if !self.request.waiter.wait_until(deadline) {
-                return self.take();
+                return self.take_reservation_if_granted();
             }
         }
     }
@@ -274,10 +284,10 @@ impl Drop for MemoryWait<'_> {
         state.queue.retain(|request| !Arc::ptr_eq(request, &self.request));
         let has_left = state.queue.len() < before;
         if has_left {
-            self.memory.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.memory.waiting_sender_count.fetch_sub(1, Ordering::Relaxed);
         }
         // A large request at the front of the queue may have been blocking smaller ones.
-        let granted = if has_left { self.memory.grant(&mut state) } else { Vec::new() };
+        let granted = if has_left { self.memory.grant_waiting_requests(&mut state) } else { Vec::new() };
         drop(state);
         wake(granted);
         if self.request.granted.swap(false, Ordering::AcqRel) {

@@ -1,13 +1,13 @@
 //! Tests of the buffer pool's buffer reuse and wake-ups.
 
-use super::memory::{BufferPool, Reservation};
+use super::memory::{BufferPool, BufferReservation};
 use crate::sync::Arc;
 
 #[test]
 fn small_reservation_does_not_reuse_large_buffer() {
     let memory = BufferPool::new(1_000_000);
     let take = |bytes: usize| std::iter::from_fn(|| memory.try_reserve(bytes)).collect::<Vec<_>>();
-    let held = |shares: &[Reservation]| shares.iter().map(|share| share.builder.capacity()).sum::<usize>();
+    let held = |shares: &[BufferReservation]| shares.iter().map(|share| share.builder.capacity()).sum::<usize>();
     let large = take(100_000);
     assert_eq!(large.len(), 10);
     large.into_iter().for_each(|share| memory.release(share));
@@ -16,14 +16,14 @@ fn small_reservation_does_not_reuse_large_buffer() {
     assert!(held(&small) <= 1_000_000 + small.len() * 64, "{}", held(&small));
     small.into_iter().for_each(|share| memory.release(share));
     assert_eq!(memory.available(), 1_000_000);
-    assert!(memory.spare_bytes() <= 1_000_000);
+    assert!(memory.reusable_builder_bytes() <= 1_000_000);
 }
 
 #[test]
 fn released_buffer_is_reused() {
     let memory = BufferPool::new(10_000);
     let share = memory.try_reserve(1000).unwrap();
-    let begin = |share: &mut Reservation| share.builder.spare_capacity(1).as_ptr();
+    let begin = |share: &mut BufferReservation| share.builder.spare_capacity(1).as_ptr();
     let mut share = share;
     let first = begin(&mut share);
     memory.release(share);
@@ -52,7 +52,7 @@ fn waker_can_lock_pool_without_deadlock() {
         memory.wake_all();
         listen();
         memory.release(share);
-        assert!(wait.take().is_some());
+        assert!(wait.take_reservation_if_granted().is_some());
         ended.send(()).unwrap();
     });
     has_ended.recv_timeout(std::time::Duration::from_secs(20)).expect("the pool must not hold its lock while waking");

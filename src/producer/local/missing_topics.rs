@@ -17,7 +17,7 @@ pub(super) struct MissingTopics(Mutex<HashMap<MissingTopicKey, (u64, String)>>);
 type MissingTopicKey = (String, Option<i32>);
 
 /// Maximum number of entries. The map is cleared when it is full.
-const NAMES_MAX: usize = 1000;
+const MISSING_TOPIC_ENTRIES_MAX: usize = 1000;
 
 impl ProducerCore {
     /// Logs a warning, once, that records are waiting for the topic or partition named in the error `missing`.
@@ -27,11 +27,11 @@ impl ProducerCore {
         if self.missing.0.lock().contains_key(&(topic.clone(), *partition)) {
             return;
         }
-        let (similar_names_hint, within) = (self.similar_names_hint(missing), self.config.get_max_block());
+        let (hint, within) = (self.similar_names_hint(missing), self.config.get_max_block());
         match partition {
             None => tracing::warn!(
                 topic,
-                "topic {topic} does not exist{similar_names_hint}: its records wait up to {within:?} (max.block.ms) for it to \
+                "topic {topic} does not exist{hint}: its records wait up to {within:?} (max.block.ms) for it to \
                  be created"
             ),
             Some(_) => tracing::warn!("{missing}; its records wait up to {within:?} (max.block.ms) for it to be added"),
@@ -42,18 +42,18 @@ impl ProducerCore {
     /// only a partition is missing. The result is cached until the topic list changes.
     pub(super) fn similar_names_hint(&self, missing: &Error) -> String {
         let ErrorKind::UnknownTopicOrPartition { topic, partition } = missing.kind() else { return String::new() };
-        let (version, key) = (self.engine.topics.version(), (topic.clone(), *partition));
-        if let Some((_, similar_names_hint)) = self.missing.0.lock().get(&key).filter(|(then, _)| *then == version) {
-            return similar_names_hint.clone();
+        let (version, key) = (self.engine.topics.topic_map_version(), (topic.clone(), *partition));
+        if let Some((_, hint)) = self.missing.0.lock().get(&key).filter(|(then, _)| *then == version) {
+            return hint.clone();
         }
-        let similar_names_hint =
-            if partition.is_none() { self.engine.topics.suggest_similar(topic) } else { String::new() };
+        let hint =
+            if partition.is_none() { self.engine.topics.suggest_similar_topic_names(topic) } else { String::new() };
         let mut known = self.missing.0.lock();
-        if known.len() == NAMES_MAX {
+        if known.len() == MISSING_TOPIC_ENTRIES_MAX {
             known.clear();
         }
-        known.insert(key, (version, similar_names_hint.clone()));
-        similar_names_hint
+        known.insert(key, (version, hint.clone()));
+        hint
     }
 }
 

@@ -51,7 +51,7 @@ impl LocalProducer {
         core.check_open()?;
         let owned = core.interceptors.on_send(record);
         let sent = core.send(&owned.as_record());
-        core.intercept(owned, sent)
+        core.report_result_to_interceptors(owned, sent)
     }
 
     pub(in crate::producer) fn try_send<'a>(
@@ -65,7 +65,7 @@ impl LocalProducer {
             Ok(()) => {
                 let owned = core.interceptors.on_send(&record);
                 let result = core.try_send(&owned.as_record());
-                core.intercept(owned, result)
+                core.report_result_to_interceptors(owned, result)
             }
         };
         result.map_err(|error| TrySendError { record, error })
@@ -79,7 +79,7 @@ impl LocalProducer {
         &self,
         records: impl IntoIterator<Item = ProducerRecord<'a>>,
     ) -> Result<SentAll> {
-        let sent_in = self.core.check_send()?;
+        let sent_in = self.core.check_can_send()?;
         let mut sent = SentAll::new();
         let rejected = |error| {
             let _ = self.core.on_record_rejected(sent_in, &error); // not returned, because earlier records were sent
@@ -89,8 +89,9 @@ impl LocalProducer {
             let send = |record: ProducerRecord<'_>| {
                 self.core.check_open()?;
                 let owned = self.core.interceptors.on_send(&record);
-                let (ack, _) = self.core.send_with_following(&owned.as_record(), &[], sent_in, &mut HashSet::new());
-                self.core.intercept(owned, ack)
+                let (ack, _) =
+                    self.core.send_with_records_joining_batch(&owned.as_record(), &[], sent_in, &mut HashSet::new());
+                self.core.report_result_to_interceptors(owned, ack)
             };
             for record in records {
                 sent.push(send(record).unwrap_or_else(rejected), &[]);
@@ -101,7 +102,7 @@ impl LocalProducer {
         let records: Vec<_> = records.into_iter().collect();
         let (mut rest, mut missing) = (&*records, HashSet::new());
         while let Some((first, following)) = rest.split_first() {
-            let (ack, followers) = self.core.send_with_following(first, following, sent_in, &mut missing);
+            let (ack, followers) = self.core.send_with_records_joining_batch(first, following, sent_in, &mut missing);
             let (run, remaining) = rest.split_at(1 + followers);
             sent.push(ack.unwrap_or_else(rejected), run.get(1..).unwrap_or_default());
             rest = remaining;
@@ -111,16 +112,16 @@ impl LocalProducer {
 
     pub(in crate::producer) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         let core = &*self.core;
-        let deadline = core.deadline();
+        let deadline = core.max_block_deadline();
         loop {
             core.check_open()?;
-            let version = core.engine.topics.version();
+            let version = core.engine.topics.topic_map_version();
             match core.engine.topics.get(topic) {
                 Ok(topic) => return Ok(topic.partitions().iter().map(|partition| partition.name().clone()).collect()),
                 Err(error) => {
-                    let missing = core.check_awaitable(error)?;
+                    let missing = core.check_missing_topic_may_appear(error)?;
                     core.warn_missing_topic(&missing);
-                    core.wait_for_topics(version, missing, deadline)?;
+                    core.wait_for_topic_list_change(version, missing, deadline)?;
                 }
             }
         }
@@ -141,7 +142,7 @@ impl LocalProducer {
     }
 
     pub(in crate::producer) fn flush(&self) -> Result<()> {
-        self.core.engine.check_process()?;
+        self.core.engine.check_not_forked()?;
         if is_in_callback() {
             return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
@@ -158,18 +159,18 @@ impl LocalProducer {
 
     fn close_until(&self, timeout: Option<Duration>) -> Result<()> {
         let core = &*self.core;
-        core.engine.check_process()?;
+        core.engine.check_not_forked()?;
         if !core.close() {
             return Ok(());
         }
-        core.engine.topics.waiters().wake_all(); // senders that wait for a missing topic
+        core.engine.topics.topic_change_waiters().wake_all(); // senders that wait for a missing topic
         core.memory.wake_all();
         let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
         let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
         // The queues stay registered during the flush, so that the timer and a concurrent broker shutdown still find
         // them.
         let flushed = if is_in_callback() { Ok(true) } else { core.flush(&core.queues.all(), deadline) };
-        core.retire_all();
+        core.close_all_partition_queues();
         match flushed {
             Ok(true) => Ok(()),
             Ok(false) => {
@@ -185,11 +186,11 @@ impl LocalProducer {
 impl Drop for LocalProducer {
     fn drop(&mut self) {
         let core = &*self.core;
-        if core.engine.check_process().is_err() || !core.close() {
+        if core.engine.check_not_forked().is_err() || !core.close() {
             return;
         }
-        core.engine.topics.waiters().wake_all();
-        let max = if is_in_callback() { Duration::ZERO } else { DROP_TIMEOUT };
+        core.engine.topics.topic_change_waiters().wake_all();
+        let max = if is_in_callback() { Duration::ZERO } else { CLOSE_ON_DROP_TIMEOUT };
         let queues = core.queues.all();
         for queue in &queues {
             queue.drain(core);
@@ -200,9 +201,9 @@ impl Drop for LocalProducer {
             let name = core.name();
             tracing::warn!("{name} was dropped with records for {left} partitions that could not be written yet");
         }
-        core.retire_all();
+        core.close_all_partition_queues();
     }
 }
 
 /// How long dropping a producer waits for other threads that are writing its batches.
-const DROP_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_ON_DROP_TIMEOUT: Duration = Duration::from_millis(500);

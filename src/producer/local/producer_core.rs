@@ -19,7 +19,7 @@ use crate::wait::{DueQueue, TimerTask};
 /// The state of a local producer, shared with its partition queues, futures and timer tasks.
 #[derive(Debug)]
 pub(in crate::producer) struct ProducerCore {
-    this: Weak<ProducerCore>,
+    weak_self: Weak<ProducerCore>,
     /// An id that is unique among the producers of this process.
     pub(in crate::producer) number: u64,
     pub(in crate::producer) engine: Arc<Engine>,
@@ -46,7 +46,7 @@ impl ProducerCore {
     pub(in crate::producer) fn new(engine: Arc<Engine>, config: ProducerConfig) -> Arc<Self> {
         let limit = usize::try_from(config.get_buffer_memory()).unwrap_or(usize::MAX);
         Arc::new_cyclic(|this| ProducerCore {
-            this: Weak::clone(this),
+            weak_self: Weak::clone(this),
             number: NEXT_PRODUCER_NUMBER.fetch_add(1, Ordering::Relaxed),
             memory: BufferPool::new(limit),
             stats: ProducerCounters::new(engine.clock.instant()),
@@ -64,8 +64,8 @@ impl ProducerCore {
         })
     }
 
-    pub(super) fn this(&self) -> Weak<ProducerCore> {
-        Weak::clone(&self.this)
+    pub(super) fn weak_self(&self) -> Weak<ProducerCore> {
+        Weak::clone(&self.weak_self)
     }
 
     /// Returns the producer's name for log messages.
@@ -84,15 +84,15 @@ impl ProducerCore {
     /// Like [`check_open`](ProducerCore::check_open), but a transactional producer also needs an open transaction, which is
     /// returned.
     #[inline]
-    pub(super) fn check_send(&self) -> Result<TxnNumber> {
+    pub(super) fn check_can_send(&self) -> Result<TxnNumber> {
         self.engine.check_open()?;
-        if self.needs_send_check.load(Ordering::Acquire) { self.check_send_slow() } else { Ok(None) }
+        if self.needs_send_check.load(Ordering::Acquire) { self.check_can_send_slow_path() } else { Ok(None) }
     }
 
     #[cold]
-    fn check_send_slow(&self) -> Result<TxnNumber> {
+    fn check_can_send_slow_path(&self) -> Result<TxnNumber> {
         self.check_open()?;
-        self.transactional.as_ref().map_or(Ok(None), TransactionManager::check_send)
+        self.transactional.as_ref().map_or(Ok(None), TransactionManager::check_can_send)
     }
 
     /// Returns whether the transaction in which a send started has stopped accepting records.
@@ -119,7 +119,7 @@ impl ProducerCore {
     /// Tells the coordinator to abort the open transaction, if there is one.
     pub(super) fn abandon_transaction(&self) {
         if let Some(transactional) = &self.transactional {
-            transactional.abandon(self);
+            transactional.notify_coordinator_of_shutdown(self);
         }
     }
 
@@ -162,14 +162,14 @@ impl ProducerCore {
         Error::new(ErrorKind::Timeout { what }).caused_by(cause.clone())
     }
 
-    /// Returns when to retry a batch that was opened at `opened`, has been retried `attempts` times and has now failed
+    /// Returns when to retry a batch that was opened at `batch_opened_at`, has been retried `attempts` times and has now failed
     /// with `error`. Returns `None` if it must not be retried, and a timeout error if `delivery.timeout.ms` has
     /// expired.
     pub(super) fn next_retry_at(
         &self,
         error: &Error,
         attempts: u32,
-        opened: Instant,
+        batch_opened_at: Instant,
         now: Instant,
     ) -> Option<Result<Instant>> {
         let is_transient =
@@ -177,11 +177,11 @@ impl ProducerCore {
         if !is_transient || self.config.get_retries() <= attempts || self.is_broker_closing() {
             return None;
         }
-        let expires_at = opened + self.config.get_delivery_timeout();
+        let expires_at = batch_opened_at + self.config.get_delivery_timeout();
         if expires_at <= now {
             return Some(Err(self.delivery_timeout_error(error)));
         }
-        let (first, longest) = self.config.get_retry_backoff();
+        let (first, longest) = self.config.initial_and_max_retry_backoff();
         let backoff = first.saturating_mul(1 << attempts.min(20)).min(longest.max(first));
         Some(Ok((now + backoff.mul_f64(jitter())).min(expires_at)))
     }
@@ -197,20 +197,20 @@ impl TimerTask for ProducerCore {
     /// Writes the batches whose linger time has expired, or all batches if the broker is closing. Fails the batches of
     /// deleted topics.
     fn run(&self, now: Instant) -> Option<Instant> {
-        self.queues.drop_deleted(self);
+        self.queues.drop_queues_of_deleted_topics(self);
         if self.is_broker_closing() {
             self.memory.wake_all(); // blocked senders must see that the broker is closing
             for queue in self.queues.all() {
-                queue.run_due(self, now);
+                queue.write_due_batches(self, now);
             }
             self.memory.wake_all(); // waiting senders cannot count on memory being released
             self.abandon_transaction();
             return None;
         }
-        while let Some(queue) = self.linger_schedule.take(now) {
-            queue.run_due(self, now);
+        while let Some(queue) = self.linger_schedule.pop_due_queue(now) {
+            queue.write_due_batches(self, now);
         }
-        self.linger_schedule.next()
+        self.linger_schedule.next_deadline()
     }
 }
 
@@ -241,8 +241,12 @@ impl TimerTask for DeliveryTimeoutTask {
         if !self.is_scheduled.swap(false, Ordering::AcqRel) {
             return None;
         }
-        let has_incomplete =
-            core.queues.all().iter().map(|queue| queue.expire(&core, now)).fold(false, |all, one| all | one);
+        let has_incomplete = core
+            .queues
+            .all()
+            .iter()
+            .map(|queue| queue.fail_expired_batches(&core, now))
+            .fold(false, |all, one| all | one);
         if !has_incomplete {
             return None; // opening the next batch schedules the task again
         }
@@ -264,11 +268,11 @@ impl LingerSchedule {
         }
     }
 
-    fn take(&self, now: Instant) -> Option<Arc<PartitionQueue>> {
-        self.0.lock().take(now)
+    fn pop_due_queue(&self, now: Instant) -> Option<Arc<PartitionQueue>> {
+        self.0.lock().pop_if_due(now)
     }
 
-    fn next(&self) -> Option<Instant> {
-        self.0.lock().next()
+    fn next_deadline(&self) -> Option<Instant> {
+        self.0.lock().next_due_time()
     }
 }

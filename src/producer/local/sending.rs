@@ -4,21 +4,21 @@
 use std::collections::HashSet;
 use std::time::Instant;
 
-use super::accumulator::{DIRECT_APPEND_MAX, DirectAppend, PartitionQueue, PushError, PushResult};
+use super::accumulator::{DirectAppend, PartitionQueue, PushError, PushResult, UNBATCHED_APPEND_BYTES_MAX};
 use super::batch::SentBatch;
 use super::cached_clock;
-use super::memory::Reservation;
+use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
 use super::store_limit::ensure_store_space;
 use super::sync_sender;
-use super::topic_queues::TopicQueue;
+use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::{TxnNumber, transaction_ended_error};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::ack::{Ack, BatchedRecord, RecordInfo, RecordSizes};
+use crate::producer::ack::{Ack, BatchedRecord, RecordSizes, RecordSizesAndTimestamp};
 use crate::producer::partitioner::{PartitionChoice, choose_partition};
 use crate::sync::Arc;
-use crate::topic::no_partition;
+use crate::topic::unknown_partition_error;
 use crate::types::{Durability, Timestamp};
 use crate::wait::Waiter;
 
@@ -47,7 +47,7 @@ pub(in crate::producer) struct SendAttempt<'r, 'a> {
     /// The partition that a custom partitioner chose. It is cached so that the partitioner is called only once.
     pub(in crate::producer) chosen_partition: Option<i32>,
     /// Memory that was granted to the record after it waited.
-    pub(in crate::producer) granted: Option<Reservation>,
+    pub(in crate::producer) granted: Option<BufferReservation>,
     /// The record's position and size in its batch, once it has been added.
     pub(in crate::producer) pushed: PushResult,
     /// The record's location, if it was appended directly.
@@ -83,12 +83,15 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
     #[inline]
     pub(in crate::producer) fn ack(&mut self, batch: Option<Arc<SentBatch>>) -> Ack {
         let SendAttempt { record, timestamp, pushed: PushResult { delta, .. }, .. } = *self;
-        let facts = RecordInfo { sizes: RecordSizes::of(record), timestamp };
+        let info = RecordSizesAndTimestamp { sizes: RecordSizes::of(record), timestamp };
         match (batch, self.direct.take()) {
-            (Some(batch), _) => {
-                Ack::sent(BatchedRecord { batch, delta, info: facts, requested_durability: record.durability })
-            }
-            (None, Some(direct)) => Ack::written(direct, facts),
+            (Some(batch), _) => Ack::from_batched_record(BatchedRecord {
+                batch,
+                offset_delta: delta,
+                info,
+                requested_durability: record.durability,
+            }),
+            (None, Some(direct)) => Ack::from_direct_append(direct, info),
             (None, None) => Ack::rejected(Error::illegal_state(
                 "internal error: the record was neither added to a pending batch nor appended directly to the log",
             )),
@@ -104,7 +107,7 @@ impl ProducerCore {
         let mut attempt = SendAttempt::new(record, timestamp, txn);
         match self.enqueue(&mut attempt) {
             Ok(batch) => Ok(attempt.ack(batch)),
-            Err(failure) => self.finish_send(txn, self.send_blocking(attempt, *failure, self.deadline())),
+            Err(failure) => self.finish_send(txn, self.send_blocking(attempt, *failure, self.max_block_deadline())),
         }
     }
 
@@ -144,14 +147,14 @@ impl ProducerCore {
     /// Sends `record`, and adds as many records of `following` as possible to the same batch. Returns the
     /// acknowledgement of `record` and the number of following records that were added.
     ///
-    /// If waiting for a nonexistent topic times out, the topic is added to `missing`, so that later records do not wait
+    /// If waiting for a nonexistent topic times out, the topic is added to `missing_topics`, so that later records do not wait
     /// for it again.
-    pub(super) fn send_with_following<'a>(
+    pub(super) fn send_with_records_joining_batch<'a>(
         &self,
         record: &ProducerRecord<'a>,
         following: &[ProducerRecord<'a>],
         txn: TxnNumber,
-        missing: &mut HashSet<&'a str>,
+        missing_topics: &mut HashSet<&'a str>,
     ) -> (Result<Ack>, usize) {
         let timestamp = match self.check_record(record) {
             Ok((timestamp, _)) => timestamp,
@@ -163,11 +166,11 @@ impl ProducerCore {
             Err(failure) => {
                 attempt.following = &[];
                 let is_for_topic = matches!(*failure, SendFailure::Blocked(NeededResource::Topic(_)));
-                let was_missing = is_for_topic && missing.contains(record.topic);
-                let deadline = if was_missing { Some(self.engine.clock.instant()) } else { self.deadline() };
+                let was_missing = is_for_topic && missing_topics.contains(record.topic);
+                let deadline = if was_missing { Some(self.engine.clock.instant()) } else { self.max_block_deadline() };
                 let outcome = self.send_blocking(attempt, *failure, deadline);
                 if is_for_topic && outcome.is_err() {
-                    missing.insert(record.topic);
+                    missing_topics.insert(record.topic);
                 }
                 (self.finish_send(txn, outcome), 0)
             }
@@ -195,17 +198,21 @@ impl ProducerCore {
             txn,
             Err(match *failure {
                 SendFailure::Rejected(error) | SendFailure::Blocked(NeededResource::Topic(error)) => error,
-                SendFailure::Blocked(NeededResource::StoreSpace(_)) => self.engine.topics.usage().full_error(),
+                SendFailure::Blocked(NeededResource::StoreSpace(_)) => self.engine.topics.disk_usage().reject_as_full(),
                 SendFailure::Blocked(NeededResource::Memory(bytes)) => {
                     self.schedule_flush();
-                    return Err(self.memory.exhausted(bytes));
+                    return Err(self.memory.buffer_exhausted_error(bytes));
                 }
             }),
         )
     }
 
     /// Arranges for the interceptors to see the record's result before the application does.
-    pub(in crate::producer) fn intercept(&self, record: OwnedRecord, sent: Result<Ack>) -> Result<Ack> {
+    pub(in crate::producer) fn report_result_to_interceptors(
+        &self,
+        record: OwnedRecord,
+        sent: Result<Ack>,
+    ) -> Result<Ack> {
         let headers = record.headers;
         match &sent {
             Ok(ack) => {
@@ -220,7 +227,7 @@ impl ProducerCore {
     /// Performs the checks whose errors `send` returns directly. Returns the record's timestamp and transaction.
     #[inline]
     pub(in crate::producer) fn check_record(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, TxnNumber)> {
-        let txn = self.check_send()?;
+        let txn = self.check_can_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
             return Err(Error::illegal_argument(format!("invalid partition {partition}: it must not be negative")));
         }
@@ -253,20 +260,31 @@ impl ProducerCore {
     #[inline]
     pub(in crate::producer) fn enqueue(&self, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
         let missing = |error| {
-            let awaited = self.check_awaitable(error);
+            let awaited = self.check_missing_topic_may_appear(error);
             Err(Box::new(
                 awaited.map_or_else(SendFailure::Rejected, |error| SendFailure::Blocked(NeededResource::Topic(error))),
             ))
         };
-        self.queues.with(self, attempt.record.topic, |queues| self.enqueue_in_topic(queues, attempt), missing)
+        self.queues.with_topic_queues(
+            self,
+            attempt.record.topic,
+            |queues| self.enqueue_in_topic(queues, attempt),
+            missing,
+        )
     }
 
     #[inline]
-    pub(super) fn enqueue_in_topic(&self, queues: &TopicQueue, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
+    pub(super) fn enqueue_in_topic(
+        &self,
+        queues: &TopicPartitionQueues,
+        attempt: &mut SendAttempt<'_, '_>,
+    ) -> EnqueueResult {
         let SendAttempt { record, timestamp, .. } = *attempt;
         let now = if record.timestamp.is_some() { cached_clock::now(&*self.engine.clock) } else { timestamp };
-        let size = queues.check(record, timestamp, now).map_err(|error| Box::new(SendFailure::Rejected(error)))?;
-        let count = queues.count();
+        let size = queues
+            .validate_record_and_estimate_size(record, timestamp, now)
+            .map_err(|error| Box::new(SendFailure::Rejected(error)))?;
+        let count = queues.partition_count();
         let choice = match attempt.chosen_partition {
             Some(partition) => PartitionChoice { partition, is_sticky: false },
             None => choose_partition(record, &self.config, &queues.sticky, count)
@@ -281,27 +299,30 @@ impl ProducerCore {
                 &created
             }
         };
-        if self.engine.topics.reserve().is_disk_full() {
-            self.engine.shares.reclaim();
+        if self.engine.topics.disk_space_reserve().is_disk_full() {
+            self.engine.share_groups.reclaim_disk_space();
         }
-        let usage = self.engine.topics.usage();
-        if usage.limit().is_some() && !usage.has_space(size as u64 + queue.queued_bytes()) {
+        let usage = self.engine.topics.disk_usage();
+        if usage.limit_bytes().is_some() && !usage.has_space(size as u64 + queue.queued_bytes()) {
             return Err(Box::new(SendFailure::Blocked(NeededResource::StoreSpace(size as u64 + queue.queued_bytes()))));
         }
         if self.config.get_partitioner().is_some() {
             attempt.chosen_partition = Some(choice.partition);
         }
-        attempt.following = attempt.following.get(..self.count_joinable(queues, attempt, now)).unwrap_or_default();
+        attempt.following =
+            attempt.following.get(..self.count_records_that_can_join_batch(queues, attempt, now)).unwrap_or_default();
         if record.durability == Durability::Os
-            && sync_sender::take_hint()
+            && sync_sender::take_thread_will_wait_hint()
             && attempt.following.is_empty()
-            && size <= DIRECT_APPEND_MAX
+            && size <= UNBATCHED_APPEND_BYTES_MAX
         {
-            let _ = queue.append_direct(self, attempt, now);
+            let _ = queue.try_append_without_batching(self, attempt, now);
         }
         let batch = match attempt.direct {
             Some(_) => None,
-            None => Some(queue.push(self, attempt).map_err(|push_failure| self.push_failure(queue, push_failure))?),
+            None => Some(
+                queue.push(self, attempt).map_err(|push_error| self.push_error_to_send_failure(queue, push_error))?,
+            ),
         };
         let PushResult { size, is_full: complete, .. } = attempt.pushed;
         if choice.is_sticky && count > 1 {
@@ -314,18 +335,23 @@ impl ProducerCore {
 
     /// Returns how many of the attempt's following records can join its batch without being partitioned individually.
     #[inline]
-    fn count_joinable(&self, queues: &TopicQueue, attempt: &SendAttempt<'_, '_>, now: Timestamp) -> usize {
+    fn count_records_that_can_join_batch(
+        &self,
+        queues: &TopicPartitionQueues,
+        attempt: &SendAttempt<'_, '_>,
+        now: Timestamp,
+    ) -> usize {
         let SendAttempt { record: first, following, .. } = attempt;
         if following.is_empty()
             || self.config.get_partitioner().is_some()
-            || self.engine.topics.usage().limit().is_some()
+            || self.engine.topics.disk_usage().limit_bytes().is_some()
         {
             return 0;
         }
-        let has_choice = queues.count() > 1;
+        let has_choice = queues.partition_count() > 1;
         let mut left = self.config.get_batch_size(); // records beyond one batch are checked by the next call
         let follows = |record: &&ProducerRecord<'_>| {
-            let size = || queues.check(record, now, now).ok();
+            let size = || queues.validate_record_and_estimate_size(record, now, now).ok();
             record.topic == first.topic
                 && record.timestamp.is_none()
                 && record.durability == first.durability
@@ -340,24 +366,24 @@ impl ProducerCore {
     #[cold]
     fn create_queue(
         &self,
-        queues: &TopicQueue,
+        queues: &TopicPartitionQueues,
         partition: i32,
     ) -> std::result::Result<Arc<PartitionQueue>, Box<SendFailure>> {
-        let number = usize::try_from(partition).ok().filter(|_| partition < queues.count());
+        let number = usize::try_from(partition).ok().filter(|_| partition < queues.partition_count());
         let queue = number.and_then(|number| self.queues.create_queue(self, &queues.name, number));
         queue.ok_or_else(|| match self.check_open() {
             Err(error) => Box::new(SendFailure::Rejected(error)),
-            Ok(()) => Box::new(SendFailure::Blocked(NeededResource::Topic(no_partition(
+            Ok(()) => Box::new(SendFailure::Blocked(NeededResource::Topic(unknown_partition_error(
                 &queues.name,
                 partition,
-                queues.count(),
+                queues.partition_count(),
             )))),
         })
     }
 
     #[cold]
-    pub(super) fn push_failure(&self, queue: &PartitionQueue, push_failure: PushError) -> Box<SendFailure> {
-        Box::new(match push_failure {
+    pub(super) fn push_error_to_send_failure(&self, queue: &PartitionQueue, push_error: PushError) -> Box<SendFailure> {
+        Box::new(match push_error {
             PushError::NeedsMemory(bytes) => SendFailure::Blocked(NeededResource::Memory(bytes)),
             PushError::TransactionEnded => SendFailure::Rejected(transaction_ended_error()),
             // The topic was deleted, or the producer closed.
@@ -376,7 +402,7 @@ impl ProducerCore {
 
     /// Returns `Ok(error)` if the error names a missing topic or partition that could still be created, and `Err`
     /// otherwise.
-    pub(super) fn check_awaitable(&self, error: Error) -> Result<Error> {
+    pub(super) fn check_missing_topic_may_appear(&self, error: Error) -> Result<Error> {
         match error.kind() {
             ErrorKind::UnknownTopicOrPartition { topic, .. } => crate::topic::check_topic_name(topic).map(|()| error),
             _ => Err(error),
@@ -384,17 +410,21 @@ impl ProducerCore {
     }
 
     /// Returns the time at which `max.block.ms` expires for a call that starts now, or `None` if it never does.
-    pub(in crate::producer) fn deadline(&self) -> Option<Instant> {
+    pub(in crate::producer) fn max_block_deadline(&self) -> Option<Instant> {
         self.engine.clock.instant().checked_add(self.config.get_max_block())
     }
 
     /// Blocks until a resource is available or `deadline` passes. Returns the reservation if the resource is memory.
-    pub(super) fn wait_for(&self, need: NeededResource, deadline: Option<Instant>) -> Result<Option<Reservation>> {
+    pub(super) fn wait_for(
+        &self,
+        need: NeededResource,
+        deadline: Option<Instant>,
+    ) -> Result<Option<BufferReservation>> {
         match need {
             NeededResource::Memory(bytes) => self.wait_for_memory(bytes, deadline).map(Some),
             NeededResource::StoreSpace(size) => self.wait_for_store_space(size, deadline).map(|()| None),
             NeededResource::Topic(error) => {
-                let version = self.engine.topics.version();
+                let version = self.engine.topics.topic_map_version();
                 let ErrorKind::UnknownTopicOrPartition { topic, partition } = error.kind() else { return Err(error) };
                 let found =
                     self.engine.topics.get(topic).and_then(|topic| topic.partition(partition.unwrap_or(0)).map(drop));
@@ -402,12 +432,12 @@ impl ProducerCore {
                     return Ok(None);
                 }
                 self.warn_missing_topic(&error);
-                self.wait_for_topics(version, error, deadline).map(|()| None)
+                self.wait_for_topic_list_change(version, error, deadline).map(|()| None)
             }
         }
     }
 
-    pub(super) fn wait_for_memory(&self, bytes: usize, deadline: Option<Instant>) -> Result<Reservation> {
+    pub(super) fn wait_for_memory(&self, bytes: usize, deadline: Option<Instant>) -> Result<BufferReservation> {
         let started = self.engine.clock.instant();
         let wait = self.memory.enqueue(bytes);
         self.start_flush();
@@ -415,7 +445,7 @@ impl ProducerCore {
         self.stats.record_memory_wait(self.engine.clock.instant().saturating_duration_since(started));
         match (self.check_open(), reservation) {
             (Ok(()), Some(reservation)) => Ok(reservation),
-            (Ok(()), None) => Err(self.memory.exhausted(bytes)),
+            (Ok(()), None) => Err(self.memory.buffer_exhausted_error(bytes)),
             (Err(closed), reservation) => {
                 if let Some(reservation) = reservation {
                     self.memory.release(reservation);
@@ -426,10 +456,10 @@ impl ProducerCore {
     }
 
     /// Retires all partition queues, and fails their unwritten batches with `Closed`.
-    pub(super) fn retire_all(&self) {
+    pub(super) fn close_all_partition_queues(&self) {
         let error = Error::new(ErrorKind::Closed);
         for queue in self.queues.take_all() {
-            queue.retire(self, &error);
+            queue.close_and_fail_unwritten_batches(self, &error);
         }
         self.memory.wake_all(); // waiting senders cannot count on memory being released
         self.abandon_transaction();
@@ -453,15 +483,20 @@ impl ProducerCore {
         ensure_store_space(&self.engine, deadline, size)
     }
 
-    /// Blocks until the broker's topic list changes, that is, until its change counter differs from `version`. Fails if
+    /// Blocks until the broker's topic list changes, that is, until its change counter differs from `topic_list_version`. Fails if
     /// `deadline` passes or the producer is closed.
-    pub(super) fn wait_for_topics(&self, version: u64, missing: Error, deadline: Option<Instant>) -> Result<()> {
+    pub(super) fn wait_for_topic_list_change(
+        &self,
+        topic_list_version: u64,
+        missing: Error,
+        deadline: Option<Instant>,
+    ) -> Result<()> {
         let topics = &self.engine.topics;
         let waiter = Arc::<Waiter>::default();
-        topics.waiters().add_without_target(&waiter);
-        let moved = || topics.version() != version || self.check_open().is_err();
+        topics.topic_change_waiters().add_without_target(&waiter);
+        let moved = || topics.topic_map_version() != topic_list_version || self.check_open().is_err();
         let has_moved = moved() || waiter.wait_until(deadline) || moved();
-        topics.waiters().remove(&waiter);
+        topics.topic_change_waiters().remove(&waiter);
         self.check_open()?;
         if has_moved { Ok(()) } else { Err(self.missing_topic_timeout(missing)) }
     }
@@ -494,7 +529,7 @@ impl ProducerCore {
         let all_completed = self.write_and_wait(queues, deadline);
         let mut targets = Vec::new();
         let mut outcome = Ok(());
-        let written = queues.iter().filter_map(|queue| queue.appended_end());
+        let written = queues.iter().filter_map(|queue| queue.last_append_end_offset());
         for (partition, end) in written.filter(|(partition, _)| partition.check_exists().is_ok()) {
             match partition.is_acknowledgeable(end) {
                 Ok(true) => {}

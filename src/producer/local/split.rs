@@ -7,22 +7,22 @@ use crate::record::{Batch, BatchBuilder, Compression, Record, RecordIter};
 
 /// The progress of a batch that is being written in several parts.
 #[derive(Debug, Default)]
-pub(super) struct SplitProgress {
+pub(super) struct BatchSplitProgress {
     /// The finished parts in order, each with the offset delta of its first record and its result.
-    done: Vec<(i32, Result<AppendInfo>)>,
+    finished_sub_batches: Vec<(i32, Result<AppendInfo>)>,
     /// Index of the first record that is in no finished part.
-    next: usize,
+    next_record_index: usize,
 }
 
-impl SplitProgress {
+impl BatchSplitProgress {
     /// Returns whether any part is finished. The batch must then not be retried as a whole.
     pub(super) fn has_started(&self) -> bool {
-        !self.done.is_empty()
+        !self.finished_sub_batches.is_empty()
     }
 
     /// Takes the results of the parts as the result of the batch.
     pub(super) fn take_result(&mut self) -> BatchResult {
-        BatchResult::Split(std::mem::take(&mut self.done))
+        BatchResult::Split(std::mem::take(&mut self.finished_sub_batches))
     }
 
     /// Fails the remaining records with `error`, and returns the result of the batch.
@@ -30,13 +30,13 @@ impl SplitProgress {
         if !self.has_started() {
             return BatchResult::Whole(Err(error));
         }
-        self.record_part(self.next, Err(error));
+        self.record_sub_batch_result(self.next_record_index, Err(error));
         self.take_result()
     }
 
-    fn record_part(&mut self, from: usize, appended: Result<AppendInfo>) {
-        let delta = i32::try_from(from).unwrap_or(i32::MAX); // a batch has at most i32::MAX records
-        self.done.push((delta, appended));
+    fn record_sub_batch_result(&mut self, first_record_index: usize, appended: Result<AppendInfo>) {
+        let delta = i32::try_from(first_record_index).unwrap_or(i32::MAX); // a batch has at most i32::MAX records
+        self.finished_sub_batches.push((delta, appended));
     }
 }
 
@@ -49,17 +49,17 @@ impl SplitProgress {
 /// The next call resumes at the failed part.
 pub(super) fn split(
     builder: &mut BatchBuilder,
-    progress: &mut SplitProgress,
+    progress: &mut BatchSplitProgress,
     append: &mut dyn FnMut(&mut BatchBuilder) -> Result<AppendInfo>,
 ) -> Result<()> {
     let unreadable = || Error::illegal_state("internal error: cannot decode a newly built batch to split it");
     let bytes = builder.finish(Compression::None, None).map_err(|_| unreadable())?;
-    let batch = Batch::first(bytes).ok().flatten().ok_or_else(unreadable)?;
+    let batch = Batch::parse_first(bytes).ok().flatten().ok_or_else(unreadable)?;
     let records: Vec<Record<'_>> = RecordIter::new(batch, batch.records_bytes()).collect();
-    let left = records.get(progress.next..).unwrap_or_default();
+    let left = records.get(progress.next_record_index..).unwrap_or_default();
     let mut part = BatchBuilder::new();
     let (first, second) = left.split_at(left.len() / 2);
-    let mut to_do = vec![(progress.next + first.len(), second), (progress.next, first)];
+    let mut to_do = vec![(progress.next_record_index + first.len(), second), (progress.next_record_index, first)];
     while let Some((from, records)) = to_do.pop() {
         if records.is_empty() {
             continue;
@@ -75,11 +75,11 @@ pub(super) fn split(
                     to_do.extend([(from + first.len(), second), (from, first)]);
                     continue;
                 }
-                progress.record_part(from, Err(error));
+                progress.record_sub_batch_result(from, Err(error));
             }
-            appended => progress.record_part(from, Ok(appended?)),
+            appended => progress.record_sub_batch_result(from, Ok(appended?)),
         }
-        progress.next = from + records.len();
+        progress.next_record_index = from + records.len();
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::config::StoreFullPolicy;
 use crate::error::Result;
 
 /// How often a sender that is blocked by `store.max.bytes` tries to free space by deleting finished queue jobs.
-const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
+const DISK_SPACE_RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Makes `size` bytes available in a full store. It first deletes finished jobs, and then applies `store.full.policy`.
 /// The policy `block` waits until `deadline`, or forever if that is `None`. The caller must hold no lock.
@@ -17,21 +17,23 @@ const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
 /// `StoreFull` if there is still not enough space, and `Closed` if the broker was closed in the meantime.
 #[cold]
 pub(super) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, size: u64) -> Result<()> {
-    let usage = engine.topics.usage();
+    let usage = engine.topics.disk_usage();
     let has_reclaimed = || {
-        engine.shares.reclaim();
+        engine.share_groups.reclaim_disk_space();
         usage.has_space(size)
     };
     if has_reclaimed() {
         return Ok(());
     }
     match engine.config.get_store_full_policy() {
-        StoreFullPolicy::Refuse => Err(usage.full_error()),
-        StoreFullPolicy::DropOldest => engine.topics.drop_oldest(size),
+        StoreFullPolicy::Refuse => Err(usage.reject_as_full()),
+        StoreFullPolicy::DropOldest => engine.topics.evict_oldest_segments(size),
         StoreFullPolicy::Block => {
             let mut until = engine.clock.instant();
             while deadline.is_none_or(|deadline| until < deadline) {
-                until = deadline.map_or(until + RECLAIM_INTERVAL, |deadline| deadline.min(until + RECLAIM_INTERVAL));
+                until = deadline.map_or(until + DISK_SPACE_RECLAIM_INTERVAL, |deadline| {
+                    deadline.min(until + DISK_SPACE_RECLAIM_INTERVAL)
+                });
                 let has_room = usage.wait_for_space(size, Some(until), || engine.check_open().is_err());
                 engine.check_open()?;
                 if has_room || has_reclaimed() {
@@ -39,7 +41,7 @@ pub(super) fn ensure_store_space(engine: &Engine, deadline: Option<Instant>, siz
                 }
             }
             engine.check_open()?;
-            Err(usage.full_error())
+            Err(usage.reject_as_full())
         }
     }
 }

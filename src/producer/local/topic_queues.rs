@@ -24,17 +24,17 @@ pub(in crate::producer) struct QueuesByTopic(RwLock<HashMap<Arc<str>, TopicEntry
 #[derive(Debug)]
 struct TopicEntry {
     topic: Arc<Topic>,
-    queues: Arc<TopicQueue>,
+    queues: Arc<TopicPartitionQueues>,
 }
 
 /// The partition queues of one topic, and the topic settings that `send` needs. This struct holds no reference to the
 /// broker's topic, because a thread-local cache can keep the struct alive after the producer is dropped.
 #[derive(Debug)]
-pub(in crate::producer) struct TopicQueue {
+pub(in crate::producer) struct TopicPartitionQueues {
     pub(in crate::producer) name: Arc<str>,
     pub(in crate::producer) sticky: StickyPartitioner,
     /// Number of partitions.
-    count: usize,
+    partition_count: usize,
     /// The queues of the partitions that have received a record. A queue is created only under the write lock of
     /// [`QueuesByTopic`], and only in the topic's current entry. So when the topic is altered and its entry is
     /// replaced, the new entry inherits all queues.
@@ -48,34 +48,34 @@ pub(in crate::producer) struct TopicQueue {
 #[derive(Debug)]
 struct RecordLimits {
     /// Maximum size in bytes of a batch with a single record, and the name of the setting that imposes it.
-    size_max: (usize, &'static str),
+    max_bytes_and_setting_name: (usize, &'static str),
     /// Whether every record needs a key.
     needs_key: bool,
     /// How many milliseconds a timestamp may be in the past and in the future. `None` with `LogAppendTime`.
-    timestamps: Option<(Timestamp, Timestamp)>,
+    timestamp_before_and_after_max_ms: Option<(Timestamp, Timestamp)>,
 }
 
 thread_local! {
     /// This thread's cached topic lookup: the id of the producer, the change counter of the broker's topic list at the
     /// time, and the topic's queues.
-    static LAST_LOOKUP: RefCell<Option<(u64, u64, Arc<TopicQueue>)>> = const { RefCell::new(None) };
+    static LAST_TOPIC_LOOKUP: RefCell<Option<(u64, u64, Arc<TopicPartitionQueues>)>> = const { RefCell::new(None) };
 }
 
 impl QueuesByTopic {
     /// Calls `work` with the queues of topic `name`. If the lookup fails, calls `missing` with the error, such as
     /// `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
     #[inline]
-    pub(in crate::producer) fn with<R>(
+    pub(in crate::producer) fn with_topic_queues<R>(
         &self,
         core: &ProducerCore,
         name: &str,
-        mut work: impl FnMut(&TopicQueue) -> R,
+        mut work: impl FnMut(&TopicPartitionQueues) -> R,
         missing: impl FnOnce(Error) -> R,
     ) -> R {
-        let version = core.engine.topics.version();
+        let version = core.engine.topics.topic_map_version();
         // The thread-local cache needs no lock. If it is already borrowed, because a callback is sending, it is left
         // unchanged. If it has been destroyed, because the thread is exiting, it is bypassed.
-        let done = LAST_LOOKUP.try_with(|last| {
+        let done = LAST_TOPIC_LOOKUP.try_with(|last| {
             let last = last.try_borrow().ok()?;
             let (number, known, queues) = last.as_ref()?;
             let is_hit = *number == core.number && *known == version && *queues.name == *name;
@@ -91,11 +91,16 @@ impl QueuesByTopic {
     }
 
     #[inline(never)]
-    fn find_and_cache(&self, core: &ProducerCore, name: &str, version: u64) -> Result<Arc<TopicQueue>> {
+    fn find_and_cache(
+        &self,
+        core: &ProducerCore,
+        name: &str,
+        topic_list_version: u64,
+    ) -> Result<Arc<TopicPartitionQueues>> {
         let queues = self.find(core, name)?;
-        let _ = LAST_LOOKUP.try_with(|last| {
+        let _ = LAST_TOPIC_LOOKUP.try_with(|last| {
             if let Ok(mut last) = last.try_borrow_mut() {
-                let former = last.replace((core.number, version, Arc::clone(&queues)));
+                let former = last.replace((core.number, topic_list_version, Arc::clone(&queues)));
                 drop(last);
                 drop(former);
             }
@@ -104,11 +109,11 @@ impl QueuesByTopic {
     }
 
     /// Returns the queues of a topic, creating or refreshing its entry if necessary.
-    pub(in crate::producer) fn find(&self, core: &ProducerCore, name: &str) -> Result<Arc<TopicQueue>> {
-        if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current()) {
+    pub(in crate::producer) fn find(&self, core: &ProducerCore, name: &str) -> Result<Arc<TopicPartitionQueues>> {
+        if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current_snapshot()) {
             return Ok(Arc::clone(&entry.queues));
         }
-        self.drop_deleted(core);
+        self.drop_queues_of_deleted_topics(core);
         if is_internal(name) {
             let reason = "it is an internal topic, which only the broker writes to";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
@@ -119,14 +124,14 @@ impl QueuesByTopic {
         let topic = core.engine.topics.get(name)?;
         let name = Arc::clone(topic.name());
         let former = entries.get(&name);
-        if let Some(entry) = former.filter(|entry| entry.topic.is_current()) {
+        if let Some(entry) = former.filter(|entry| entry.topic.is_current_snapshot()) {
             return Ok(Arc::clone(&entry.queues)); // another thread created it first
         }
-        let queues = Arc::new(TopicQueue::new(core, &topic, former.map(|former| &*former.queues)));
+        let queues = Arc::new(TopicPartitionQueues::new(core, &topic, former.map(|former| &*former.queues)));
         let former = entries.insert(name, TopicEntry { topic, queues: Arc::clone(&queues) });
         drop(entries);
         if let Some(former) = former.filter(|former| former.topic.is_deleted()) {
-            former.retire(core);
+            former.close_partition_queues(core);
         }
         Ok(queues)
     }
@@ -137,22 +142,22 @@ impl QueuesByTopic {
         let entries = self.0.write();
         let TopicEntry { topic, queues } = entries.get(topic)?; // a closed producer has no entries
         let partition = topic.partitions().get(number)?;
-        let create_queue = || {
+        let new_queue = || {
             let limits = batch_limits(core, topic.config());
             PartitionQueue::new(core, &queues.ratio, Arc::clone(partition), limits)
         };
-        queues.partition_queues.get_or_create(number, create_queue).cloned()
+        queues.partition_queues.get_or_create(number, new_queue).cloned()
     }
 
     /// Removes deleted topics, and fails their unwritten batches.
-    pub(super) fn drop_deleted(&self, core: &ProducerCore) {
-        let is_deleted = |entry: &TopicEntry| !entry.topic.is_current() && entry.topic.is_deleted();
+    pub(super) fn drop_queues_of_deleted_topics(&self, core: &ProducerCore) {
+        let is_deleted = |entry: &TopicEntry| !entry.topic.is_current_snapshot() && entry.topic.is_deleted();
         if !self.0.read().values().any(is_deleted) {
             return;
         }
         let deleted: Vec<_> = self.0.write().extract_if(|_, entry| is_deleted(entry)).collect();
         for (_, entry) in &deleted {
-            entry.retire(core);
+            entry.close_partition_queues(core);
         }
     }
 
@@ -177,19 +182,19 @@ impl QueuesByTopic {
 
 impl TopicEntry {
     /// Retires the queues of a deleted topic, failing their unwritten batches.
-    fn retire(&self, core: &ProducerCore) {
+    fn close_partition_queues(&self, core: &ProducerCore) {
         let topic = self.topic.name().to_string();
         let error = Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: None });
         for (_, queue) in self.queues.partition_queues.iter() {
-            queue.retire(core, &error);
+            queue.close_and_fail_unwritten_batches(core, &error);
         }
     }
 }
 
-impl TopicQueue {
+impl TopicPartitionQueues {
     /// Creates the producer's entry for `topic`. `former` is the entry from before the topic was altered, if any. The
     /// new entry takes over its queues, with their batches, for the partitions that both have.
-    fn new(core: &ProducerCore, topic: &Topic, former: Option<&TopicQueue>) -> Self {
+    fn new(core: &ProducerCore, topic: &Topic, former: Option<&TopicPartitionQueues>) -> Self {
         let limits = batch_limits(core, topic.config());
         let ratio = former.map_or_else(|| Arc::new(CompressionRatio::new()), |former| Arc::clone(&former.ratio));
         let partition_queues = LazyQueues::new(topic.partitions().len());
@@ -199,10 +204,10 @@ impl TopicQueue {
                 partition_queues.get_or_create(number, || Arc::clone(queue));
             }
         }
-        TopicQueue {
+        TopicPartitionQueues {
             name: Arc::clone(topic.name()),
             sticky: StickyPartitioner::new(limits.size),
-            count: topic.partitions().len(),
+            partition_count: topic.partitions().len(),
             partition_queues,
             limits: RecordLimits::new(core, topic.config()),
             ratio,
@@ -221,13 +226,13 @@ impl TopicQueue {
     }
 
     /// Returns the number of partitions.
-    pub(in crate::producer) fn count(&self) -> i32 {
-        i32::try_from(self.count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
+    pub(in crate::producer) fn partition_count(&self) -> i32 {
+        i32::try_from(self.partition_count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
 
     /// Validates a record against the topic's limits, and returns an upper bound on its size as a batch of one. Records
     /// are validated individually, so that an invalid record does not fail a whole batch.
-    pub(in crate::producer) fn check(
+    pub(in crate::producer) fn validate_record_and_estimate_size(
         &self,
         record: &ProducerRecord<'_>,
         timestamp: Timestamp,
@@ -237,14 +242,14 @@ impl TopicQueue {
         if limits.needs_key && record.key.is_none() {
             return Err(self.rejection(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }, ""));
         }
-        if let Some((before, after)) = limits.timestamps
+        if let Some((before, after)) = limits.timestamp_before_and_after_max_ms
             && timestamp != now
         {
             check_timestamp(timestamp, now, before, after).map_err(|kind| self.rejection(kind, ""))?;
         }
         let headers = record.headers.iter().copied();
         let size_max = BatchBuilder::single_record_batch_size_max(record.key, record.value, headers.clone());
-        let (limit, setting) = limits.size_max;
+        let (limit, setting) = limits.max_bytes_and_setting_name;
         if size_max > limit {
             let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, headers);
             if size > limit {
@@ -265,7 +270,7 @@ impl TopicQueue {
 
 impl RecordLimits {
     fn new(core: &ProducerCore, topic: &TopicConfig) -> Self {
-        let store_max = core.engine.topics.usage().limit().and_then(|limit| usize::try_from(limit).ok());
+        let store_max = core.engine.topics.disk_usage().limit_bytes().and_then(|limit| usize::try_from(limit).ok());
         let millis = |limit: Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
         let timestamps = (topic.get_message_timestamp_type() == TimestampType::CreateTime).then(|| {
             (millis(topic.get_message_timestamp_before_max()), millis(topic.get_message_timestamp_after_max()))
@@ -277,9 +282,9 @@ impl RecordLimits {
         let store_max = store_max.map(|limit| (limit, "store.max.bytes"));
         let limits = batch_max.into_iter().chain(limits).chain(store_max);
         RecordLimits {
-            size_max: limits.min_by_key(|(limit, _)| *limit).unwrap_or((HEADER_LEN, "")),
+            max_bytes_and_setting_name: limits.min_by_key(|(limit, _)| *limit).unwrap_or((HEADER_LEN, "")),
             needs_key: topic.get_cleanup_policy().compacts(),
-            timestamps,
+            timestamp_before_and_after_max_ms: timestamps,
         }
     }
 }
@@ -287,7 +292,7 @@ impl RecordLimits {
 /// Returns the batch settings for a topic, combining the producer's and the topic's configuration.
 pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig) -> BatchLimits {
     let config = &core.config;
-    let compression = topic.get_compression_type().target(config.get_compression_type());
+    let compression = topic.get_compression_type().codec_to_store(config.get_compression_type());
     let level = match topic.get_compression_type() {
         TopicCompression::Producer => config.get_compression_level(compression),
         TopicCompression::Codec(codec) => topic.get_compression_level(codec),

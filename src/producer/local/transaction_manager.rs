@@ -9,7 +9,7 @@ use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupError, MemberIdentity, TransactionalCommit};
 use crate::producer::transactions::{TxnOperation, abortable_error, not_transactional_error};
-use crate::record::ProducerEpoch;
+use crate::record::ProducerIdAndEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
 
@@ -23,7 +23,7 @@ pub(in crate::producer) struct TransactionManager {
     /// Held during each transactional call of the application. It is only ever acquired with `try_lock`.
     operation_lock: Mutex<()>,
     /// Read-locked while a batch is appended, so that no append can happen between two transactions.
-    phase: RwLock<(TxnPhase, ProducerEpoch)>,
+    phase: RwLock<(TxnPhase, ProducerIdAndEpoch)>,
     /// A counter of phase changes, whose value identifies the open transaction.
     ///
     /// It is incremented under the write lock of `phase`, before the partition queues are drained. A sender compares it
@@ -74,7 +74,7 @@ impl TransactionManager {
         TransactionManager {
             id: id.to_owned(),
             operation_lock: Mutex::default(),
-            phase: RwLock::new((TxnPhase::Uninitialized, ProducerEpoch { id: -1, epoch: -1 })),
+            phase: RwLock::new((TxnPhase::Uninitialized, ProducerIdAndEpoch { id: -1, epoch: -1 })),
             number: AtomicU64::new(0),
             failure: Mutex::default(),
             has_partitions: AtomicBool::new(false),
@@ -82,15 +82,17 @@ impl TransactionManager {
     }
 
     /// Returns the current producer id and epoch.
-    pub(in crate::producer) fn producer(&self) -> ProducerEpoch {
+    pub(in crate::producer) fn producer_id_and_epoch(&self) -> ProducerIdAndEpoch {
         self.phase.read().1
     }
 
     /// Returns the open transaction's number. Fails if no transaction is open, or if it has already failed.
-    pub(super) fn check_send(&self) -> Result<TxnNumber> {
+    pub(super) fn check_can_send(&self) -> Result<TxnNumber> {
         self.check_fatal()?;
         match self.phase.read().0 {
-            TxnPhase::Open => self.check_failure().map(|()| NonZeroU64::new(self.number.load(Ordering::SeqCst))),
+            TxnPhase::Open => {
+                self.check_transaction_not_failed().map(|()| NonZeroU64::new(self.number.load(Ordering::SeqCst)))
+            }
             phase => Err(wrong_phase_error(phase)),
         }
     }
@@ -116,7 +118,7 @@ impl TransactionManager {
     pub(in crate::producer) fn append<T>(
         &self,
         core: &ProducerCore,
-        producer: ProducerEpoch,
+        producer: ProducerIdAndEpoch,
         partition: &TopicPartition,
         append: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
@@ -129,7 +131,7 @@ impl TransactionManager {
             (phase, _) => return Err(wrong_phase_error(phase)),
         }
         let coordinator = &core.engine.transactions;
-        coordinator.add(&self.id, producer, std::slice::from_ref(partition))?;
+        coordinator.add_partitions_to_transaction(&self.id, producer, std::slice::from_ref(partition))?;
         self.has_partitions.store(true, Ordering::Relaxed);
         coordinator.append_in_transaction(&self.id, producer, partition, append)
     }
@@ -145,23 +147,23 @@ impl TransactionManager {
 
     /// Tells the coordinator that the producer is shutting down, so that consumers need not wait for its open
     /// transaction to time out.
-    pub(super) fn abandon(&self, core: &ProducerCore) {
-        core.engine.transactions.abandon(&self.id, self.producer());
+    pub(super) fn notify_coordinator_of_shutdown(&self, core: &ProducerCore) {
+        core.engine.transactions.schedule_abort_for_dropped_producer(&self.id, self.producer_id_and_epoch());
     }
 
-    fn run_operation(&self, core: &ProducerCore, run_operation: TxnOperation<'_>) -> Result<()> {
+    fn run_operation(&self, core: &ProducerCore, operation: TxnOperation<'_>) -> Result<()> {
         self.check_fatal()?;
         let phase = self.phase.read().0;
-        match (run_operation, phase) {
+        match (operation, phase) {
             (TxnOperation::Init, TxnPhase::Uninitialized) => self.init(core, None),
             (TxnOperation::Begin, TxnPhase::Ready) => {
                 *self.failure.lock() = None;
                 self.has_partitions.store(false, Ordering::Relaxed);
-                self.enter(TxnPhase::Open);
+                self.set_phase(TxnPhase::Open);
                 Ok(())
             }
             (TxnOperation::SendOffsets(offsets, group), TxnPhase::Open) => {
-                self.check_failure()?;
+                self.check_transaction_not_failed()?;
                 self.send_offsets(core, offsets, group).inspect_err(|error| self.record_failure(error))
             }
             (TxnOperation::Commit, TxnPhase::Open | TxnPhase::Flushing) => {
@@ -175,10 +177,15 @@ impl TransactionManager {
         }
     }
 
-    fn init(&self, core: &ProducerCore, current: Option<ProducerEpoch>) -> Result<()> {
+    fn init(&self, core: &ProducerCore, current: Option<ProducerIdAndEpoch>) -> Result<()> {
         let timeout = core.config.get_transaction_timeout();
-        let producer =
-            core.engine.transactions.init(&self.id, timeout, current, || core.new_producer_id(), core.deadline())?;
+        let producer = core.engine.transactions.init_producer_id(
+            &self.id,
+            timeout,
+            current,
+            || core.new_producer_id(),
+            core.max_block_deadline(),
+        )?;
         *self.phase.write() = (TxnPhase::Ready, producer);
         Ok(())
     }
@@ -186,8 +193,8 @@ impl TransactionManager {
     /// Gets a new producer epoch, which aborts the open transaction. The old epoch cannot be reused: a timeout may have
     /// fenced it, and the write of an expired batch may still be in flight.
     fn bump_epoch(&self, core: &ProducerCore) -> Result<()> {
-        self.enter(TxnPhase::Aborting);
-        self.init(core, Some(self.producer()))
+        self.set_phase(TxnPhase::Aborting);
+        self.init(core, Some(self.producer_id_and_epoch()))
     }
 
     fn send_offsets(
@@ -201,11 +208,11 @@ impl TransactionManager {
         }
         let commit = TransactionalCommit {
             group: &group.group_id,
-            member: member_of(group)?,
-            allows_missing_member: false,
+            member: group_member_identity(group)?,
+            allows_commit_without_member_id: false,
             offsets,
         };
-        let (groups, producer) = (&core.engine.coordinator, self.producer());
+        let (groups, producer) = (&core.engine.coordinator, self.producer_id_and_epoch());
         let partition = groups.offsets_partition(commit.group)?;
         self.append(core, producer, partition.name(), || {
             groups.commit_in_transaction(producer, &partition, &commit).map(drop).map_err(|refusal| match refusal {
@@ -222,38 +229,43 @@ impl TransactionManager {
     /// Writes the records of a transaction before its commit. The coordinator syncs them, together with the
     /// transaction's offsets.
     fn flush(&self, core: &ProducerCore) -> Result<()> {
-        self.enter(TxnPhase::Flushing);
-        self.check_failure()?;
+        self.set_phase(TxnPhase::Flushing);
+        self.check_transaction_not_failed()?;
         write_all_and_wait(core)?;
         // A concurrent close removes the queues before it fails their batches, so they can appear to be drained.
         core.check_open()?;
-        self.check_failure()?;
-        self.enter(TxnPhase::Committing);
+        self.check_transaction_not_failed()?;
+        self.set_phase(TxnPhase::Committing);
         Ok(())
     }
 
     fn abort(&self, core: &ProducerCore) -> Result<()> {
-        self.enter(TxnPhase::Aborting);
+        self.set_phase(TxnPhase::Aborting);
         write_all_and_wait(core)?;
         if self.has_partitions.load(Ordering::Relaxed) || self.failure.lock().is_some() {
             return self.bump_epoch(core);
         }
-        self.enter(TxnPhase::Ready);
+        self.set_phase(TxnPhase::Ready);
         Ok(())
     }
 
-    fn end(&self, core: &ProducerCore, commits: bool) -> Result<()> {
+    fn end(&self, core: &ProducerCore, is_commit: bool) -> Result<()> {
         if self.has_partitions.load(Ordering::Relaxed) {
-            core.engine.transactions.end(&self.id, self.producer(), commits, core.deadline())?;
+            core.engine.transactions.end(
+                &self.id,
+                self.producer_id_and_epoch(),
+                is_commit,
+                core.max_block_deadline(),
+            )?;
         }
         for queue in core.queues.all() {
             queue.callbacks.run(&queue);
         }
-        self.enter(TxnPhase::Ready);
+        self.set_phase(TxnPhase::Ready);
         Ok(())
     }
 
-    fn enter(&self, phase: TxnPhase) {
+    fn set_phase(&self, phase: TxnPhase) {
         let mut current = self.phase.write();
         current.0 = phase;
         self.number.fetch_add(1, Ordering::SeqCst);
@@ -263,7 +275,7 @@ impl TransactionManager {
         self.failure.lock().as_ref().filter(|error| is_fatal(error)).map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    fn check_failure(&self) -> Result<()> {
+    fn check_transaction_not_failed(&self) -> Result<()> {
         let Some(error) = self.failure.lock().clone() else { return Ok(()) };
         if is_fatal(&error) || matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
             return Err(error);
@@ -274,14 +286,14 @@ impl TransactionManager {
 
 /// Blocks until every batch is written or has failed, for at most `max.block.ms`.
 fn write_all_and_wait(core: &ProducerCore) -> Result<()> {
-    if core.write_and_wait(&core.queues.all(), core.deadline()) {
+    if core.write_and_wait(&core.queues.all(), core.max_block_deadline()) {
         return Ok(());
     }
     let what = "the records of the transaction were not written within max.block.ms; try again".to_owned();
     Err(Error::new(ErrorKind::Timeout { what }))
 }
 
-fn member_of(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>> {
+fn group_member_identity(consumer: &ConsumerGroupMetadata) -> Result<Option<MemberIdentity>> {
     match (consumer.member_id.clone(), consumer.generation_id) {
         _ if consumer.group_id.is_empty() => Err(Error::new(ErrorKind::InvalidGroupId)),
         _ if consumer.cluster_metadata.0.is_some() => Err(Error::illegal_argument(

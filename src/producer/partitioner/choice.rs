@@ -4,7 +4,7 @@ use super::StickyPartitioner;
 use crate::client::{ProducerRecord, partition_for_key};
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
-use crate::topic::no_partition;
+use crate::topic::unknown_partition_error;
 
 /// The partition chosen for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ fn check_partition_exists(record: &ProducerRecord<'_>, partition: i32, partition
     if partition < partitions {
         return Ok(PartitionChoice { partition, is_sticky: false });
     }
-    Err(no_partition(record.topic, partition, partitions))
+    Err(unknown_partition_error(record.topic, partition, partitions))
 }
 
 #[cfg(test)]

@@ -16,20 +16,20 @@ use crate::sync::{AtomicU64, Ordering};
 pub(crate) struct StickyPartitioner {
     /// `batch.size` in bytes, 1 ..= `i32::MAX`.
     batch_size: u32,
-    /// High half: the current partition, or [`NOT_CHOSEN`]. Low half: the bytes sent to it so far.
+    /// High half: the current partition, or [`NO_PARTITION_CHOSEN`]. Low half: the bytes sent to it so far.
     ///
     /// Written by [`on_append`](Self::on_append), and by [`current`](Self::current) if the partition is invalid. All
     /// accesses are relaxed, because it guards no other data. A thread that reads a stale value sends one more record
     /// to the previous partition, and those bytes count toward the new one. That is harmless, because any partition is
     /// correct.
-    state: AtomicU64,
+    packed_partition_and_bytes: AtomicU64,
     /// The state of the random number generator: a counter that advances by [`RNG_INCREMENT`]. Relaxed, because values only need
     /// to be unique.
-    draws: AtomicU64,
+    rng_state: AtomicU64,
 }
 
 /// Stands for "no partition yet". It is larger than any partition number.
-const NOT_CHOSEN: u32 = u32::MAX;
+const NO_PARTITION_CHOSEN: u32 = u32::MAX;
 
 impl StickyPartitioner {
     /// Starts at a random partition. A `batch_size` of 0 bytes, which means one record per batch, counts as 1.
@@ -41,53 +41,83 @@ impl StickyPartitioner {
     fn with_seed(batch_size: usize, seed: u64) -> Self {
         // Half of u32, so that twice `batch_size` still fits into the low half of `state`.
         let batch_size = u32::try_from(batch_size).unwrap_or(u32::MAX).clamp(1, i32::MAX.cast_unsigned());
-        StickyPartitioner { batch_size, state: AtomicU64::new(pack(NOT_CHOSEN, 0)), draws: AtomicU64::new(seed) }
+        StickyPartitioner {
+            batch_size,
+            packed_partition_and_bytes: AtomicU64::new(pack(NO_PARTITION_CHOSEN, 0)),
+            rng_state: AtomicU64::new(seed),
+        }
     }
 
     /// Returns the partition for the next record without a key, out of `partitions` (1 or more). It changes only when
     /// [`on_append`](Self::on_append) switches, or when the partition no longer exists.
     pub(crate) fn current(&self, partitions: i32) -> i32 {
-        let state = self.state.load(Ordering::Relaxed);
+        let state = self.packed_partition_and_bytes.load(Ordering::Relaxed);
         let (partition, _) = unpack(state);
-        if partition < count(partitions) { partition.cast_signed() } else { self.choose_uniformly(state, partitions) }
+        if partition < partition_count_at_least_one(partitions) {
+            partition.cast_signed()
+        } else {
+            self.choose_uniformly(state, partitions)
+        }
     }
 
     /// Replaces an invalid current partition with a uniformly random one. Backlogs are not known here.
     #[cold]
-    fn choose_uniformly(&self, seen: u64, partitions: i32) -> i32 {
-        let chosen = pack(self.random(u64::from(count(partitions))) as u32, 0);
-        let winner = match self.state.compare_exchange(seen, chosen, Ordering::Relaxed, Ordering::Relaxed) {
+    fn choose_uniformly(&self, observed_state: u64, partitions: i32) -> i32 {
+        let chosen = pack(self.random_below(u64::from(partition_count_at_least_one(partitions))) as u32, 0);
+        let winner = match self.packed_partition_and_bytes.compare_exchange(
+            observed_state,
+            chosen,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        ) {
             Ok(_) => chosen,
             Err(other) => other, // another thread chose first
         };
-        unpack(winner).0.min(count(partitions) - 1).cast_signed()
+        unpack(winner).0.min(partition_count_at_least_one(partitions) - 1).cast_signed()
     }
 
     /// Counts `bytes` sent to the current partition, and switches partitions if it has received enough.
     ///
-    /// `batch_complete` says whether that partition's last batch is full. `queues` returns a partition's backlog in
+    /// `batch_complete` says whether that partition's last batch is full. `queued_bytes_of` returns a partition's backlog in
     /// bytes. It is called only when switching, several times per partition. Pass `|_| 0` for a uniform choice.
-    pub(crate) fn on_append(&self, bytes: usize, batch_complete: bool, partitions: i32, queues: impl Fn(usize) -> u64) {
-        let mut state = self.state.load(Ordering::Relaxed);
+    pub(crate) fn on_append(
+        &self,
+        bytes: usize,
+        batch_complete: bool,
+        partitions: i32,
+        queued_bytes_of: impl Fn(usize) -> u64,
+    ) {
+        let mut state = self.packed_partition_and_bytes.load(Ordering::Relaxed);
         loop {
             let (partition, received) = unpack(state);
             let received = u32::try_from(bytes).map_or(u32::MAX, |bytes| received.saturating_add(bytes));
             let switches = (self.batch_size <= received && batch_complete) || 2 * self.batch_size <= received;
-            let next = if switches { pack(self.draw(partitions, &queues), 0) } else { pack(partition, received) };
-            match self.state.compare_exchange_weak(state, next, Ordering::Relaxed, Ordering::Relaxed) {
+            let next = if switches {
+                pack(self.draw_partition_by_backlog(partitions, &queued_bytes_of), 0)
+            } else {
+                pack(partition, received)
+            };
+            match self.packed_partition_and_bytes.compare_exchange_weak(
+                state,
+                next,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            ) {
                 Ok(_) => return,
                 Err(other) => state = other,
             }
         }
     }
 
-    fn draw(&self, partitions: i32, queues: impl Fn(usize) -> u64) -> u32 {
-        pick(count(partitions), queues, |total| self.random(total))
+    fn draw_partition_by_backlog(&self, partitions: i32, queued_bytes_of: impl Fn(usize) -> u64) -> u32 {
+        pick_partition_by_backlog(partition_count_at_least_one(partitions), queued_bytes_of, |total| {
+            self.random_below(total)
+        })
     }
 
     /// Returns a uniformly random number below `total`.
-    fn random(&self, total: u64) -> u64 {
-        let random = mix(self.draws.fetch_add(RNG_INCREMENT, Ordering::Relaxed));
+    fn random_below(&self, total: u64) -> u64 {
+        let random = mix_random_bits(self.rng_state.fetch_add(RNG_INCREMENT, Ordering::Relaxed));
         // The high half of the product is uniform in 0..total, and needs no division.
         ((u128::from(random) * u128::from(total)) >> 64) as u64
     }
@@ -98,9 +128,13 @@ impl StickyPartitioner {
 ///
 /// Follows Kafka's `BuiltInPartitioner.updatePartitionLoadStats`, without its table, because partitions are few and
 /// switches are rare.
-fn pick(partitions: u32, queues: impl Fn(usize) -> u64, random: impl FnOnce(u64) -> u64) -> u32 {
+fn pick_partition_by_backlog(
+    partitions: u32,
+    queued_bytes_of: impl Fn(usize) -> u64,
+    random: impl FnOnce(u64) -> u64,
+) -> u32 {
     // The sum fits into a `u64`, because there are fewer than 2^31 weights of at most 2^32 each.
-    let queue = |partition: u32| queues(partition as usize).min(u64::from(u32::MAX) - 1);
+    let queue = |partition: u32| queued_bytes_of(partition as usize).min(u64::from(u32::MAX) - 1);
     let (least, most) =
         (0..partitions).map(queue).fold((u64::MAX, 0), |(least, most), own| (least.min(own), most.max(own)));
     if least == most {
@@ -119,7 +153,7 @@ fn pick(partitions: u32, queues: impl Fn(usize) -> u64, random: impl FnOnce(u64)
 }
 
 /// Converts a partition count to `u32`, with a minimum of 1.
-fn count(partitions: i32) -> u32 {
+fn partition_count_at_least_one(partitions: i32) -> u32 {
     partitions.max(1).cast_unsigned()
 }
 
@@ -135,7 +169,7 @@ fn unpack(state: u64) -> (u32, u32) {
 const RNG_INCREMENT: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Scrambles a counter value into a pseudo-random number. This is the finalizer of SplitMix64, which is a bijection.
-fn mix(mut bits: u64) -> u64 {
+fn mix_random_bits(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)
@@ -150,8 +184,8 @@ mod tests {
     }
 
     /// Returns how many random numbers `sticky` has drawn.
-    fn draws(sticky: &StickyPartitioner, seed: u64) -> u64 {
-        let distance = sticky.draws.load(Ordering::Relaxed).wrapping_sub(seed);
+    fn rng_state(sticky: &StickyPartitioner, seed: u64) -> u64 {
+        let distance = sticky.rng_state.load(Ordering::Relaxed).wrapping_sub(seed);
         (0..1_000_000).find(|count| RNG_INCREMENT.wrapping_mul(*count) == distance).unwrap()
     }
 
@@ -159,7 +193,7 @@ mod tests {
     fn partition_weight_is_largest_backlog_plus_one_minus_own_backlog() {
         let queues = [0, 3, 1];
         let picked = |number| {
-            pick(
+            pick_partition_by_backlog(
                 3,
                 |partition| queues[partition],
                 |total| {
@@ -175,7 +209,7 @@ mod tests {
     fn equal_backlogs_give_equal_weights() {
         for length in [0, 1, 1_000_000, u64::MAX] {
             let picked = |number| {
-                pick(
+                pick_partition_by_backlog(
                     4,
                     |_| length,
                     |total| {
@@ -198,12 +232,12 @@ mod tests {
                 // The backlog differs on every call.
                 let unsteady = |_| {
                     calls.set(calls.get() + 1);
-                    mix(calls.get()) >> (calls.get() % 64)
+                    mix_random_bits(calls.get()) >> (calls.get() % 64)
                 };
-                assert!(sticky.draw(partitions, unsteady) < partitions.cast_unsigned());
+                assert!(sticky.draw_partition_by_backlog(partitions, unsteady) < partitions.cast_unsigned());
             }
-            assert_eq!(pick(2, |partition| [0, u64::MAX][partition], |total| total - 1), 1);
-            assert_eq!(pick(2, |partition| [0, u64::MAX][partition], |total| total - 2), 0);
+            assert_eq!(pick_partition_by_backlog(2, |partition| [0, u64::MAX][partition], |total| total - 1), 1);
+            assert_eq!(pick_partition_by_backlog(2, |partition| [0, u64::MAX][partition], |total| total - 2), 0);
         }
     }
 
@@ -226,7 +260,7 @@ mod tests {
     fn sticky_partition_switches_once_batch_size_bytes_are_sent_and_the_batch_is_full() {
         let sticky = StickyPartitioner::with_seed(100, 7);
         sticky.current(12);
-        let moves = || draws(&sticky, 7) - 1;
+        let moves = || rng_state(&sticky, 7) - 1;
         sticky.on_append(99, true, 12, even);
         assert_eq!(moves(), 0, "too few bytes");
         sticky.on_append(1, false, 12, even);
@@ -241,21 +275,21 @@ mod tests {
     fn partition_switches_at_twice_batch_size_even_if_batch_is_not_full() {
         let sticky = StickyPartitioner::with_seed(100, 0);
         sticky.on_append(199, false, 12, even);
-        assert_eq!(draws(&sticky, 0), 0);
+        assert_eq!(rng_state(&sticky, 0), 0);
         sticky.on_append(1, false, 12, even);
-        assert_eq!(draws(&sticky, 0), 1);
+        assert_eq!(rng_state(&sticky, 0), 1);
     }
 
     #[test]
     fn extreme_batch_sizes_do_not_overflow() {
         let one_record_per_batch = StickyPartitioner::with_seed(0, 0);
         one_record_per_batch.on_append(1, true, 2, even);
-        assert_eq!(draws(&one_record_per_batch, 0), 1);
+        assert_eq!(rng_state(&one_record_per_batch, 0), 1);
         let huge = StickyPartitioner::with_seed(usize::MAX, 0);
         huge.on_append(i32::MAX as usize - 1, true, 2, even);
-        assert_eq!(draws(&huge, 0), 0);
+        assert_eq!(rng_state(&huge, 0), 0);
         huge.on_append(usize::MAX, false, 2, even);
-        assert_eq!(draws(&huge, 0), 1);
+        assert_eq!(rng_state(&huge, 0), 1);
     }
 
     #[test]
@@ -324,7 +358,7 @@ mod tests {
                 scope.spawn(|| (0..1000).for_each(|_| sticky.on_append(10, true, 3, even)));
             }
         });
-        assert_eq!(unpack(sticky.state.load(Ordering::Relaxed)).1, 40_000);
-        assert_eq!(draws(&sticky, 0), 1);
+        assert_eq!(unpack(sticky.packed_partition_and_bytes.load(Ordering::Relaxed)).1, 40_000);
+        assert_eq!(rng_state(&sticky, 0), 1);
     }
 }

@@ -4,16 +4,16 @@ use flate2::{Compress, Decompress, FlushCompress, FlushDecompress, Status};
 
 use super::{Compression, DecompressBuffer, Malformed};
 
-const INVALID: Malformed = Malformed::BadCompression(Compression::Gzip);
+const INVALID_GZIP_ERROR: Malformed = Malformed::BadCompression(Compression::Gzip);
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8]; // the last byte selects the deflate method
 const HEADER_LEN: usize = 10;
 const HAS_HEADER_CRC: u8 = 0x02;
 const HAS_EXTRA: u8 = 0x04;
 const HAS_NAME: u8 = 0x08;
 const HAS_COMMENT: u8 = 0x10;
-const RESERVED: u8 = 0xe0;
+const RESERVED_FLAG_BITS: u8 = 0xe0;
 /// Minimum number of bytes by which the output buffer grows.
-const GROWTH_MIN: usize = 4096;
+const OUTPUT_GROWTH_BYTES_MIN: usize = 4096;
 
 pub(super) fn decompress(
     state: &mut Option<Box<Decompress>>,
@@ -24,14 +24,15 @@ pub(super) fn decompress(
     let start = out.len();
     let state = state.get_or_insert_with(|| Box::new(Decompress::new(false)));
     while !input.is_empty() {
-        let stream = skip_header(input).ok_or(INVALID)?;
+        let stream = skip_header(input).ok_or(INVALID_GZIP_ERROR)?;
         let member = out.len();
         let consumed = decompress_member(state, stream, out, start, limit)?;
-        let (trailer, rest) = stream.get(consumed..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(INVALID)?;
+        let (trailer, rest) =
+            stream.get(consumed..).and_then(<[u8]>::split_first_chunk::<8>).ok_or(INVALID_GZIP_ERROR)?;
         let decompressed = out.as_slice().get(member..).unwrap_or_default();
         let computed = u64::from(crc32fast::hash(decompressed)) | (decompressed.len() as u64) << 32;
         if u64::from_le_bytes(*trailer) != computed {
-            return Err(INVALID);
+            return Err(INVALID_GZIP_ERROR);
         }
         input = rest;
     }
@@ -48,14 +49,14 @@ fn decompress_member(
     limit: usize,
 ) -> Result<usize, Malformed> {
     state.reset(false);
-    let mut wanted = input.len().saturating_mul(2).max(GROWTH_MIN);
+    let mut wanted = input.len().saturating_mul(2).max(OUTPUT_GROWTH_BYTES_MIN);
     loop {
         // Allow one byte more than the limit, to distinguish a stream that ends at the limit from one that exceeds it.
         let len_max = (start + 1).saturating_add(limit).saturating_sub(out.len());
         let (consumed, written) = (state.total_in(), state.total_out());
         let rest = input.get(consumed as usize..).unwrap_or_default();
         let spare = out.spare_mut(wanted.max(out.spare_len()).min(len_max));
-        let status = state.decompress(rest, spare, FlushDecompress::None).map_err(|_| INVALID)?;
+        let status = state.decompress(rest, spare, FlushDecompress::None).map_err(|_| INVALID_GZIP_ERROR)?;
         let progress = (state.total_in() - consumed, state.total_out() - written);
         out.advance(progress.1 as usize);
         if limit < out.len() - start {
@@ -63,7 +64,7 @@ fn decompress_member(
         }
         match status {
             Status::StreamEnd => return Ok(state.total_in() as usize),
-            _ if progress == (0, 0) => return Err(INVALID), // the input is truncated
+            _ if progress == (0, 0) => return Err(INVALID_GZIP_ERROR), // the input is truncated
             _ => wanted = wanted.saturating_mul(2),
         }
     }
@@ -72,7 +73,7 @@ fn decompress_member(
 fn skip_header(member: &[u8]) -> Option<&[u8]> {
     let (header, mut rest) = member.split_first_chunk::<HEADER_LEN>()?;
     let flags = header[3];
-    if !header.starts_with(&MAGIC) || flags & RESERVED != 0 {
+    if !header.starts_with(&MAGIC) || flags & RESERVED_FLAG_BITS != 0 {
         return None;
     }
     if flags & HAS_EXTRA != 0 {
@@ -122,17 +123,17 @@ pub(super) fn compress(
     let state = &mut state.get_or_insert_with(new).state;
     state.reset();
     out.extend_from_slice(&HEADER);
-    let mut additional = (input.len() / 2).max(GROWTH_MIN);
+    let mut additional = (input.len() / 2).max(OUTPUT_GROWTH_BYTES_MIN);
     loop {
         out.reserve(additional);
         let consumed = state.total_in();
         let rest = input.get(consumed as usize..).unwrap_or_default();
         let before = out.len();
-        let status = state.compress_vec(rest, out, FlushCompress::Finish).map_err(|_| INVALID)?;
+        let status = state.compress_vec(rest, out, FlushCompress::Finish).map_err(|_| INVALID_GZIP_ERROR)?;
         match status {
             Status::StreamEnd => break,
-            _ if out.len() == before && state.total_in() == consumed => return Err(INVALID),
-            _ => additional = (additional / 2).max(GROWTH_MIN),
+            _ if out.len() == before && state.total_in() == consumed => return Err(INVALID_GZIP_ERROR),
+            _ => additional = (additional / 2).max(OUTPUT_GROWTH_BYTES_MIN),
         }
     }
     out.extend_from_slice(&crc32fast::hash(input).to_le_bytes());

@@ -8,14 +8,14 @@ use crate::types::resize_with_zeros;
 const HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
 /// The first four bytes of the magic. In place of a block length, they mark the start of a concatenated stream.
-const ANOTHER_HEADER: [u8; 4] = [0x82, b'S', b'N', b'A'];
+const CONCATENATED_STREAM_MAGIC: [u8; 4] = [0x82, b'S', b'N', b'A'];
 /// Uncompressed bytes per block, as in snappy-java.
 const BLOCK_LEN: usize = 32 * 1024;
 const BLOCK_LEN_MAX: i32 = 512 * 1024 * 1024;
 /// Upper bound on a raw block's expansion ratio: the densest element encodes 64 bytes in 3.
-const EXPANSION_MAX: usize = 22;
+const EXPANSION_RATIO_MAX: usize = 22;
 
-const INVALID: Malformed = Malformed::BadCompression(Compression::Snappy);
+const INVALID_SNAPPY_ERROR: Malformed = Malformed::BadCompression(Compression::Snappy);
 
 pub(super) fn decompress(input: &[u8], out: &mut DecompressBuffer, limit: usize) -> Result<(), Malformed> {
     let limit_len = out.len().saturating_add(limit);
@@ -24,16 +24,16 @@ pub(super) fn decompress(input: &[u8], out: &mut DecompressBuffer, limit: usize)
         _ => return decompress_block(input, out, limit_len, limit),
     };
     while !rest.is_empty() {
-        let (len, tail) = rest.split_first_chunk::<4>().ok_or(INVALID)?;
-        if *len == ANOTHER_HEADER {
-            rest = tail.get(HEADER.len() - len.len()..).ok_or(INVALID)?;
+        let (len, tail) = rest.split_first_chunk::<4>().ok_or(INVALID_SNAPPY_ERROR)?;
+        if *len == CONCATENATED_STREAM_MAGIC {
+            rest = tail.get(HEADER.len() - len.len()..).ok_or(INVALID_SNAPPY_ERROR)?;
             continue;
         }
         let len = i32::from_be_bytes(*len);
         if !(0..=BLOCK_LEN_MAX).contains(&len) {
-            return Err(INVALID);
+            return Err(INVALID_SNAPPY_ERROR);
         }
-        let (block, tail) = tail.split_at_checked(len as usize).ok_or(INVALID)?;
+        let (block, tail) = tail.split_at_checked(len as usize).ok_or(INVALID_SNAPPY_ERROR)?;
         decompress_block(block, out, limit_len, limit)?;
         rest = tail;
     }
@@ -41,9 +41,9 @@ pub(super) fn decompress(input: &[u8], out: &mut DecompressBuffer, limit: usize)
 }
 
 fn decompress_block(block: &[u8], out: &mut DecompressBuffer, limit_len: usize, limit: usize) -> Result<(), Malformed> {
-    let len = snap::raw::decompress_len(block).map_err(|_| INVALID)?;
-    if block.len().saturating_mul(EXPANSION_MAX) < len {
-        return Err(INVALID);
+    let len = snap::raw::decompress_len(block).map_err(|_| INVALID_SNAPPY_ERROR)?;
+    if block.len().saturating_mul(EXPANSION_RATIO_MAX) < len {
+        return Err(INVALID_SNAPPY_ERROR);
     }
     if limit_len < out.len().saturating_add(len) {
         return Err(Malformed::TooLarge { limit });
@@ -53,7 +53,7 @@ fn decompress_block(block: &[u8], out: &mut DecompressBuffer, limit_len: usize, 
             out.advance(written);
             Ok(())
         }
-        _ => Err(INVALID),
+        _ => Err(INVALID_SNAPPY_ERROR),
     }
 }
 
@@ -64,7 +64,8 @@ pub(super) fn compress(encoder: &mut snap::raw::Encoder, input: &[u8], out: &mut
         let mut len = [0; 4];
         out.extend_from_slice(&len);
         resize_with_zeros(out, start + snap::raw::max_compress_len(block.len()));
-        let written = encoder.compress(block, out.get_mut(start..).unwrap_or_default()).map_err(|_| INVALID)?;
+        let written =
+            encoder.compress(block, out.get_mut(start..).unwrap_or_default()).map_err(|_| INVALID_SNAPPY_ERROR)?;
         out.truncate(start + written);
         // A 32 KiB block compresses to less than 64 KiB, so the length fits.
         len = (written as u32).to_be_bytes();

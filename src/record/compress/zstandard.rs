@@ -7,13 +7,13 @@ use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound};
 use super::{Compression, DecompressBuffer, Malformed};
 use crate::types::resize_with_zeros;
 
-const INVALID: Malformed = Malformed::BadCompression(Compression::Zstd);
+const INVALID_ZSTD_ERROR: Malformed = Malformed::BadCompression(Compression::Zstd);
 const MAGIC: u32 = 0xfd2f_b528;
-const SKIPPABLE: u32 = 0x184d_2a50; // and the next 15 values
-const BLOCK_MAX: usize = 128 << 10;
+const SKIPPABLE_FRAME_MAGIC: u32 = 0x184d_2a50; // and the next 15 values
+const BLOCK_BYTES_MAX: usize = 128 << 10;
 /// A compression context that uses more bytes than this is not reused. The highest levels need hundreds of megabytes
 /// for large batches.
-const REUSED_CONTEXT_MAX: usize = 16 << 20;
+const REUSED_CONTEXT_BYTES_MAX: usize = 16 << 20;
 
 pub(super) fn decompress(
     state: &mut Option<DCtx<'static>>,
@@ -21,10 +21,10 @@ pub(super) fn decompress(
     out: &mut DecompressBuffer,
     limit: usize,
 ) -> Result<(), Malformed> {
-    let possible = bound(input).ok_or(INVALID)?;
+    let possible = decompressed_size_bound(input).ok_or(INVALID_ZSTD_ERROR)?;
     let state = match state {
         Some(state) => state,
-        None => state.insert(DCtx::try_create().ok_or(INVALID)?),
+        None => state.insert(DCtx::try_create().ok_or(INVALID_ZSTD_ERROR)?),
     };
     // The content size in a frame is optional and untrusted, so start with an estimate and grow it.
     let mut wanted = input.len().saturating_mul(4);
@@ -35,7 +35,9 @@ pub(super) fn decompress(
                 out.advance(written);
                 return Ok(());
             }
-            Err(code) if code != too_small() || output_len == possible => return Err(INVALID),
+            Err(code) if code != output_too_small_error_code() || output_len == possible => {
+                return Err(INVALID_ZSTD_ERROR);
+            }
             Err(_) if output_len == limit => return Err(Malformed::TooLarge { limit }),
             Err(_) => wanted = output_len.saturating_mul(4),
         }
@@ -54,33 +56,33 @@ pub(super) fn compress(
     let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL).clamp(*range.start(), *range.end());
     let context = match state {
         Some(context) => context,
-        None => state.insert(CCtx::try_create().ok_or(INVALID)?),
+        None => state.insert(CCtx::try_create().ok_or(INVALID_ZSTD_ERROR)?),
     };
-    context.set_parameter(CParameter::CompressionLevel(level)).map_err(|_| INVALID)?;
-    context.set_parameter(CParameter::ContentSizeFlag(false)).map_err(|_| INVALID)?;
+    context.set_parameter(CParameter::CompressionLevel(level)).map_err(|_| INVALID_ZSTD_ERROR)?;
+    context.set_parameter(CParameter::ContentSizeFlag(false)).map_err(|_| INVALID_ZSTD_ERROR)?;
     let start = out.len();
     resize_with_zeros(out, start + compress_bound(input.len()));
     let written = context.compress2(out.get_mut(start..).unwrap_or_default(), input);
-    if REUSED_CONTEXT_MAX < context.sizeof() || written.is_err() {
+    if REUSED_CONTEXT_BYTES_MAX < context.sizeof() || written.is_err() {
         *state = None;
     }
-    out.truncate(start + written.map_err(|_| INVALID)?);
+    out.truncate(start + written.map_err(|_| INVALID_ZSTD_ERROR)?);
     Ok(())
 }
 
-fn too_small() -> usize {
+fn output_too_small_error_code() -> usize {
     (ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize).wrapping_neg()
 }
 
 /// Returns an upper bound on the decompressed size of `input`, computed from its block headers. Returns `None` unless
 /// `input` consists of complete frames.
-fn bound(mut input: &[u8]) -> Option<usize> {
+fn decompressed_size_bound(mut input: &[u8]) -> Option<usize> {
     let mut bound = 0_usize;
     while !input.is_empty() {
-        match take(&mut input, 4)? {
-            MAGIC => bound = bound.saturating_add(frame_bound(&mut input)?),
-            magic if magic & !0x0f == SKIPPABLE => {
-                let len = take(&mut input, 4)?;
+        match read_little_endian(&mut input, 4)? {
+            MAGIC => bound = bound.saturating_add(frame_decompressed_size_bound(&mut input)?),
+            magic if magic & !0x0f == SKIPPABLE_FRAME_MAGIC => {
+                let len = read_little_endian(&mut input, 4)?;
                 skip(&mut input, len as usize)?;
             }
             _ => return None,
@@ -89,8 +91,8 @@ fn bound(mut input: &[u8]) -> Option<usize> {
     Some(bound)
 }
 
-fn frame_bound(rest: &mut &[u8]) -> Option<usize> {
-    let descriptor = take(rest, 1)?;
+fn frame_decompressed_size_bound(rest: &mut &[u8]) -> Option<usize> {
+    let descriptor = read_little_endian(rest, 1)?;
     let is_single_segment = descriptor & 0x20 != 0;
     let window_len = usize::from(!is_single_segment);
     let dictionary_id_len = (1_usize << (descriptor & 3)) >> 1;
@@ -101,16 +103,16 @@ fn frame_bound(rest: &mut &[u8]) -> Option<usize> {
     skip(rest, window_len + dictionary_id_len + content_size_len)?;
     let mut bound = 0_usize;
     loop {
-        let block = take(rest, 3)?;
+        let block = read_little_endian(rest, 3)?;
         let len = (block >> 3) as usize;
         let (stored, possible) = match block >> 1 & 3 {
             0 => (len, len),
             1 => (1, len), // a run of one repeated byte
-            2 => (len, BLOCK_MAX),
+            2 => (len, BLOCK_BYTES_MAX),
             _ => return None,
         };
         skip(rest, stored)?;
-        bound = bound.saturating_add(possible.min(BLOCK_MAX));
+        bound = bound.saturating_add(possible.min(BLOCK_BYTES_MAX));
         if block & 1 != 0 {
             break;
         }
@@ -126,7 +128,7 @@ fn skip(rest: &mut &[u8], len: usize) -> Option<()> {
 }
 
 /// Reads a little-endian number of up to four bytes.
-fn take(rest: &mut &[u8], len: usize) -> Option<u32> {
+fn read_little_endian(rest: &mut &[u8], len: usize) -> Option<u32> {
     let (bytes, tail) = rest.split_at_checked(len)?;
     *rest = tail;
     Some(bytes.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte)))

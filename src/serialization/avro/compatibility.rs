@@ -12,7 +12,7 @@ use crate::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum SchemaCompatibility {
-    /// `NONE`: any change is allowed. If the new schema cannot read data written with the previous one, a warning is
+    /// `NULL_SENTINEL`: any change is allowed. If the new schema cannot read data written with the previous one, a warning is
     /// logged, and readers get an error for each such record.
     None,
     /// `BACKWARD`, the default: the new schema can read data written with the previous one. Upgrade consumers first.
@@ -76,7 +76,7 @@ impl SchemaCompatibility {
             if matches!(self, BackwardTransitive | ForwardTransitive | FullTransitive) { usize::MAX } else { 1 };
         for old in earlier.filter(|old| new.is_later_version_of(old)).take(count) {
             if matches!(self, Any | Backward | BackwardTransitive | Full | FullTransitive)
-                && let Err(reason) = check_reads_all(&old, new)
+                && let Err(reason) = check_reader_accepts_all_writer_values(&old, new)
             {
                 let reason = format!("the new schema cannot read data written with the earlier one: {reason}");
                 if self == Any {
@@ -86,7 +86,7 @@ impl SchemaCompatibility {
                 }
             }
             if matches!(self, Forward | ForwardTransitive | Full | FullTransitive)
-                && let Err(reason) = check_reads_all(new, &old)
+                && let Err(reason) = check_reader_accepts_all_writer_values(new, &old)
             {
                 let reason = format!("the earlier schema cannot read data written with the new one: {reason}");
                 return Err(self.incompatibility_error(&old, new, &reason));
@@ -108,6 +108,6 @@ impl SchemaCompatibility {
 }
 
 /// Checks that `reader` can read every value that `writer` allows, and returns the reason if it cannot.
-fn check_reads_all(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
-    Resolution::new(writer, reader)?.partial_incompatibility().map_or(Ok(()), |gap| Err(gap.to_owned()))
+fn check_reader_accepts_all_writer_values(writer: &AvroSchema, reader: &AvroSchema) -> Result<(), String> {
+    Resolution::new(writer, reader)?.incompatibility_of_some_values().map_or(Ok(()), |gap| Err(gap.to_owned()))
 }

@@ -8,7 +8,7 @@ use super::translation::put_varint;
 
 /// The maximum nesting depth of a default value. Without a limit, a record whose default contains itself would recurse
 /// forever.
-const DEPTH_MAX: usize = 64;
+const NESTING_DEPTH_MAX: usize = 64;
 
 /// Encodes the default value of a field with the field's schema.
 ///
@@ -28,7 +28,7 @@ fn encode_default(
     depth: usize,
 ) -> Result<(), String> {
     let mismatch = || format!("{default} is not a valid default value for {schema}");
-    if DEPTH_MAX < depth {
+    if NESTING_DEPTH_MAX < depth {
         return Err("the default value contains itself".to_owned());
     }
     match schema {
@@ -67,11 +67,7 @@ fn encode_default(
             InnerDecimalSchema::Fixed(_) => out.extend(json_to_bytes(default).ok_or_else(mismatch)?),
         },
         Schema::Fixed(fixed) | Schema::Duration(fixed) | Schema::Uuid(UuidSchema::Fixed(fixed)) => {
-            out.extend(
-                json_to_bytes(default)
-                    .filter(|json_to_bytes| json_to_bytes.len() == fixed.size)
-                    .ok_or_else(mismatch)?,
-            );
+            out.extend(json_to_bytes(default).filter(|bytes| bytes.len() == fixed.size).ok_or_else(mismatch)?);
         }
         Schema::Enum(symbols) => {
             let number = symbols.symbols.iter().position(|symbol| Some(symbol.as_str()) == default.as_str());
@@ -81,7 +77,7 @@ fn encode_default(
             let elements = default.as_array().ok_or_else(mismatch)?;
             put_count(elements.len(), out);
             elements.iter().try_for_each(|element| encode_default(&array.items, names, element, out, depth + 1))?;
-            put_terminator(elements.len(), out);
+            put_array_or_map_terminator(elements.len(), out);
         }
         Schema::Map(map) => {
             let entries = default.as_object().ok_or_else(mismatch)?;
@@ -90,7 +86,7 @@ fn encode_default(
                 put_length_prefixed(key.as_bytes(), out);
                 encode_default(&map.types, names, value, out, depth + 1)?;
             }
-            put_terminator(entries.len(), out);
+            put_array_or_map_terminator(entries.len(), out);
         }
         Schema::Union(union) => {
             let start = out.len();
@@ -117,9 +113,9 @@ fn json_to_bytes(default: &Value) -> Option<Vec<u8>> {
     default.as_str()?.chars().map(|char| u8::try_from(char).ok()).collect()
 }
 
-fn put_length_prefixed(json_to_bytes: &[u8], out: &mut Vec<u8>) {
-    put_count(json_to_bytes.len(), out);
-    out.extend(json_to_bytes);
+fn put_length_prefixed(bytes: &[u8], out: &mut Vec<u8>) {
+    put_count(bytes.len(), out);
+    out.extend(bytes);
 }
 
 fn put_count(count: usize, out: &mut Vec<u8>) {
@@ -127,7 +123,7 @@ fn put_count(count: usize, out: &mut Vec<u8>) {
 }
 
 /// Terminates an array or a map. An empty one is already terminated by its count of zero.
-fn put_terminator(count: usize, out: &mut Vec<u8>) {
+fn put_array_or_map_terminator(count: usize, out: &mut Vec<u8>) {
     if 0 < count {
         put_count(0, out);
     }

@@ -6,10 +6,10 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use serde::de::DeserializeOwned;
 
-use super::form::RepresentationHint;
+use super::form::SerdeRepresentationHint;
 use super::reader::ValueReader;
 use super::resolution::Resolution;
-use super::schema::{AvroSchema, SchemaId, header_name, prefix, split_prefix};
+use super::schema::{AvroSchema, SchemaId, registry_id_prefix, schema_id_header_name, split_registry_id_prefix};
 use crate::record::Headers;
 use crate::serialization::{Deserializer, DeserializerError, Schemas};
 use crate::sync::{Arc, RwLock};
@@ -28,26 +28,26 @@ use crate::types::RecordPart;
 pub struct AvroDeserializer {
     schema: AvroSchema,
     /// The decoding plan (Avro schema resolution) for records that were written with the reader's own schema.
-    identity: Arc<Resolution>,
+    own_schema_resolution: Arc<Resolution>,
     /// The decoding plan (Avro schema resolution) for records that carry no schema id.
-    unnamed: Arc<Resolution>,
+    resolution_without_schema_id: Arc<Resolution>,
     has_prefix: bool,
     /// The resolutions for the schemas that the application passed to `with_prefix`.
-    by_registry_id: Resolutions,
+    by_registry_id: ResolutionsBySchemaId,
     lookup: Option<SchemaLookup>,
-    form: RepresentationHint,
+    representation_hint: SerdeRepresentationHint,
 }
 
 /// Resolutions to the reader's schema, by the id of the writer's schema.
-type Resolutions = HashMap<SchemaId, Arc<Resolution>>;
+type ResolutionsBySchemaId = HashMap<SchemaId, Arc<Resolution>>;
 
 /// The schema store in which writer schemas are looked up, with the header that holds their ids.
 #[derive(Clone, Debug)]
 struct SchemaLookup {
     schemas: Arc<dyn Schemas>,
-    header: &'static str,
+    schema_id_header: &'static str,
     /// The cached resolutions for schemas that were already looked up.
-    cache: Arc<RwLock<Resolutions>>,
+    cache: Arc<RwLock<ResolutionsBySchemaId>>,
 }
 
 /// A panic cannot leave inconsistent state, because a resolution is either cached completely or not at all.
@@ -67,15 +67,15 @@ impl AvroDeserializer {
             return Err("recursive schemas cannot be read: a record of the schema can contain itself".into());
         }
         let identity = Arc::new(Resolution::new(&schema, &schema)?);
-        let (by_registry_id, form) = (HashMap::new(), RepresentationHint::default());
+        let (by_registry_id, representation_hint) = (HashMap::new(), SerdeRepresentationHint::default());
         Ok(AvroDeserializer {
             schema,
-            unnamed: Arc::clone(&identity),
-            identity,
+            resolution_without_schema_id: Arc::clone(&identity),
+            own_schema_resolution: identity,
             has_prefix: false,
             by_registry_id,
             lookup: None,
-            form,
+            representation_hint,
         })
     }
 
@@ -101,7 +101,7 @@ impl AvroDeserializer {
     pub fn with_prefix(mut self, schemas: &[(i32, &str)]) -> Result<Self, DeserializerError> {
         self.has_prefix = true;
         for (number, text) in schemas {
-            self.by_registry_id.insert(prefix(*number), self.resolution(text)?);
+            self.by_registry_id.insert(registry_id_prefix(*number), self.resolution(text)?);
         }
         Ok(self)
     }
@@ -113,7 +113,7 @@ impl AvroDeserializer {
     ///
     /// Fails if the schema is invalid, or if this deserializer's schema cannot read any value written with it.
     pub fn with_unnamed(mut self, schema: &str) -> Result<Self, DeserializerError> {
-        self.unnamed = self.resolution(schema)?;
+        self.resolution_without_schema_id = self.resolution(schema)?;
         Ok(self)
     }
 
@@ -123,16 +123,19 @@ impl AvroDeserializer {
     /// [`ReadOnlyBroker`](crate::ReadOnlyBroker). In a consumer, it replaces the store of the consumer's directory, for
     /// records that come from another directory.
     pub fn with_schemas(mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Self {
-        self.lookup =
-            Some(SchemaLookup { schemas: Arc::clone(schemas), header: header_name(part), cache: Arc::default() });
+        self.lookup = Some(SchemaLookup {
+            schemas: Arc::clone(schemas),
+            schema_id_header: schema_id_header_name(part),
+            cache: Arc::default(),
+        });
         self
     }
 
     /// Resolves the writer schema `writer` against this deserializer's schema.
     fn resolution(&self, writer: &str) -> Result<Arc<Resolution>, DeserializerError> {
         let writer = AvroSchema::parse(writer)?;
-        let translate = Resolution::new(&writer, &self.schema);
-        Ok(Arc::new(translate.map_err(|reason| {
+        let resolution = Resolution::new(&writer, &self.schema);
+        Ok(Arc::new(resolution.map_err(|reason| {
             let (from, to) = (writer.truncated_text(), self.schema.truncated_text());
             format!("{reason}: the record was written with the schema {from}, and cannot be read with {to}")
         })?))
@@ -140,7 +143,7 @@ impl AvroDeserializer {
 
     fn resolution_for_id(&self, id: &[u8]) -> Result<Arc<Resolution>, DeserializerError> {
         if *id == **self.schema.id() {
-            return Ok(Arc::clone(&self.identity));
+            return Ok(Arc::clone(&self.own_schema_resolution));
         }
         if let Some(by_registry_id) = self.by_registry_id.get(id) {
             return Ok(Arc::clone(by_registry_id));
@@ -159,20 +162,23 @@ impl AvroDeserializer {
     }
 
     /// Translates a value from its writer schema to the encoding of this deserializer's schema.
-    fn translate<'a>(&self, headers: Headers<'_>, bytes: &'a [u8]) -> Result<Cow<'a, [u8]>, DeserializerError> {
+    fn translate_to_reader_schema<'a>(
+        &self,
+        headers: Headers<'_>,
+        bytes: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, DeserializerError> {
         if self.has_prefix {
-            let id_and_value =
-                split_prefix(bytes).ok_or("the value does not begin with a zero byte and a four-byte schema id")?;
+            let id_and_value = split_registry_id_prefix(bytes)
+                .ok_or("the value does not begin with a zero byte and a four-byte schema id")?;
             return self.resolution_for_id(id_and_value.0)?.translate(id_and_value.1);
         }
         // The last header wins, because a forwarded record may still have its old header first.
-        let header = self
-            .lookup
-            .as_ref()
-            .and_then(|lookup| headers.filter(|header| header.key_bytes() == lookup.header.as_bytes()).last());
+        let header = self.lookup.as_ref().and_then(|lookup| {
+            headers.filter(|header| header.key_bytes() == lookup.schema_id_header.as_bytes()).last()
+        });
         match header.and_then(|header| header.value()) {
             Some(id) => self.resolution_for_id(id)?.translate(bytes),
-            None => self.unnamed.translate(bytes),
+            None => self.resolution_without_schema_id.translate(bytes),
         }
     }
 }
@@ -181,9 +187,9 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Deserializer<T> for AvroDeseri
     type Kept = T;
 
     fn deserialize(&self, _: &str, headers: Headers<'_>, bytes: &[u8]) -> Result<T, DeserializerError> {
-        let bytes = self.translate(headers, bytes)?;
-        let names = self.schema.names()?;
-        let value = self.form.try_both(|is_text| {
+        let bytes = self.translate_to_reader_schema(headers, bytes)?;
+        let names = self.schema.named_types_if_referenced()?;
+        let value = self.representation_hint.try_both_representations(|is_text| {
             T::deserialize(ValueReader::new(&mut &bytes[..], self.schema.schema(), names.get_names(), is_text)?)
         });
         Ok(value?)

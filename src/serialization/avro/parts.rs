@@ -49,7 +49,7 @@ impl<'r, 'b, 's> CompoundAccess<'r, 'b, 's> {
             CompoundKind::Record(record) => {
                 let field = record.fields.get(self.count).ok_or_else(index_out_of_range)?;
                 self.count += 1;
-                seed.deserialize(self.reader.field(&field.schema)?)
+                seed.deserialize(self.reader.field_reader(&field.schema)?)
             }
             CompoundKind::SingleValue => {
                 self.count = 0;

@@ -32,7 +32,7 @@ pub(super) struct ValueReader<'r, 'b, 's> {
     /// The named types that references can refer to.
     names: &'s NamesRef<'s>,
     /// Whether types with two representations use the human-readable one.
-    is_text: bool,
+    is_human_readable: bool,
     /// Whether the value is in a union with several records, so that a struct must have its record's name.
     requires_record_name: bool,
 }
@@ -44,15 +44,15 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
         rest: &'r mut &'b [u8],
         schema: &'s Schema,
         names: &'s NamesRef<'s>,
-        is_text: bool,
+        is_human_readable: bool,
     ) -> ReadResult<Self> {
         let schema = resolve(schema, names)?;
-        Ok(ValueReader { rest, schema, names, is_text, requires_record_name: false })
+        Ok(ValueReader { rest, schema, names, is_human_readable, requires_record_name: false })
     }
 
     /// Returns a reader for the next value, which has the given schema.
     pub(super) fn next_value(&mut self, schema: &'s Schema) -> ReadResult<ValueReader<'_, 'b, 's>> {
-        ValueReader::new(self.rest, schema, self.names, self.is_text)
+        ValueReader::new(self.rest, schema, self.names, self.is_human_readable)
     }
 
     /// Returns a reader for this same value, to read it as the element of a one-element tuple.
@@ -61,7 +61,7 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
     }
 
     /// Returns a reader for a record field like [`next_value`](Self::next_value), and unwraps a wrapper record.
-    pub(super) fn field(&mut self, schema: &'s Schema) -> ReadResult<ValueReader<'_, 'b, 's>> {
+    pub(super) fn field_reader(&mut self, schema: &'s Schema) -> ReadResult<ValueReader<'_, 'b, 's>> {
         match resolve(schema, self.names)? {
             Schema::Record(record) if has_attribute(record, UNION_OF_RECORDS) && record.fields.len() == 1 => {
                 self.next_value(&record.fields.first().ok_or_else(index_out_of_range)?.schema)
@@ -73,7 +73,7 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
     /// If the schema is a union, reads the branch index and returns a reader for that branch.
     fn select_branch(mut self) -> ReadResult<Self> {
         if let Schema::Union(union) = self.schema {
-            let (_, schema) = self.branch(union)?;
+            let (_, schema) = self.read_union_branch(union)?;
             let is_record = |schema| matches!(resolve(schema, self.names), Ok(Schema::Record(_)));
             self.requires_record_name = 1 < union.variants().iter().filter(|schema| is_record(schema)).count();
             self.schema = schema;
@@ -81,13 +81,13 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
         Ok(self)
     }
 
-    fn branch(&mut self, union: &'s UnionSchema) -> ReadResult<(u32, &'s Schema)> {
+    fn read_union_branch(&mut self, union: &'s UnionSchema) -> ReadResult<(u32, &'s Schema)> {
         let number = u32::try_from(self.read_long()?).map_err(Error::custom)?;
         let schema = union.variants().get(number as usize).ok_or_else(index_out_of_range)?;
         Ok((number, resolve(schema, self.names)?))
     }
 
-    fn symbol(&mut self, symbols: &'s EnumSchema) -> ReadResult<&'s str> {
+    fn read_enum_symbol(&mut self, symbols: &'s EnumSchema) -> ReadResult<&'s str> {
         let number = usize::try_from(self.read_long()?).map_err(Error::custom)?;
         symbols.symbols.get(number).map(String::as_str).ok_or_else(index_out_of_range)
     }
@@ -105,7 +105,7 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
         self.take(len)
     }
 
-    fn array<const LEN: usize>(&mut self) -> ReadResult<[u8; LEN]> {
+    fn read_byte_array<const LEN: usize>(&mut self) -> ReadResult<[u8; LEN]> {
         self.take(LEN)?.try_into().map_err(Error::custom)
     }
 
@@ -129,13 +129,13 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
     /// Reads the bytes of an integer that Avro has no type for, and that is stored as the fixed type `name`.
     fn read_wide_integer<const LEN: usize>(mut self, name: &str) -> ReadResult<[u8; LEN]> {
         match self.schema {
-            Schema::Fixed(fixed) if fixed.size == LEN && fixed.name.as_ref() == name => self.array(),
+            Schema::Fixed(fixed) if fixed.size == LEN && fixed.name.as_ref() == name => self.read_byte_array(),
             _ => Err(self.type_mismatch(&format!("a fixed {name} of {LEN} bytes"))),
         }
     }
 
     /// Returns the value's record schema, if it can be read as a struct called `name`.
-    fn record(&self, name: &str) -> ReadResult<&'s RecordSchema> {
+    fn record_schema_for_struct(&self, name: &str) -> ReadResult<&'s RecordSchema> {
         match self.schema {
             Schema::Record(record) if self.requires_record_name && record.name.name() != name => {
                 let there = record.name.name();
@@ -150,11 +150,11 @@ impl<'r, 'b, 's> ValueReader<'r, 'b, 's> {
         }
     }
 
-    fn fields(self, record: &'s RecordSchema) -> CompoundAccess<'r, 'b, 's> {
+    fn record_fields_access(self, record: &'s RecordSchema) -> CompoundAccess<'r, 'b, 's> {
         CompoundAccess::new(self, CompoundKind::Record(record), 0)
     }
 
-    fn blocks(mut self, element: &'s Schema) -> ReadResult<CompoundAccess<'r, 'b, 's>> {
+    fn array_or_map_access(mut self, element: &'s Schema) -> ReadResult<CompoundAccess<'r, 'b, 's>> {
         let count = self.read_block_count()?;
         Ok(CompoundAccess::new(self, CompoundKind::Blocks(element), count))
     }
@@ -260,7 +260,7 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
             Schema::Map(_) | Schema::Record(_) => this.deserialize_map(visitor),
             // Visit the symbol as a string, as in JSON. Callers of `deserialize_any`, such as flattened structs, cannot
             // accept an enum.
-            Schema::Enum(symbols) => visitor.visit_str(this.symbol(symbols)?),
+            Schema::Enum(symbols) => visitor.visit_str(this.read_enum_symbol(symbols)?),
             Schema::Union(_) | Schema::Ref { .. } => Err(this.type_mismatch("a type")), // a union cannot contain a union
         }
     }
@@ -276,7 +276,7 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let mut this = self.select_branch()?;
         match this.schema {
-            Schema::Float => visitor.visit_f32(f32::from_le_bytes(this.array()?)),
+            Schema::Float => visitor.visit_f32(f32::from_le_bytes(this.read_byte_array()?)),
             _ => Err(this.type_mismatch("a float")),
         }
     }
@@ -284,7 +284,7 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let mut this = self.select_branch()?;
         match this.schema {
-            Schema::Double => visitor.visit_f64(f64::from_le_bytes(this.array()?)),
+            Schema::Double => visitor.visit_f64(f64::from_le_bytes(this.read_byte_array()?)),
             _ => Err(this.type_mismatch("a double")),
         }
     }
@@ -328,13 +328,15 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
 
     fn deserialize_option<V: Visitor<'de>>(mut self, visitor: V) -> ReadResult<V::Value> {
         match self.schema {
-            Schema::Union(union) if union.variants().len() == 2 && union.is_nullable() => match self.branch(union)? {
-                (_, Schema::Null) => visitor.visit_none(),
-                (_, schema) => {
-                    self.schema = schema;
-                    visitor.visit_some(self)
+            Schema::Union(union) if union.variants().len() == 2 && union.is_nullable() => {
+                match self.read_union_branch(union)? {
+                    (_, Schema::Null) => visitor.visit_none(),
+                    (_, schema) => {
+                        self.schema = schema;
+                        visitor.visit_some(self)
+                    }
                 }
-            },
+            }
             _ => Err(self.type_mismatch("a union of null and one other type")),
         }
     }
@@ -346,12 +348,16 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> ReadResult<V::Value> {
         let this = self.select_branch()?;
-        if this.record(name)?.fields.is_empty() { visitor.visit_unit() } else { Err(this.type_mismatch("no fields")) }
+        if this.record_schema_for_struct(name)?.fields.is_empty() {
+            visitor.visit_unit()
+        } else {
+            Err(this.type_mismatch("no fields"))
+        }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> ReadResult<V::Value> {
         let mut this = self.select_branch()?;
-        match &this.record(name)?.fields[..] {
+        match &this.record_schema_for_struct(name)?.fields[..] {
             [field] => visitor.visit_newtype_struct(this.next_value(&field.schema)?),
             _ => Err(this.type_mismatch("one field")),
         }
@@ -360,7 +366,7 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let this = self.select_branch()?;
         match this.schema {
-            Schema::Array(array) => visitor.visit_seq(this.blocks(&array.items)?),
+            Schema::Array(array) => visitor.visit_seq(this.array_or_map_access(&array.items)?),
             _ => Err(this.type_mismatch("an array")),
         }
     }
@@ -370,7 +376,9 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
         match this.schema {
             Schema::Null if len == 0 => visitor.visit_unit(),
             _ if len == 1 => visitor.visit_seq(CompoundAccess::new(this, CompoundKind::SingleValue, 1)),
-            Schema::Record(record) if record.fields.len() == len => visitor.visit_seq(this.fields(record)),
+            Schema::Record(record) if record.fields.len() == len => {
+                visitor.visit_seq(this.record_fields_access(record))
+            }
             _ => Err(this.type_mismatch(&format!("a record of {len} fields"))),
         }
     }
@@ -382,9 +390,9 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
         visitor: V,
     ) -> ReadResult<V::Value> {
         let this = self.select_branch()?;
-        let record = this.record(name)?;
+        let record = this.record_schema_for_struct(name)?;
         if record.fields.len() == len {
-            visitor.visit_seq(this.fields(record))
+            visitor.visit_seq(this.record_fields_access(record))
         } else {
             Err(this.type_mismatch(&format!("a record of {len} fields")))
         }
@@ -393,8 +401,8 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> ReadResult<V::Value> {
         let this = self.select_branch()?;
         match this.schema {
-            Schema::Map(map) => visitor.visit_map(this.blocks(&map.types)?),
-            Schema::Record(record) => visitor.visit_map(this.fields(record)), // a struct with flattened fields
+            Schema::Map(map) => visitor.visit_map(this.array_or_map_access(&map.types)?),
+            Schema::Record(record) => visitor.visit_map(this.record_fields_access(record)), // a struct with flattened fields
             _ => Err(this.type_mismatch("a map")),
         }
     }
@@ -406,8 +414,8 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
         visitor: V,
     ) -> ReadResult<V::Value> {
         let this = self.select_branch()?;
-        let record = this.record(name)?;
-        visitor.visit_map(this.fields(record))
+        let record = this.record_schema_for_struct(name)?;
+        visitor.visit_map(this.record_fields_access(record))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -418,12 +426,12 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     ) -> ReadResult<V::Value> {
         match self.schema {
             Schema::Enum(symbols) => {
-                visitor.visit_enum(IntoDeserializer::<Error>::into_deserializer(self.symbol(symbols)?))
+                visitor.visit_enum(IntoDeserializer::<Error>::into_deserializer(self.read_enum_symbol(symbols)?))
             }
             Schema::Union(union) => {
-                let (number, schema) = self.branch(union)?;
+                let (number, schema) = self.read_union_branch(union)?;
                 self.schema = schema;
-                visitor.visit_enum(UnionBranch { number, value: self })
+                visitor.visit_enum(UnionBranch { branch_index: number, value: self })
             }
             _ => Err(self.type_mismatch("an enum or a union")),
         }
@@ -438,13 +446,13 @@ impl<'de> Deserializer<'de> for ValueReader<'_, '_, '_> {
     }
 
     fn is_human_readable(&self) -> bool {
-        self.is_text
+        self.is_human_readable
     }
 }
 
 /// The branch of a union, read as the enum variant with the same index.
 struct UnionBranch<'r, 'b, 's> {
-    number: u32,
+    branch_index: u32,
     value: ValueReader<'r, 'b, 's>,
 }
 
@@ -453,7 +461,7 @@ impl<'de, 'r, 'b, 's> EnumAccess<'de> for UnionBranch<'r, 'b, 's> {
     type Variant = ValueReader<'r, 'b, 's>;
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> ReadResult<(V::Value, Self::Variant)> {
-        Ok((seed.deserialize(U32Deserializer::new(self.number))?, self.value))
+        Ok((seed.deserialize(U32Deserializer::new(self.branch_index))?, self.value))
     }
 }
 
@@ -469,7 +477,7 @@ impl<'de> VariantAccess<'de> for ValueReader<'_, '_, '_> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(mut self, seed: T) -> ReadResult<T::Value> {
-        seed.deserialize(self.field(self.schema)?)
+        seed.deserialize(self.field_reader(self.schema)?)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> ReadResult<V::Value> {
@@ -545,7 +553,7 @@ mod tests {
                 if resolution.translate(bytes).is_err() {
                     continue;
                 }
-                let names = schema.names().unwrap();
+                let names = schema.named_types_if_referenced().unwrap();
                 let rest = &mut &bytes[..];
                 let reader = ValueReader::new(rest, schema.schema(), names.get_names(), false).unwrap();
                 let theirs = GenericDatumReader::builder(schema.schema()).human_readable(false).build().unwrap();

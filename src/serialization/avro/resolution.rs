@@ -23,7 +23,7 @@ pub(super) struct Resolution {
     pub(super) records: Vec<RecordResolution>,
     /// The first incompatibility found that makes some, but not all, values of the writer schema unreadable, such as an
     /// enum symbol that the reader lacks.
-    partial_incompatibility: Option<String>,
+    incompatibility_of_some_values: Option<String>,
 }
 
 #[derive(Debug)]
@@ -87,33 +87,36 @@ impl Resolution {
     /// Returns the reason if no value of the writer schema can be read.
     pub(super) fn new(writer: &AvroSchema, reader: &AvroSchema) -> Result<Self, String> {
         let undefined = |error: apache_avro::Error| error.to_string();
-        let (written, read) = (writer.all_names().map_err(undefined)?, reader.all_names().map_err(undefined)?);
+        let (written, read) =
+            (writer.all_named_types().map_err(undefined)?, reader.all_named_types().map_err(undefined)?);
         let mut comparison = SchemaResolver {
             writer_names: written.get_names(),
             reader_names: read.get_names(),
             records: Vec::new(),
             record_indexes: HashMap::new(),
-            partial_incompatibility: None,
+            incompatibility_of_some_values: None,
         };
-        let root =
-            comparison.step(SchemaSide::Writer.with(writer.schema()), SchemaSide::Reader.with(reader.schema()))?;
+        let root = comparison.resolve_schema_pair(
+            WriterOrReader::Writer.with(writer.schema()),
+            WriterOrReader::Reader.with(reader.schema()),
+        )?;
         Ok(Resolution {
             root,
             records: comparison.records,
-            partial_incompatibility: comparison.partial_incompatibility,
+            incompatibility_of_some_values: comparison.incompatibility_of_some_values,
         })
     }
 
     /// Returns why some values that the writer schema allows cannot be read, or `None` if all can.
-    pub(super) fn partial_incompatibility(&self) -> Option<&str> {
-        self.partial_incompatibility.as_deref()
+    pub(super) fn incompatibility_of_some_values(&self) -> Option<&str> {
+        self.incompatibility_of_some_values.as_deref()
     }
 }
 
 /// Says whether named-type references are looked up in the writer schema or in the reader schema. To skip a field that
 /// the reader lacks, the field's schema is resolved against itself, so both sides then use the writer schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum SchemaSide {
+enum WriterOrReader {
     Writer,
     Reader,
 }
@@ -122,7 +125,7 @@ enum SchemaSide {
 /// reader schema.
 struct SchemaWithSide<'s, T = Schema> {
     schema: &'s T,
-    side: SchemaSide,
+    side: WriterOrReader,
 }
 
 // Implemented by hand, because the derives would require `T: Copy`.
@@ -134,7 +137,7 @@ impl<T> Clone for SchemaWithSide<'_, T> {
 
 impl<T> Copy for SchemaWithSide<'_, T> {}
 
-impl SchemaSide {
+impl WriterOrReader {
     fn with<T>(self, schema: &T) -> SchemaWithSide<'_, T> {
         SchemaWithSide { schema, side: self }
     }
@@ -146,7 +149,7 @@ struct SchemaResolver<'s> {
     records: Vec<RecordResolution>,
     /// The index in `records` of each pair of records that was or is being compared, keyed by their addresses.
     record_indexes: HashMap<[*const RecordSchema; 2], usize>,
-    partial_incompatibility: Option<String>,
+    incompatibility_of_some_values: Option<String>,
 }
 
 /// The underlying type of a schema, without its logical type and with references resolved.
@@ -169,22 +172,29 @@ enum BaseType<'s> {
 }
 
 impl<'s> SchemaResolver<'s> {
-    fn resolved(&self, SchemaWithSide { schema, side }: SchemaWithSide<'s>) -> Result<&'s Schema, String> {
-        let names = if side == SchemaSide::Writer { self.writer_names } else { self.reader_names };
+    fn follow_named_reference(
+        &self,
+        SchemaWithSide { schema, side }: SchemaWithSide<'s>,
+    ) -> Result<&'s Schema, String> {
+        let names = if side == WriterOrReader::Writer { self.writer_names } else { self.reader_names };
         match schema {
             Schema::Ref { name } => names.get(name).copied().ok_or_else(|| format!("{name} is not defined")),
             schema => Ok(schema),
         }
     }
 
-    fn step(&mut self, writer: SchemaWithSide<'s>, reader: SchemaWithSide<'s>) -> Result<ResolutionStep, String> {
-        let (writer_names, reader_names) = (self.resolved(writer)?, self.resolved(reader)?);
-        let (from, to) = (base(writer_names), base(reader_names));
+    fn resolve_schema_pair(
+        &mut self,
+        writer: SchemaWithSide<'s>,
+        reader: SchemaWithSide<'s>,
+    ) -> Result<ResolutionStep, String> {
+        let (writer_names, reader_names) = (self.follow_named_reference(writer)?, self.follow_named_reference(reader)?);
+        let (from, to) = (base_type(writer_names), base_type(reader_names));
         if let BaseType::Union(union) = from {
-            return self.union(union, writer.side, reader);
+            return self.resolve_writer_union(union, writer.side, reader);
         }
         if let BaseType::Union(union) = to {
-            return self.branch(writer, union, reader.side);
+            return self.choose_reader_union_branch(writer, union, reader.side);
         }
         if let Some(difference) = logical_type_conflict(writer_names, reader_names) {
             return Err(difference);
@@ -210,34 +220,36 @@ impl<'s> SchemaResolver<'s> {
             }
             (BaseType::Enum(from), BaseType::Enum(to)) => {
                 check_names(writer_names, reader_names)?;
-                self.symbols(from, to)
+                self.resolve_enum_symbols(from, to)
             }
             (BaseType::Array(from), BaseType::Array(to)) => ResolutionStep::Array(
-                self.step(writer.side.with(from), reader.side.with(to)).map_err(prefix_error("an element"))?.into(),
+                self.resolve_schema_pair(writer.side.with(from), reader.side.with(to))
+                    .map_err(prefix_error("an element"))?
+                    .into(),
             ),
             (BaseType::Map(from), BaseType::Map(to)) => ResolutionStep::Map(
-                self.step(writer.side.with(from), reader.side.with(to))
+                self.resolve_schema_pair(writer.side.with(from), reader.side.with(to))
                     .map_err(prefix_error("a value of a map"))?
                     .into(),
             ),
             (BaseType::Record(from), BaseType::Record(to)) => {
                 check_names(writer_names, reader_names)?;
-                self.record(writer.side.with(from), reader.side.with(to))?
+                self.resolve_record(writer.side.with(from), reader.side.with(to))?
             }
             _ => return Err(format!("{writer_names} was written, and {reader_names} is expected")),
         })
     }
 
     /// Resolves each branch of the writer's union. It fails only if no branch can be read.
-    fn union(
+    fn resolve_writer_union(
         &mut self,
         union: &'s UnionSchema,
-        side: SchemaSide,
+        side: WriterOrReader,
         reader: SchemaWithSide<'s>,
     ) -> Result<ResolutionStep, String> {
         let (mut steps, mut first_error) = (Vec::new(), None);
         for variant in union.variants() {
-            steps.push(self.step(side.with(variant), reader).unwrap_or_else(|reason| {
+            steps.push(self.resolve_schema_pair(side.with(variant), reader).unwrap_or_else(|reason| {
                 first_error.get_or_insert_with(|| reason.clone());
                 ResolutionStep::Incompatible(reason)
             }));
@@ -245,7 +257,7 @@ impl<'s> SchemaResolver<'s> {
         match first_error {
             Some(reason) if steps.iter().all(|step| matches!(step, ResolutionStep::Incompatible(_))) => Err(reason),
             first_error => {
-                self.partial_incompatibility = self.partial_incompatibility.take().or(first_error);
+                self.incompatibility_of_some_values = self.incompatibility_of_some_values.take().or(first_error);
                 Ok(ResolutionStep::Union(steps))
             }
         }
@@ -253,34 +265,34 @@ impl<'s> SchemaResolver<'s> {
 
     /// Chooses the branch of the reader's union for a value: the branch with the same type and name, or else the first
     /// that matches.
-    fn branch(
+    fn choose_reader_union_branch(
         &mut self,
         writer: SchemaWithSide<'s>,
         union: &'s UnionSchema,
-        side: SchemaSide,
+        side: WriterOrReader,
     ) -> Result<ResolutionStep, String> {
-        let writer_names = self.resolved(writer)?;
+        let writer_names = self.follow_named_reference(writer)?;
         let mut order = Vec::new();
         for (index, variant) in union.variants().iter().enumerate() {
-            let reader_names = self.resolved(side.with(variant))?;
-            let same_type = discriminant(&base(writer_names)) == discriminant(&base(reader_names));
+            let reader_names = self.follow_named_reference(side.with(variant))?;
+            let same_type = discriminant(&base_type(writer_names)) == discriminant(&base_type(reader_names));
             let same_name = writer_names.name() == reader_names.name();
             order.push((!(same_type && same_name), !same_type, index, variant));
         }
         order.sort_by_key(|(other_name, other_type, index, _)| (*other_name, *other_type, *index));
         let mut reasons = Vec::new();
         for (.., index, variant) in order {
-            let partial_incompatibility = self.partial_incompatibility.clone();
-            match self.step(writer, side.with(variant)) {
+            let partial_incompatibility = self.incompatibility_of_some_values.clone();
+            match self.resolve_schema_pair(writer, side.with(variant)) {
                 Ok(step) => return Ok(ResolutionStep::Branch(i64::try_from(index).unwrap_or_default(), step.into())),
                 Err(reason) => reasons.push(reason),
             }
-            self.partial_incompatibility = partial_incompatibility;
+            self.incompatibility_of_some_values = partial_incompatibility;
         }
         Err(reasons.into_iter().next().unwrap_or_else(|| "the reader's union has no branches".to_owned()))
     }
 
-    fn symbols(&mut self, from: &EnumSchema, to: &EnumSchema) -> ResolutionStep {
+    fn resolve_enum_symbols(&mut self, from: &EnumSchema, to: &EnumSchema) -> ResolutionStep {
         let number = |symbol: &String| to.symbols.iter().position(|other| other == symbol);
         let default = to.default.as_ref().and_then(number);
         let numbers = from.symbols.iter().map(|symbol| match number(symbol).or(default) {
@@ -288,12 +300,14 @@ impl<'s> SchemaResolver<'s> {
             None => Err(format!("{symbol} is not a symbol of {}", to.name)),
         });
         let numbers: Vec<_> = numbers.collect();
-        self.partial_incompatibility =
-            self.partial_incompatibility.take().or_else(|| numbers.iter().find_map(|number| number.clone().err()));
+        self.incompatibility_of_some_values = self
+            .incompatibility_of_some_values
+            .take()
+            .or_else(|| numbers.iter().find_map(|number| number.clone().err()));
         ResolutionStep::Enum(numbers)
     }
 
-    fn record(
+    fn resolve_record(
         &mut self,
         writer: SchemaWithSide<'s, RecordSchema>,
         reader: SchemaWithSide<'s, RecordSchema>,
@@ -306,7 +320,7 @@ impl<'s> SchemaResolver<'s> {
         let index = self.records.len();
         self.record_indexes.insert(pair, index);
         self.records.push(RecordResolution::default());
-        let (fields, outcome) = match self.fields(writer, reader) {
+        let (fields, outcome) = match self.resolve_record_fields(writer, reader) {
             Ok(fields) => (fields, Ok(ResolutionStep::Record(index))),
             // Nested records that were already resolved may refer to this index, so it must hold a failing step.
             Err(reason) => (
@@ -320,7 +334,7 @@ impl<'s> SchemaResolver<'s> {
         outcome
     }
 
-    fn fields(
+    fn resolve_record_fields(
         &mut self,
         writer: SchemaWithSide<'s, RecordSchema>,
         reader: SchemaWithSide<'s, RecordSchema>,
@@ -336,7 +350,8 @@ impl<'s> SchemaResolver<'s> {
             field_sources.push(match (source, &field.default) {
                 (Some(source), _) => FieldSource::Written(*source),
                 (None, Some(default)) => {
-                    let names = if reader_names == SchemaSide::Writer { self.writer_names } else { self.reader_names };
+                    let names =
+                        if reader_names == WriterOrReader::Writer { self.writer_names } else { self.reader_names };
                     FieldSource::Default(
                         default_bytes(&field.schema, names, default).map_err(prefix_error(&field.name))?,
                     )
@@ -354,7 +369,7 @@ impl<'s> SchemaResolver<'s> {
             let target = sources.iter().position(|source| *source == Some(number));
             let reader = target.and_then(|target| to.fields.get(target)).map(|field| reader_names.with(&field.schema));
             let writer = writer_names.with(&field.schema);
-            steps.push(self.step(writer, reader.unwrap_or(writer)).map_err(prefix_error(&field.name))?);
+            steps.push(self.resolve_schema_pair(writer, reader.unwrap_or(writer)).map_err(prefix_error(&field.name))?);
         }
         let in_order = sources.len() == from.fields.len()
             && sources.iter().enumerate().all(|(number, source)| *source == Some(number));
@@ -362,7 +377,7 @@ impl<'s> SchemaResolver<'s> {
     }
 }
 
-fn base(schema: &Schema) -> BaseType<'_> {
+fn base_type(schema: &Schema) -> BaseType<'_> {
     match schema {
         Schema::Null | Schema::Ref { .. } => BaseType::Null, // references are already resolved
         Schema::Boolean => BaseType::Boolean,
@@ -461,7 +476,7 @@ mod tests {
 
     /// Encodes a JSON value with `schema`.
     fn bytes(schema: &AvroSchema, value: &str) -> Vec<u8> {
-        default_bytes(schema.schema(), schema.all_names().unwrap().get_names(), &value.parse().unwrap()).unwrap()
+        default_bytes(schema.schema(), schema.all_named_types().unwrap().get_names(), &value.parse().unwrap()).unwrap()
     }
 
     /// Asserts that `value`, written with the schema `writer`, is read as `expected` with the schema `reader`.
@@ -477,7 +492,7 @@ mod tests {
     #[track_caller]
     fn resolution_error(writer: &str, reader: &str) -> String {
         match Resolution::new(&parse(writer), &parse(reader)) {
-            Ok(resolution) => resolution.partial_incompatibility().unwrap().to_owned(),
+            Ok(resolution) => resolution.incompatibility_of_some_values().unwrap().to_owned(),
             Err(reason) => reason,
         }
     }
@@ -575,7 +590,7 @@ mod tests {
         let resolution = Resolution::new(&text, &parse("\"long\"")).unwrap();
         assert_eq!(resolution.translate(&bytes(&text, "1")).unwrap(), bytes(&parse("\"long\""), "1"));
         assert!(resolution.translate(&bytes(&text, "\"a\"")).unwrap_err().to_string().contains("String was written"));
-        assert!(resolution.partial_incompatibility().is_some());
+        assert!(resolution.incompatibility_of_some_values().is_some());
         resolution_error(r#"["null", "string"]"#, "\"long\"");
         // The branch with the same type wins, even if a wider type comes first.
         let (int, union) = (parse("\"int\""), parse(r#"["double", "int"]"#));

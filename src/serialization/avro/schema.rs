@@ -8,16 +8,16 @@ use crate::sync::Arc;
 use crate::types::RecordPart;
 
 /// The maximum number of characters of a schema in an error message.
-const ERROR_TEXT_MAX: usize = 500;
+const SCHEMA_CHARS_IN_ERROR_MAX: usize = 500;
 
 /// The first byte of a schema id that holds a 16-byte digest.
-const ID_KIND_DIGEST: u8 = 1;
+const SCHEMA_ID_TAG_DIGEST: u8 = 1;
 
 /// The first byte of a schema id that holds a four-byte registry id.
-const ID_KIND_REGISTRY: u8 = 0;
+const SCHEMA_ID_TAG_REGISTRY: u8 = 0;
 
 /// The length of the registry prefix before a value.
-const PREFIX_LEN: usize = 5;
+const REGISTRY_ID_PREFIX_LEN: usize = 5;
 
 /// A parsed schema, which is cheap to clone.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct AvroSchema(Arc<ParsedSchema>);
 #[derive(Debug)]
 struct ParsedSchema {
     schema: Schema,
-    references: References,
+    references: NamedTypeReferences,
     text: Arc<str>,
     id: SchemaId,
 }
@@ -35,17 +35,17 @@ struct ParsedSchema {
 pub(super) type SchemaId = Arc<[u8]>;
 
 /// Returns the value prefix for the registry id `number`.
-pub(super) fn prefix(number: i32) -> SchemaId {
-    [&[ID_KIND_REGISTRY][..], &number.to_be_bytes()].concat().into()
+pub(super) fn registry_id_prefix(number: i32) -> SchemaId {
+    [&[SCHEMA_ID_TAG_REGISTRY][..], &number.to_be_bytes()].concat().into()
 }
 
 /// Splits `bytes` into the registry prefix and the value.
-pub(super) fn split_prefix(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    bytes.split_at_checked(PREFIX_LEN).filter(|(id, _)| id.first() == Some(&ID_KIND_REGISTRY))
+pub(super) fn split_registry_id_prefix(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    bytes.split_at_checked(REGISTRY_ID_PREFIX_LEN).filter(|(id, _)| id.first() == Some(&SCHEMA_ID_TAG_REGISTRY))
 }
 
 /// Returns the name of the header that holds the schema id of a key or a value.
-pub(super) fn header_name(part: RecordPart) -> &'static str {
+pub(super) fn schema_id_header_name(part: RecordPart) -> &'static str {
     match part {
         RecordPart::Key => "__key_schema_id",
         RecordPart::Value => "__value_schema_id",
@@ -58,8 +58,13 @@ impl AvroSchema {
         let text = without_spaces(text);
         // A registry computes the same id for the same text.
         let digest = Md5::digest(text.as_bytes());
-        let id = [&[ID_KIND_DIGEST][..], &digest[..]].concat().into();
-        Ok(AvroSchema(Arc::new(ParsedSchema { references: References::of(&schema), schema, text: text.into(), id })))
+        let id = [&[SCHEMA_ID_TAG_DIGEST][..], &digest[..]].concat().into();
+        Ok(AvroSchema(Arc::new(ParsedSchema {
+            references: NamedTypeReferences::of(&schema),
+            schema,
+            text: text.into(),
+            id,
+        })))
     }
 
     pub(super) fn schema(&self) -> &Schema {
@@ -73,7 +78,7 @@ impl AvroSchema {
 
     /// Returns the schema's text, truncated for use in error messages.
     pub(super) fn truncated_text(&self) -> String {
-        let mut truncated_text: String = self.text().chars().take(ERROR_TEXT_MAX).collect();
+        let mut truncated_text: String = self.text().chars().take(SCHEMA_CHARS_IN_ERROR_MAX).collect();
         if truncated_text.len() < self.text().len() {
             truncated_text.push('…');
         }
@@ -101,18 +106,18 @@ impl AvroSchema {
 
     /// Returns whether the schema has a recursive record.
     pub(super) fn is_recursive(&self) -> bool {
-        self.0.references == References::ToItself
+        self.0.references == NamedTypeReferences::ToItself
     }
 
     /// Returns all named types in the schema.
-    pub(super) fn all_names(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
+    pub(super) fn all_named_types(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
         ResolvedSchema::new(self.schema())
     }
 
     /// Returns the named types that references can refer to. For a schema without references it skips the work and
     /// returns none.
-    pub(super) fn names(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
-        let refers = self.0.references != References::No;
+    pub(super) fn named_types_if_referenced(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
+        let refers = self.0.references != NamedTypeReferences::No;
         ResolvedSchema::new_with_schemata(if refers { vec![&self.0.schema] } else { Vec::new() })
     }
 }
@@ -132,7 +137,7 @@ fn without_spaces(json: &str) -> String {
 
 /// The kinds of named-type references that a schema contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum References {
+enum NamedTypeReferences {
     /// The schema has no references.
     No,
     /// The schema refers to types that are defined elsewhere in it.
@@ -141,29 +146,36 @@ enum References {
     ToItself,
 }
 
-impl References {
+impl NamedTypeReferences {
     fn of(schema: &Schema) -> Self {
-        References::within(schema, &mut Vec::new())
+        NamedTypeReferences::classify_nested(schema, &mut Vec::new())
     }
 
-    /// Classifies the references in `schema`, which is nested in `records`.
-    fn within<'s>(schema: &'s Schema, records: &mut Vec<&'s Name>) -> Self {
+    /// Classifies the references in `schema`, which is nested in `enclosing_records`.
+    fn classify_nested<'s>(schema: &'s Schema, enclosing_records: &mut Vec<&'s Name>) -> Self {
         match schema {
-            Schema::Ref { name } if records.contains(&name) => References::ToItself,
-            Schema::Ref { .. } => References::ToOthers,
-            Schema::Array(array) => References::within(&array.items, records),
-            Schema::Map(map) => References::within(&map.types, records),
+            Schema::Ref { name } if enclosing_records.contains(&name) => NamedTypeReferences::ToItself,
+            Schema::Ref { .. } => NamedTypeReferences::ToOthers,
+            Schema::Array(array) => NamedTypeReferences::classify_nested(&array.items, enclosing_records),
+            Schema::Map(map) => NamedTypeReferences::classify_nested(&map.types, enclosing_records),
             Schema::Union(union) => {
-                let found = union.variants().iter().map(|schema| References::within(schema, records));
-                found.max().unwrap_or(References::No)
+                let found = union
+                    .variants()
+                    .iter()
+                    .map(|schema| NamedTypeReferences::classify_nested(schema, enclosing_records));
+                found.max().unwrap_or(NamedTypeReferences::No)
             }
             Schema::Record(record) => {
-                records.push(&record.name);
-                let found = record.fields.iter().map(|field| References::within(&field.schema, records)).max();
-                records.pop();
-                found.unwrap_or(References::No)
+                enclosing_records.push(&record.name);
+                let found = record
+                    .fields
+                    .iter()
+                    .map(|field| NamedTypeReferences::classify_nested(&field.schema, enclosing_records))
+                    .max();
+                enclosing_records.pop();
+                found.unwrap_or(NamedTypeReferences::No)
             }
-            _ => References::No,
+            _ => NamedTypeReferences::No,
         }
     }
 }

@@ -7,8 +7,8 @@ use apache_avro::writer::datum::GenericDatumWriter;
 use serde::Serialize;
 
 use super::compatibility::SchemaCompatibility;
-use super::form::RepresentationHint;
-use super::schema::{AvroSchema, SchemaId, header_name, prefix};
+use super::form::SerdeRepresentationHint;
+use super::schema::{AvroSchema, SchemaId, registry_id_prefix, schema_id_header_name};
 use crate::serialization::{AddedHeaders, Schemas, Serializer, SerializerError};
 use crate::sync::{Arc, OnceLock};
 use crate::types::RecordPart;
@@ -48,16 +48,16 @@ use crate::types::RecordPart;
 pub struct AvroSerializer {
     schema: AvroSchema,
     compatibility: SchemaCompatibility,
-    prefix: Option<SchemaId>,
+    registry_id_prefix: Option<SchemaId>,
     registration: Option<SchemaRegistration>,
-    form: RepresentationHint,
+    representation_hint: SerdeRepresentationHint,
 }
 
 /// The schema store, the header for the schema id, and whether the schema is already stored.
 #[derive(Clone, Debug)]
 struct SchemaRegistration {
     schemas: Arc<dyn Schemas>,
-    header: &'static str,
+    schema_id_header: &'static str,
     is_stored: OnceLock<()>,
 }
 
@@ -76,9 +76,9 @@ impl AvroSerializer {
         Ok(AvroSerializer {
             schema,
             compatibility: SchemaCompatibility::default(),
-            prefix: None,
+            registry_id_prefix: None,
             registration: None,
-            form: RepresentationHint::default(),
+            representation_hint: SerdeRepresentationHint::default(),
         })
     }
 
@@ -92,13 +92,13 @@ impl AvroSerializer {
     /// Writes the prefix of schema registry serializers before each value, instead of a header: a zero byte and the
     /// registry's four-byte schema id.
     pub fn with_prefix(mut self, id: i32) -> Self {
-        self.prefix = Some(prefix(id));
+        self.registry_id_prefix = Some(registry_id_prefix(id));
         self
     }
 
     /// Returns the id that identifies the schema in records.
     fn id(&self) -> &SchemaId {
-        self.prefix.as_ref().unwrap_or(self.schema.id())
+        self.registry_id_prefix.as_ref().unwrap_or(self.schema.id())
     }
 
     /// Stores the schema, so that readers can find it. After a failure, the next record retries.
@@ -123,10 +123,10 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
         if let Some(registration) = &self.registration {
             self.store_schema(registration)?;
         }
-        match (&self.prefix, &self.registration) {
+        match (&self.registry_id_prefix, &self.registration) {
             (Some(prefix), _) => out.extend_from_slice(prefix),
             (None, Some(registration)) => {
-                let header = (registration.header, Some(&**self.id()));
+                let header = (registration.schema_id_header, Some(&**self.id()));
                 if !headers.iter().any(|other| other == header) {
                     headers.add(header.0, header.1); // only once for all elements of a list
                 }
@@ -135,9 +135,10 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
         }
         let schema = self.schema.schema();
         let start = out.len();
-        let written = self.form.try_both(|is_text| {
+        let written = self.representation_hint.try_both_representations(|is_text| {
             out.truncate(start);
-            let writer = GenericDatumWriter::builder(schema).resolved_schemata(self.schema.names()?);
+            let writer =
+                GenericDatumWriter::builder(schema).resolved_schemata(self.schema.named_types_if_referenced()?);
             writer.human_readable(is_text).build()?.write_ser(out, &value)
         });
         written.map(drop).map_err(explain_error)
@@ -146,7 +147,7 @@ impl<T: Serialize + ?Sized> Serializer<T> for AvroSerializer {
     fn use_schemas(&mut self, part: RecordPart, schemas: &Arc<dyn Schemas>) -> Result<(), SerializerError> {
         self.registration = Some(SchemaRegistration {
             schemas: Arc::clone(schemas),
-            header: header_name(part),
+            schema_id_header: schema_id_header_name(part),
             is_stored: OnceLock::new(),
         });
         self.registration.as_ref().map_or(Ok(()), |registration| self.store_schema(registration))

@@ -10,10 +10,10 @@ use crate::serialization::DeserializerError;
 const ZERO_LENGTH_ELEMENTS_MAX: u64 = 1 << 20;
 
 /// The maximum nesting depth of records. A recursive schema allows any depth, and each level uses stack space.
-const DEPTH_MAX: usize = 128;
+const NESTING_DEPTH_MAX: usize = 128;
 
 /// Extra capacity in bytes for the output buffer, so that a slightly longer result needs no reallocation.
-const SPARE_CAPACITY: usize = 64;
+const EXTRA_OUTPUT_CAPACITY_BYTES: usize = 64;
 
 /// The number of payload bits in each byte of a varint.
 const VARINT_PAYLOAD_BITS: u32 = 7;
@@ -33,16 +33,18 @@ impl Resolution {
         let mut translation = Translation {
             records: &self.records,
             rest: bytes,
-            uncopied: bytes,
+            input_not_yet_copied: bytes,
             out: Vec::new(),
-            zero_length_budget: ZERO_LENGTH_ELEMENTS_MAX,
+            zero_length_elements_left: ZERO_LENGTH_ELEMENTS_MAX,
             depth: 0,
         };
-        translation.step(&self.root)?;
+        translation.apply_resolution_step(&self.root)?;
         match translation.rest.len() {
-            0 if translation.out.is_empty() && translation.uncopied.len() == bytes.len() => Ok(bytes.into()),
+            0 if translation.out.is_empty() && translation.input_not_yet_copied.len() == bytes.len() => {
+                Ok(bytes.into())
+            }
             0 => {
-                translation.flush_until(&[]);
+                translation.copy_unchanged_input_before(&[]);
                 Ok(translation.out.into())
             }
             len => Err(format!("{len} trailing bytes after the value").into()),
@@ -55,18 +57,18 @@ struct Translation<'a> {
     /// The unread input.
     rest: &'a [u8],
     /// The input that was read and must still be copied unchanged to `out`, followed by `rest`.
-    uncopied: &'a [u8],
-    /// The output that precedes `uncopied`.
+    input_not_yet_copied: &'a [u8],
+    /// The output that precedes `input_not_yet_copied`.
     out: Vec<u8>,
     /// The remaining budget of zero-length elements.
-    zero_length_budget: u64,
+    zero_length_elements_left: u64,
     depth: usize,
 }
 
 type TranslationResult = Result<(), DeserializerError>;
 
 impl<'a> Translation<'a> {
-    fn step(&mut self, step: &ResolutionStep) -> TranslationResult {
+    fn apply_resolution_step(&mut self, step: &ResolutionStep) -> TranslationResult {
         let start = self.rest;
         match step {
             ResolutionStep::CopyBytes(len) => {
@@ -83,17 +85,17 @@ impl<'a> Translation<'a> {
             }
             ResolutionStep::Integer(NumberPromotion::Float) => {
                 let value = self.read_long()?;
-                self.flush_until(start);
+                self.copy_unchanged_input_before(start);
                 self.out.extend((value as f32).to_le_bytes());
             }
             ResolutionStep::Integer(NumberPromotion::Double) => {
                 let value = self.read_long()?;
-                self.flush_until(start);
+                self.copy_unchanged_input_before(start);
                 self.out.extend((value as f64).to_le_bytes());
             }
             ResolutionStep::FloatToDouble => {
                 let value = f32::from_le_bytes(self.take(size_of::<f32>())?.try_into()?);
-                self.flush_until(start);
+                self.copy_unchanged_input_before(start);
                 self.out.extend(f64::from(value).to_le_bytes());
             }
             ResolutionStep::LengthPrefixed => {
@@ -108,37 +110,39 @@ impl<'a> Translation<'a> {
                     .as_ref()
                     .map_err(String::as_str)?;
                 if *symbol != number {
-                    self.flush_until(start);
+                    self.copy_unchanged_input_before(start);
                     put_varint(*symbol, &mut self.out);
                 }
             }
-            ResolutionStep::Array(element) => self.translate_blocks(|this| this.step(element))?,
+            ResolutionStep::Array(element) => self.translate_blocks(|this| this.apply_resolution_step(element))?,
             ResolutionStep::Map(value) => self.translate_blocks(|this| {
-                this.step(&ResolutionStep::LengthPrefixed)?;
-                this.step(value)
+                this.apply_resolution_step(&ResolutionStep::LengthPrefixed)?;
+                this.apply_resolution_step(value)
             })?,
             ResolutionStep::Union(branches) => {
                 let number = self.read_long()?;
                 let branch = usize::try_from(number).ok().and_then(|number| branches.get(number));
                 match branch.ok_or_else(|| format!("the union has no branch {number}"))? {
-                    ResolutionStep::Branch(same, value) if *same == number => self.step(value)?,
+                    ResolutionStep::Branch(same, value) if *same == number => self.apply_resolution_step(value)?,
                     other => {
-                        self.flush_until(start);
-                        self.step(other)?;
+                        self.copy_unchanged_input_before(start);
+                        self.apply_resolution_step(other)?;
                     }
                 }
             }
             ResolutionStep::Branch(number, value) => {
-                self.flush_until(start);
+                self.copy_unchanged_input_before(start);
                 put_varint(*number, &mut self.out);
-                self.step(value)?;
+                self.apply_resolution_step(value)?;
             }
             ResolutionStep::Record(index) => {
-                if self.depth == DEPTH_MAX {
-                    return Err(format!("the value has more than {DEPTH_MAX} nested records").into());
+                if self.depth == NESTING_DEPTH_MAX {
+                    return Err(format!("the value has more than {NESTING_DEPTH_MAX} nested records").into());
                 }
                 self.depth += 1;
-                self.fields(self.records.get(*index).ok_or("the schema resolution refers to an unknown record")?)?;
+                self.translate_record_fields(
+                    self.records.get(*index).ok_or("the schema resolution refers to an unknown record")?,
+                )?;
                 self.depth -= 1;
             }
             ResolutionStep::Incompatible(reason) => return Err(reason.clone().into()),
@@ -146,17 +150,17 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    fn fields(&mut self, fields: &RecordResolution) -> TranslationResult {
+    fn translate_record_fields(&mut self, fields: &RecordResolution) -> TranslationResult {
         let Some(places) = &fields.field_sources else {
-            return fields.steps.iter().try_for_each(|step| self.step(step));
+            return fields.steps.iter().try_for_each(|step| self.apply_resolution_step(step));
         };
-        self.flush_until(self.rest);
+        self.copy_unchanged_input_before(self.rest);
         let start = self.out.len();
         let mut ends = Vec::with_capacity(fields.steps.len() + 1);
         ends.push(0);
         for step in &fields.steps {
-            self.step(step)?;
-            self.flush_until(self.rest);
+            self.apply_resolution_step(step)?;
+            self.copy_unchanged_input_before(self.rest);
             ends.push(self.out.len() - start);
         }
         let written = self.out.split_off(start);
@@ -180,7 +184,7 @@ impl<'a> Translation<'a> {
                 self.read_long()?; // the block's size in bytes, only needed for skipping
             }
             let count = count.unsigned_abs();
-            if self.rest.len() as u64 + self.zero_length_budget < count {
+            if self.rest.len() as u64 + self.zero_length_elements_left < count {
                 return Err(
                     format!("a block claims {count} elements, but only {} bytes remain", self.rest.len()).into()
                 );
@@ -192,8 +196,8 @@ impl<'a> Translation<'a> {
                 let len = self.rest.len();
                 element(self)?;
                 if self.rest.len() == len {
-                    self.zero_length_budget = self
-                        .zero_length_budget
+                    self.zero_length_elements_left = self
+                        .zero_length_elements_left
                         .checked_sub(1)
                         .ok_or("the Avro value has too many array elements that take no bytes (such as nulls)")?;
                 }
@@ -202,13 +206,13 @@ impl<'a> Translation<'a> {
     }
 
     /// Copies the unchanged input before `start` to the output, and discards the input that was read since `start`.
-    fn flush_until(&mut self, start: &'a [u8]) {
-        let len = self.uncopied.len() - start.len();
+    fn copy_unchanged_input_before(&mut self, start: &'a [u8]) {
+        let len = self.input_not_yet_copied.len() - start.len();
         if self.out.capacity() == 0 {
-            self.out.reserve(self.uncopied.len() + SPARE_CAPACITY); // most values need only this allocation
+            self.out.reserve(self.input_not_yet_copied.len() + EXTRA_OUTPUT_CAPACITY_BYTES); // most values need only this allocation
         }
-        self.out.extend(self.uncopied.get(..len).unwrap_or_default());
-        self.uncopied = self.rest;
+        self.out.extend(self.input_not_yet_copied.get(..len).unwrap_or_default());
+        self.input_not_yet_copied = self.rest;
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], DeserializerError> {
@@ -241,8 +245,8 @@ pub(super) fn take_varint(rest: &mut &[u8]) -> Result<i64, DeserializerError> {
 }
 
 #[cold]
-fn truncated_error(expected: usize, there: usize) -> DeserializerError {
-    format!("the value is truncated: expected {expected} more bytes, but only {there} remain").into()
+fn truncated_error(expected: usize, available: usize) -> DeserializerError {
+    format!("the value is truncated: expected {expected} more bytes, but only {available} remain").into()
 }
 
 /// Writes an `int` or a `long` as a zigzag varint.

@@ -14,7 +14,7 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 type LoadFn<T> = dyn Fn(&[PathBuf]) -> Result<T> + Send + Sync;
 
 /// The metadata by which a change to a file is detected, or `None` if the file does not exist.
-type FileStamp = Option<(Option<SystemTime>, u64, Permissions)>;
+type FileChangeMetadata = Option<(Option<SystemTime>, u64, Permissions)>;
 
 /// The most recent valid value parsed from a set of files.
 pub(super) struct Reloadable<T> {
@@ -22,7 +22,7 @@ pub(super) struct Reloadable<T> {
     load: Box<LoadFn<T>>,
     /// Two snapshots of the files' metadata, for detecting changes: one from the last load attempt, and one from the
     /// last periodic check.
-    stamps: Mutex<[Vec<FileStamp>; 2]>,
+    metadata_at_last_load_and_check: Mutex<[Vec<FileChangeMetadata>; 2]>,
     value: ArcSwap<T>,
 }
 
@@ -33,8 +33,13 @@ impl<T> Reloadable<T> {
     ) -> Result<Self> {
         let absolute = |file| std::path::absolute(file).map_err(|error| Error::io("resolve the path", file, error));
         let files = files.into_iter().map(absolute).collect::<Result<Vec<_>>>()?;
-        let stamps = Mutex::new([stamps(&files), Vec::new()]);
-        Ok(Reloadable { value: ArcSwap::from_pointee(load(&files)?), files, load: Box::new(load), stamps })
+        let metadata_at_last_load_and_check = Mutex::new([stamps(&files), Vec::new()]);
+        Ok(Reloadable {
+            value: ArcSwap::from_pointee(load(&files)?),
+            files,
+            load: Box::new(load),
+            metadata_at_last_load_and_check,
+        })
     }
 
     pub(super) fn get(&self) -> Arc<T> {
@@ -45,7 +50,7 @@ impl<T> Reloadable<T> {
     /// half-written file: an ACL file that still lacks its deny rules would allow too much. Returns whether the value
     /// was replaced.
     pub(super) fn reload(&self) -> bool {
-        let [loaded, seen] = &mut *self.stamps.lock();
+        let [loaded, seen] = &mut *self.metadata_at_last_load_and_check.lock();
         if std::mem::replace(seen, stamps(&self.files)) != *seen || seen == loaded {
             return false;
         }
@@ -69,7 +74,7 @@ impl<T> Reloadable<T> {
     }
 }
 
-fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
+fn stamps(files: &[PathBuf]) -> Vec<FileChangeMetadata> {
     let stamp = |file| fs::metadata(file).ok().map(|file| (file.modified().ok(), file.len(), file.permissions()));
     files.iter().map(stamp).collect()
 }
@@ -77,22 +82,25 @@ fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
 /// The users that may read a file. Each value holds the permission bits that must not be set. No file may be
 /// world-writable.
 #[derive(Clone, Copy)]
-pub(super) enum AllowedReaders {
+pub(super) enum AllowedFileReaders {
     Anybody = 0o002,
     Group = 0o007,
     Owner = 0o077,
 }
 
 /// Checks a file's size and permissions, and returns its text with line endings normalized to `\n`.
-pub(super) fn read(path: &Path, readers: AllowedReaders) -> Result<String> {
+pub(super) fn read(path: &Path, readers: AllowedFileReaders) -> Result<String> {
     let failed = |error| Error::io("read the file", path, error);
     let metadata = fs::metadata(path).map_err(failed)?;
     if !metadata.is_file() || MAX_FILE_BYTES < metadata.len() {
-        return Err(invalid_file(path, "expected a regular file of at most 16 MiB"));
+        return Err(invalid_file_error(path, "expected a regular file of at most 16 MiB"));
     }
     #[cfg(unix)]
     if std::os::unix::fs::MetadataExt::mode(&metadata) & readers as u32 != 0 {
-        return Err(invalid_file(path, "this file is readable or writable by other users: restrict it with chmod 600"));
+        return Err(invalid_file_error(
+            path,
+            "this file is readable or writable by other users: restrict it with chmod 600",
+        ));
     }
     #[cfg(not(unix))]
     let _ = readers;
@@ -100,7 +108,10 @@ pub(super) fn read(path: &Path, readers: AllowedReaders) -> Result<String> {
     File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)).map_err(failed)?;
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let text = text.ok_or_else(|| {
-        invalid_file(path, "this file is not UTF-8 text: save it as UTF-8, and convert certificates and keys to PEM")
+        invalid_file_error(
+            path,
+            "this file is not UTF-8 text: save it as UTF-8, and convert certificates and keys to PEM",
+        )
     })?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -108,16 +119,18 @@ pub(super) fn read(path: &Path, readers: AllowedReaders) -> Result<String> {
 /// Parses each line of a file that is neither empty nor a comment.
 pub(super) fn read_lines<T>(
     path: &Path,
-    readers: AllowedReaders,
+    readers: AllowedFileReaders,
     parse: impl Fn(&str) -> std::result::Result<T, String>,
 ) -> Result<Vec<T>> {
     let text = read(path, readers)?;
     let lines = text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
     lines
-        .map(|(line, number)| parse(line).map_err(|reason| invalid_file(path, format!("line {number}: {reason}"))))
+        .map(|(line, number)| {
+            parse(line).map_err(|reason| invalid_file_error(path, format!("line {number}: {reason}")))
+        })
         .collect()
 }
 
-pub(super) fn invalid_file(path: &Path, reason: impl Display) -> Error {
+pub(super) fn invalid_file_error(path: &Path, reason: impl Display) -> Error {
     Error::illegal_argument(reason.to_string()).at_file(path)
 }

@@ -28,12 +28,12 @@ pub(super) struct AccessControl {
     users: Option<Reloadable<Users>>,
     rules: Option<Reloadable<AclRules>>,
     /// Notifies connections when the TLS files or the users have been reloaded.
-    changes: watch::Sender<()>,
+    reload_notifications: watch::Sender<()>,
 }
 
 impl AccessControl {
     pub(super) fn load(config: &ServerConfig) -> Result<Self> {
-        let tls = config.get_ssl_identity().map(|(certificate, key)| {
+        let tls = config.ssl_certificate_and_key_paths().map(|(certificate, key)| {
             let files = [certificate, key].into_iter().chain(config.get_ssl_ca_location());
             let client_auth = config.get_ssl_client_auth();
             Reloadable::new(files, move |files| tls::load(&files[0], &files[1], files.get(2), client_auth))
@@ -44,26 +44,26 @@ impl AccessControl {
             tls: tls.transpose()?,
             users: users.transpose()?,
             rules: rules.transpose()?,
-            changes: watch::Sender::new(()),
+            reload_notifications: watch::Sender::new(()),
         })
     }
 
-    pub(super) fn has_files(&self) -> bool {
+    pub(super) fn has_reloadable_files(&self) -> bool {
         self.tls.is_some() || self.users.is_some() || self.rules.is_some()
     }
 
     /// Reloads the files that have changed.
     pub(super) fn reload(&self) {
         if self.tls.as_ref().is_some_and(Reloadable::reload) | self.users.as_ref().is_some_and(Reloadable::reload) {
-            self.changes.send_replace(());
+            self.reload_notifications.send_replace(());
         }
         self.rules.as_ref().map(Reloadable::reload);
     }
 
     /// Subscribes to reloads of the TLS files and the users. The receiver starts out as changed, because a reload may
     /// have happened during the TLS handshake.
-    pub(super) fn changes(&self) -> watch::Receiver<()> {
-        let mut changes = self.changes.subscribe();
+    pub(super) fn reload_notifications(&self) -> watch::Receiver<()> {
+        let mut changes = self.reload_notifications.subscribe();
         changes.mark_changed();
         changes
     }
@@ -77,6 +77,6 @@ impl AccessControl {
     }
 
     pub(super) fn allows(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
-        self.rules.as_ref().is_none_or(|rules| rules.get().allow(principal, operation, resource))
+        self.rules.as_ref().is_none_or(|rules| rules.get().is_allowed(principal, operation, resource))
     }
 }

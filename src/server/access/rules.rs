@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::files::{self, AllowedReaders};
+use super::files::{self, AllowedFileReaders};
 use crate::topic::check_topic_name;
 
 /// Kafka's ACL operations, with their protocol codes.
@@ -56,7 +56,7 @@ impl Operation {
 
 impl<'a> Resource<'a> {
     /// Returns all operations that apply to this kind of resource.
-    pub(in crate::server) fn operations(self) -> &'static [Operation] {
+    pub(in crate::server) fn applicable_operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
             Resource::Topic(_) | Resource::AnyTopic => {
@@ -69,7 +69,7 @@ impl<'a> Resource<'a> {
     }
 
     /// Returns the resource type as spelled in the ACL file, and the resource's name if it has one.
-    fn parts(self) -> (&'static str, Option<&'a str>) {
+    fn type_and_name(self) -> (&'static str, Option<&'a str>) {
         match self {
             Resource::Topic(name) => ("topic", Some(name)),
             Resource::AnyTopic => ("topic", None),
@@ -88,7 +88,7 @@ struct AclRule {
     allows: bool,
     principal: NamePattern,
     operations: Vec<Operation>,
-    kind: &'static str,
+    resource_type: &'static str,
     name: NamePattern,
 }
 
@@ -105,18 +105,18 @@ struct AclToken<'a> {
     /// The token without its quotation marks and without a trailing `*`.
     text: &'a str,
     is_quoted: bool,
-    has_star: bool,
+    has_wildcard: bool,
 }
 
 impl AclRules {
     pub(super) fn read(path: &Path) -> crate::error::Result<Self> {
-        files::read_lines(path, AllowedReaders::Anybody, AclRule::parse).map(AclRules)
+        files::read_lines(path, AllowedFileReaders::Anybody, AclRule::parse).map(AclRules)
     }
 
-    pub(super) fn allow(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
-        let (kind, name) = resource.parts();
+    pub(super) fn is_allowed(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
+        let (kind, name) = resource.type_and_name();
         let mut is_allowed = false;
-        for rule in self.0.iter().filter(|rule| rule.kind == kind && rule.principal.matches(principal)) {
+        for rule in self.0.iter().filter(|rule| rule.resource_type == kind && rule.principal.matches(principal)) {
             if rule.allows {
                 let name_matches = name.is_none_or(|name| rule.name.matches(name));
                 is_allowed |= name_matches && rule.operations.iter().any(|own| own.implies(operation));
@@ -133,9 +133,11 @@ impl AclRule {
         const SYNTAX_HELP: &str = "invalid ACL rule: expected `allow` or `deny`, a principal, operations, and a \
          resource (topic NAME, group NAME, transactional-id NAME or cluster), as in: allow alice read,write topic \
          orders-*";
-        let words = words(line).ok_or("unclosed quotation mark")?;
-        let [verdict, principal, operations, kind, name @ ..] = &words[..] else { return Err(SYNTAX_HELP.into()) };
-        if [verdict, operations, kind].iter().any(|word| word.has_star) {
+        let words = tokenize(line).ok_or("unclosed quotation mark")?;
+        let [verdict, principal, operations, resource_type, name @ ..] = &words[..] else {
+            return Err(SYNTAX_HELP.into());
+        };
+        if [verdict, operations, resource_type].iter().any(|word| word.has_wildcard) {
             return Err(SYNTAX_HELP.into());
         }
         let allows = match &*verdict.text.to_ascii_lowercase() {
@@ -143,24 +145,25 @@ impl AclRule {
             "deny" => false,
             _ => return Err(SYNTAX_HELP.into()),
         };
-        let (resource, name) = match (&*kind.text.to_ascii_lowercase(), name) {
+        let (resource, name) = match (&*resource_type.text.to_ascii_lowercase(), name) {
             ("topic", [name]) => (Resource::Topic(name.text), *name),
             ("group", [name]) => (Resource::Group(name.text), *name),
             ("transactional-id", [name]) => (Resource::TransactionalId(name.text), *name),
-            ("cluster", []) => (Resource::Cluster, AclToken { text: "", is_quoted: false, has_star: true }),
+            ("cluster", []) => (Resource::Cluster, AclToken { text: "", is_quoted: false, has_wildcard: true }),
             _ => return Err(SYNTAX_HELP.into()),
         };
         if let Resource::Topic(text) = resource
-            && check_topic_name(&[text, if name.has_star { "_" } else { "" }].concat()).is_err()
+            && check_topic_name(&[text, if name.has_wildcard { "_" } else { "" }].concat()).is_err()
         {
             return Err(format!("{text:?} is not a valid topic name"));
         }
-        let ((kind, _), possible, operations) = (resource.parts(), resource.operations(), operations.text);
+        let ((resource_type, _), possible, operations) =
+            (resource.type_and_name(), resource.applicable_operations(), operations.text);
         let operation = |word: &str| {
             possible.iter().copied().find(|operation| operation.name().eq_ignore_ascii_case(word)).ok_or_else(|| {
                 let names: Vec<_> = possible.iter().map(|operation| operation.name()).collect();
                 format!(
-                    "{word:?} is not an operation on a {kind}: expected `all`, or one or more of {}",
+                    "{word:?} is not an operation on a {resource_type}: expected `all`, or one or more of {}",
                     names.join(",")
                 )
             })
@@ -171,14 +174,14 @@ impl AclRule {
         };
         let text = principal.text.strip_prefix("User:").unwrap_or(principal.text);
         let principal = NamePattern::new(AclToken { text, ..*principal })?;
-        Ok(AclRule { allows, principal, operations, kind, name: NamePattern::new(name)? })
+        Ok(AclRule { allows, principal, operations, resource_type, name: NamePattern::new(name)? })
     }
 }
 
 impl NamePattern {
     /// Parses a name or prefix. Rejects text that looks like a glob or a list, because a deny rule that never matches
     /// would go unnoticed.
-    fn new(AclToken { text, is_quoted, has_star }: AclToken<'_>) -> Result<Self, String> {
+    fn new(AclToken { text, is_quoted, has_wildcard: has_star }: AclToken<'_>) -> Result<Self, String> {
         let is_special = |letter: char| "*?,;'\"".contains(letter) || !letter.is_ascii() && !letter.is_alphanumeric();
         if text.is_empty() && !has_star || !is_quoted && text.contains(is_special) {
             return Err(format!(
@@ -208,14 +211,14 @@ impl NamePattern {
 
 /// Splits a line into tokens, up to a comment. Quoted text is one token. Returns `None` if a quotation mark is not
 /// closed.
-fn words(mut rest: &str) -> Option<Vec<AclToken<'_>>> {
+fn tokenize(mut rest: &str) -> Option<Vec<AclToken<'_>>> {
     let mut words = Vec::new();
     while !rest.is_empty() && !rest.starts_with('#') {
         let (word, after) = match rest.strip_prefix('"') {
             Some(quoted) => {
                 let (text, after) = quoted.split_once('"')?;
                 (
-                    AclToken { text, is_quoted: true, has_star: after.starts_with('*') },
+                    AclToken { text, is_quoted: true, has_wildcard: after.starts_with('*') },
                     after.strip_prefix('*').unwrap_or(after),
                 )
             }
@@ -225,7 +228,7 @@ fn words(mut rest: &str) -> Option<Vec<AclToken<'_>>> {
                     AclToken {
                         text: text.strip_suffix('*').unwrap_or(text),
                         is_quoted: false,
-                        has_star: text.ends_with('*'),
+                        has_wildcard: text.ends_with('*'),
                     },
                     after,
                 )

@@ -49,14 +49,14 @@ impl SaslExchange {
     pub(in crate::server) fn step(self, users: &Users, message: &[u8]) -> Option<(SaslProgress, String)> {
         let message = str::from_utf8(message).ok()?;
         match self {
-            SaslExchange::Plain => plain(users, message),
-            SaslExchange::ScramFirst(hash) => challenge(users, hash, message),
-            SaslExchange::ScramFinal(challenge) => verify(users, *challenge, message),
+            SaslExchange::Plain => authenticate_plain(users, message),
+            SaslExchange::ScramFirst(hash) => create_scram_challenge(users, hash, message),
+            SaslExchange::ScramFinal(challenge) => verify_scram_proof(users, *challenge, message),
         }
     }
 }
 
-fn plain(users: &Users, message: &str) -> Option<(SaslProgress, String)> {
+fn authenticate_plain(users: &Users, message: &str) -> Option<(SaslProgress, String)> {
     let (authorization_id, rest) = message.split_once('\0')?;
     let (user, password) = rest.split_once('\0')?;
     let credential = users.credential(user, ScramHash::Sha256);
@@ -66,7 +66,7 @@ fn plain(users: &Users, message: &str) -> Option<(SaslProgress, String)> {
         .then(|| (SaslProgress::Authenticated(user.to_owned()), String::new()))
 }
 
-fn challenge(users: &Users, hash: ScramHash, message: &str) -> Option<(SaslProgress, String)> {
+fn create_scram_challenge(users: &Users, hash: ScramHash, message: &str) -> Option<(SaslProgress, String)> {
     let (authorization_id, bare) = message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
     let mut attributes = bare.split(',');
     // No unescaping is needed, because user names cannot contain `,` or `=`.
@@ -88,7 +88,7 @@ fn challenge(users: &Users, hash: ScramHash, message: &str) -> Option<(SaslProgr
     Some((SaslProgress::Next(SaslExchange::ScramFinal(Box::new(challenge))), response))
 }
 
-fn verify(users: &Users, challenge: ScramChallenge, message: &str) -> Option<(SaslProgress, String)> {
+fn verify_scram_proof(users: &Users, challenge: ScramChallenge, message: &str) -> Option<(SaslProgress, String)> {
     let ScramChallenge { hash, user, header, client_nonce, nonce, transcript } = challenge;
     let (without_proof, proof) = message.rsplit_once(",p=")?;
     let mut attributes = without_proof.split(',');

@@ -14,7 +14,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 
 use super::ANONYMOUS;
-use super::files::{self, AllowedReaders, invalid_file};
+use super::files::{self, AllowedFileReaders, invalid_file_error};
 use crate::config::ClientAuth;
 use crate::error::Result;
 use crate::sync::Arc;
@@ -40,7 +40,10 @@ pub(in crate::server) struct ClientCertChain {
 
 impl ClientCertChain {
     /// Returns the client's certificate chain, or `None` if it presented no certificate.
-    pub(in crate::server) fn of(connection: &ServerConnection, accepted_by: Arc<TlsContext>) -> Option<Box<Self>> {
+    pub(in crate::server) fn from_connection(
+        connection: &ServerConnection,
+        accepted_by: Arc<TlsContext>,
+    ) -> Option<Box<Self>> {
         let (leaf, intermediates) = connection.peer_certificates()?.split_first()?;
         Some(Box::new(ClientCertChain { leaf: leaf.clone(), intermediates: intermediates.to_vec(), accepted_by }))
     }
@@ -58,28 +61,28 @@ pub(super) fn load(
     authorities: Option<&PathBuf>,
     client_auth: ClientAuth,
 ) -> Result<TlsContext> {
-    let provider = provider();
+    let provider = crypto_provider();
     let verifier = match authorities {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(file) => {
             let mut roots = RootCertStore::empty();
-            certificates(file)?
+            read_certificates(file)?
                 .into_iter()
                 .try_for_each(|one| roots.add(one))
-                .map_err(|error| invalid_file(file, error))?;
+                .map_err(|error| invalid_file_error(file, error))?;
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
             let verifier =
                 if client_auth == ClientAuth::Requested { verifier.allow_unauthenticated() } else { verifier };
-            verifier.build().map_err(|error| invalid_file(file, error))?
+            verifier.build().map_err(|error| invalid_file_error(file, error))?
         }
     };
-    let chain = certificates(certificate)?;
-    let secret = PrivateKeyDer::from_pem_slice(files::read(key, AllowedReaders::Group)?.as_bytes());
-    let secret = secret.map_err(|_| invalid_file(key, "expected an unencrypted private key in PEM format"))?;
+    let chain = read_certificates(certificate)?;
+    let secret = PrivateKeyDer::from_pem_slice(files::read(key, AllowedFileReaders::Group)?.as_bytes());
+    let secret = secret.map_err(|_| invalid_file_error(key, "expected an unencrypted private key in PEM format"))?;
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_client_cert_verifier(Arc::clone(&verifier)).with_single_cert(chain, secret))
-        .map_err(|error| invalid_file(certificate, describe_tls_error(&error)))?;
+        .map_err(|error| invalid_file_error(certificate, describe_tls_error(&error)))?;
     Ok(TlsContext { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
@@ -101,14 +104,16 @@ pub(in crate::server) fn describe_tls_error(error: &rustls::Error) -> String {
 
 /// Returns the process's default crypto provider if the application has installed one, and otherwise `ring`.
 #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but compiles much faster")]
-fn provider() -> Arc<CryptoProvider> {
+fn crypto_provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()))
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let text = files::read(file, AllowedReaders::Anybody)?;
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let text = files::read(file, AllowedFileReaders::Anybody)?;
     let found: Option<Vec<_>> = CertificateDer::pem_slice_iter(text.as_bytes()).map(|one| one.ok()).collect();
-    found.filter(|found| !found.is_empty()).ok_or_else(|| invalid_file(file, "expected certificates in PEM format"))
+    found
+        .filter(|found| !found.is_empty())
+        .ok_or_else(|| invalid_file_error(file, "expected certificates in PEM format"))
 }
 
 /// Returns the client's principal: the last (most specific) common name of its certificate, or `ANONYMOUS` without a

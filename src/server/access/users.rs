@@ -14,7 +14,7 @@ use base64::prelude::{BASE64_STANDARD as BASE64, Engine};
 use ring::{digest, hmac, pbkdf2};
 use uuid::Uuid;
 
-use super::files::{self, AllowedReaders};
+use super::files::{self, AllowedFileReaders};
 use crate::error::{Error, Result};
 use crate::sync::OnceLock;
 
@@ -35,7 +35,7 @@ impl ScramHash {
     pub(super) const ALL: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
 
     pub(super) fn mechanism(self) -> &'static str {
-        self.parts().0
+        self.mechanism_and_algorithms().0
     }
 
     pub(super) fn from_mechanism(name: &str) -> Option<Self> {
@@ -43,18 +43,18 @@ impl ScramHash {
     }
 
     pub(super) fn sign(self, key: &[u8], message: &[u8]) -> Vec<u8> {
-        hmac::sign(&hmac::Key::new(self.parts().1, key), message).as_ref().to_vec()
+        hmac::sign(&hmac::Key::new(self.mechanism_and_algorithms().1, key), message).as_ref().to_vec()
     }
 
     pub(super) fn digest(self, bytes: &[u8]) -> Vec<u8> {
-        digest::digest(self.parts().1.digest_algorithm(), bytes).as_ref().to_vec()
+        digest::digest(self.mechanism_and_algorithms().1.digest_algorithm(), bytes).as_ref().to_vec()
     }
 
-    fn len(self) -> usize {
-        self.parts().1.digest_algorithm().output_len()
+    fn digest_len(self) -> usize {
+        self.mechanism_and_algorithms().1.digest_algorithm().output_len()
     }
 
-    fn parts(self) -> (&'static str, hmac::Algorithm, pbkdf2::Algorithm) {
+    fn mechanism_and_algorithms(self) -> (&'static str, hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
             ScramHash::Sha256 => ("SCRAM-SHA-256", hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
             ScramHash::Sha512 => ("SCRAM-SHA-512", hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
@@ -73,8 +73,8 @@ pub(super) struct Credential {
 
 impl Credential {
     pub(super) fn derive(hash: ScramHash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Self {
-        let mut salted = vec![0; hash.len()];
-        pbkdf2::derive(hash.parts().2, iterations, salt, password.as_bytes(), &mut salted);
+        let mut salted = vec![0; hash.digest_len()];
+        pbkdf2::derive(hash.mechanism_and_algorithms().2, iterations, salt, password.as_bytes(), &mut salted);
         let stored_key = hash.digest(&hash.sign(&salted, b"Client Key"));
         Credential { iterations, salt: salt.to_vec(), stored_key, server_key: hash.sign(&salted, b"Server Key") }
     }
@@ -92,7 +92,7 @@ impl Users {
         };
         let mut users = Users::default();
         for (user, hash, credential) in
-            files::read_lines(path, AllowedReaders::Owner, |line| parse(line).ok_or_else(expected))?
+            files::read_lines(path, AllowedFileReaders::Owner, |line| parse_credential_line(line).ok_or_else(expected))?
         {
             users.0.entry(user).or_default().insert(hash, credential);
         }
@@ -100,17 +100,17 @@ impl Users {
     }
 
     /// Returns bytes that change whenever the user's password is set, or `None` for an unknown user.
-    pub(in crate::server) fn fingerprint(&self, user: &str) -> Option<&[u8]> {
+    pub(in crate::server) fn password_fingerprint(&self, user: &str) -> Option<&[u8]> {
         Some(&self.0.get(user)?.values().next()?.stored_key)
     }
 
     /// Returns a user's credential. An unknown user gets a decoy that no password matches, so that clients cannot probe
     /// for user names.
     pub(super) fn credential(&self, user: &str, hash: ScramHash) -> Credential {
-        static SECRET: OnceLock<Uuid> = OnceLock::new();
-        let salt = hash.sign(SECRET.get_or_init(Uuid::new_v4).as_bytes(), user.as_bytes());
+        static DECOY_SALT_SECRET: OnceLock<Uuid> = OnceLock::new();
+        let salt = hash.sign(DECOY_SALT_SECRET.get_or_init(Uuid::new_v4).as_bytes(), user.as_bytes());
         let decoy =
-            Credential { iterations: ITERATIONS, salt, stored_key: vec![0; hash.len()], server_key: Vec::new() };
+            Credential { iterations: ITERATIONS, salt, stored_key: vec![0; hash.digest_len()], server_key: Vec::new() };
         self.0.get(user).and_then(|credentials| credentials.get(&hash)).unwrap_or(&decoy).clone()
     }
 
@@ -135,12 +135,12 @@ impl Users {
     }
 }
 
-fn parse(line: &str) -> Option<(String, ScramHash, Credential)> {
+fn parse_credential_line(line: &str) -> Option<(String, ScramHash, Credential)> {
     let words: Vec<_> = line.split_whitespace().collect();
     let [user, mechanism, iterations, salt, stored_key, server_key] = words[..] else { return None };
     let hash = ScramHash::from_mechanism(mechanism)?;
     let iterations = iterations.parse().ok().filter(|count| (ITERATIONS.get()..=MAX_ITERATIONS).contains(count))?;
-    let key = |text| BASE64.decode(text).ok().filter(|key| key.len() == hash.len());
+    let key = |text| BASE64.decode(text).ok().filter(|key| key.len() == hash.digest_len());
     let credential = Credential {
         iterations: NonZeroU32::new(iterations)?,
         salt: BASE64.decode(salt).ok()?,
@@ -187,7 +187,7 @@ pub fn set_password(file: impl AsRef<Path>, user: &str, password: &str) -> Resul
         users.0.insert(user.to_owned(), ScramHash::ALL.map(derive).into());
         true
     };
-    change(file.as_ref(), set).map(drop)
+    update_credentials_file(file.as_ref(), set).map(drop)
 }
 
 /// Removes a user from a credentials file, and returns whether the user existed. The change is durable when this
@@ -200,12 +200,12 @@ pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     if file.as_ref().try_exists().is_ok_and(|exists| !exists) {
         return Ok(false);
     }
-    change(file.as_ref(), |users| users.0.remove(user).is_some())
+    update_credentials_file(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
 /// Applies `update` to the users under a file lock, and rewrites the file if `update` returns `true`. The directory is
 /// synced only on Unix.
-fn change(path: &Path, update: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
+fn update_credentials_file(path: &Path, update: impl FnOnce(&mut Users) -> bool) -> Result<bool> {
     let failed = |error| Error::io("write the credentials", path, error);
     let path = &path.canonicalize().or_else(|_| std::path::absolute(path)).map_err(failed)?; // write through a symlink
     let dir = path.parent().unwrap_or(path);

@@ -47,8 +47,8 @@ fn is_valid_software_name(name: &KafkaString) -> bool {
 }
 
 /// Returns this node's id, and the host and port advertised to `client`.
-pub(super) fn this_node(client: &Client) -> (i32, KafkaString, i32) {
-    (client.node.id, text(&client.server_address.host), client.server_address.port.into())
+pub(super) fn node_id_host_and_port(client: &Client) -> (i32, KafkaString, i32) {
+    (client.server_context.node_id, text(&client.server_address.host), client.server_address.port.into())
 }
 
 pub(super) fn describe_cluster(
@@ -56,15 +56,15 @@ pub(super) fn describe_cluster(
     _: &RequestHeader,
     request: wire::DescribeClusterRequestData,
 ) -> Result<wire::DescribeClusterResponseData, Disconnect> {
-    const BROKERS: i8 = 1;
-    if request.endpoint_type != BROKERS {
+    const ENDPOINT_TYPE_BROKERS: i8 = 1;
+    if request.endpoint_type != ENDPOINT_TYPE_BROKERS {
         let ApiError { error_code, error_message } =
             ApiError::new(ErrorCode::MismatchedEndpointType, "this endpoint is a broker, not a controller");
         return Ok(wire::DescribeClusterResponseData { error_code, error_message, ..Default::default() });
     }
-    let (broker_id, host, port) = this_node(client);
+    let (broker_id, host, port) = node_id_host_and_port(client);
     Ok(wire::DescribeClusterResponseData {
-        cluster_id: text(&client.node.cluster_id),
+        cluster_id: text(&client.server_context.cluster_id),
         controller_id: broker_id,
         brokers: vec![wire::DescribeClusterBroker { broker_id, host, port, ..Default::default() }],
         cluster_authorized_operations: client
@@ -85,7 +85,7 @@ pub(super) fn find_coordinator(
             1 => client.authorize(Operation::Describe, Resource::TransactionalId(key.as_str())),
             _ => Err(ErrorCode::InvalidRequest.into()),
         };
-        let (node_id, host, port) = if allowed.is_ok() { this_node(client) } else { (-1, text(""), -1) };
+        let (node_id, host, port) = if allowed.is_ok() { node_id_host_and_port(client) } else { (-1, text(""), -1) };
         wire::Coordinator {
             key,
             node_id,

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use super::members::member_identity;
 use super::metadata::{TopicLookup, find_topic};
-use super::offsets::partition_in_epoch;
+use super::offsets::find_partition_and_check_leader_epoch;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::client::OffsetAndMetadata;
 use crate::error::ErrorKind;
@@ -12,22 +12,23 @@ use crate::group::GroupError;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
 /// The first `OffsetFetch` version that can name several groups.
-const MULTI_GROUP_VERSION: i16 = 8;
+const FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION: i16 = 8;
 
 /// The limit on the group id's length multiplied by the number of offsets in one commit request. Each committed offset
 /// is stored as a record that repeats the group id.
-const MAX_REPEATED_ID_BYTES: usize = 4 << 20;
+const MAX_GROUP_ID_BYTES_WRITTEN_PER_COMMIT: usize = 4 << 20;
 
 /// The limit in bytes on offset metadata for an `OffsetFetch` response to count as small. Small responses are built
 /// concurrently, and larger ones one at a time.
-const MAX_SMALL_METADATA_BYTES: usize = 1 << 20;
+const MAX_METADATA_BYTES_FOR_CONCURRENT_FETCH: usize = 1 << 20;
 
 /// Commits offsets, and responds once they are as durable as the broker's settings require.
 pub(super) fn offset_commit(
@@ -84,7 +85,7 @@ pub(super) fn validate_partition_commit(
     metadata: &Option<KafkaString>,
 ) -> Result<(TopicPartition, OffsetAndMetadata), ApiError> {
     let (partition, metadata) =
-        (partition_in_epoch(topic, number, -1)?, metadata.as_ref().map_or("", KafkaString::as_str));
+        (find_partition_and_check_leader_epoch(topic, number, -1)?, metadata.as_ref().map_or("", KafkaString::as_str));
     if client.engine().config.get_offset_metadata_max_bytes() < metadata.len() {
         return Err(ErrorCode::OffsetMetadataTooLarge.into());
     }
@@ -92,7 +93,11 @@ pub(super) fn validate_partition_commit(
 }
 
 pub(super) fn check_commit_size(group: &str, count: usize) -> Result<(), ApiError> {
-    if group.len() * count <= MAX_REPEATED_ID_BYTES { Ok(()) } else { Err(ErrorCode::InvalidCommitOffsetSize.into()) }
+    if group.len() * count <= MAX_GROUP_ID_BYTES_WRITTEN_PER_COMMIT {
+        Ok(())
+    } else {
+        Err(ErrorCode::InvalidCommitOffsetSize.into())
+    }
 }
 
 fn commit(
@@ -115,15 +120,16 @@ fn commit(
 pub(super) fn offset_fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let is_small = request.body.len() <= LARGE_REQUEST_BYTES && {
         let len_max = request.client.engine().config.get_offset_metadata_max_bytes();
-        named_partitions(&request.header, &request.decode()?)
-            .is_some_and(|count| count.saturating_mul(len_max) <= MAX_SMALL_METADATA_BYTES)
+        requested_partition_count(&request.header, &request.decode()?)
+            .is_some_and(|count| count.saturating_mul(len_max) <= MAX_METADATA_BYTES_FOR_CONCURRENT_FETCH)
     };
-    request.run_in(if is_small { WorkQueue::Coordination } else { WorkQueue::LargeResponses }, fetch_offsets)
+    request
+        .handle_on_work_queue(if is_small { WorkQueue::Coordination } else { WorkQueue::LargeResponses }, fetch_offsets)
 }
 
 /// Returns the number of partitions that a request names, or `None` if it requests all partitions of a group.
-fn named_partitions(header: &RequestHeader, requested: &wire::OffsetFetchRequestData) -> Option<usize> {
-    if header.version < MULTI_GROUP_VERSION {
+fn requested_partition_count(header: &RequestHeader, requested: &wire::OffsetFetchRequestData) -> Option<usize> {
+    if header.version < FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION {
         return Some(requested.topics.as_ref()?.iter().map(|topic| topic.partition_indexes.len()).sum());
     }
     let of_group = |group: &wire::OffsetFetchRequestGroup| {
@@ -137,7 +143,7 @@ fn fetch_offsets(
     header: &RequestHeader,
     mut request: wire::OffsetFetchRequestData,
 ) -> Result<wire::OffsetFetchResponseData, Disconnect> {
-    if header.version < MULTI_GROUP_VERSION {
+    if header.version < FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION {
         let topic = |wire::OffsetFetchRequestTopic { name, partition_indexes, .. }| wire::OffsetFetchRequestTopics {
             name,
             partition_indexes,
@@ -147,18 +153,18 @@ fn fetch_offsets(
         request.groups =
             vec![wire::OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() }];
     }
-    let requested = distinct(request.groups, |group| group.group_id.clone())?;
+    let requested = check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?;
     check_item_count(
         requested.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
     )?;
-    let mut groups = requested.iter().map(|group| fetch_group(client, group, request.require_stable));
-    if MULTI_GROUP_VERSION <= header.version {
+    let mut groups = requested.iter().map(|group| fetch_group_offsets(client, group, request.require_stable));
+    if FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION <= header.version {
         return Ok(wire::OffsetFetchResponseData { groups: groups.collect(), ..Default::default() });
     }
     Ok(to_single_group_response(groups.next().unwrap_or_default()))
 }
 
-fn fetch_group(
+fn fetch_group_offsets(
     client: &Client,
     requested: &wire::OffsetFetchRequestGroup,
     requires_stable: bool,
@@ -166,15 +172,17 @@ fn fetch_group(
     let (coordinator, group) = (&client.engine().coordinator, requested.group_id.as_str());
     let allowed = client.authorize(Operation::Describe, Resource::Group(group)).and_then(|()| {
         let member_id = requested.member_id.as_ref().filter(|id| !id.is_empty());
-        Ok(member_id
-            .map_or(Ok(()), |id| coordinator.check_fetch(group, &member_identity(id, &None, requested.member_epoch)))?)
+        Ok(member_id.map_or(Ok(()), |id| {
+            coordinator.validate_offset_fetch(group, &member_identity(id, &None, requested.member_epoch))
+        })?)
     });
     let partitions = if allowed.is_ok() || requested.topics.is_some() {
         requested_partitions(client, requested)
     } else {
         Vec::new()
     };
-    let unstable = if requires_stable { coordinator.unstable_partitions(group) } else { HashSet::new() };
+    let unstable =
+        if requires_stable { coordinator.partitions_with_pending_txn_offsets(group) } else { HashSet::new() };
     let mut committed =
         allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(ApiError::from_coordinator));
     let mut offsets = committed.as_mut().map(std::mem::take).unwrap_or_default().into_iter();
@@ -265,8 +273,9 @@ fn delete_offsets(
     requested: &wire::OffsetDeleteRequestTopic,
 ) -> Result<wire::OffsetDeleteResponseTopic, ApiError> {
     let topic = find_topic(client, Operation::Read, requested.name.as_str());
-    let find =
-        |requested: &wire::OffsetDeleteRequestPartition| partition_in_epoch(&topic, requested.partition_index, -1);
+    let find = |requested: &wire::OffsetDeleteRequestPartition| {
+        find_partition_and_check_leader_epoch(&topic, requested.partition_index, -1)
+    };
     let names: Vec<_> = requested.partitions.iter().flat_map(find).map(|partition| partition.name().clone()).collect();
     let deleted = match client.engine().coordinator.delete_offsets(group, &names) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupSubscribedToTopic { .. }) => Err(ApiError::from(error)),

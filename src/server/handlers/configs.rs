@@ -12,18 +12,19 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 
 // Kafka's `ConfigResource.Type`.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-const GROUP: i8 = 32;
+const RESOURCE_TYPE_TOPIC: i8 = 2;
+const RESOURCE_TYPE_BROKER: i8 = 4;
+const RESOURCE_TYPE_GROUP: i8 = 32;
 
 // Kafka's `ConfigSource`.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const STATIC_BROKER_CONFIG: i8 = 4;
-pub(super) const DEFAULT: i8 = 5;
+pub(super) const DEFAULT_CONFIG_SOURCE: i8 = 5;
 
 // Kafka's `AlterConfigOp.OpType`.
 pub(super) const SET: i8 = 0;
@@ -38,8 +39,9 @@ pub(super) fn describe_configs(
     _: &RequestHeader,
     request: wire::DescribeConfigsRequestData,
 ) -> Result<wire::DescribeConfigsResponseData, Disconnect> {
-    let resources =
-        distinct(request.resources, |requested| (requested.resource_type, requested.resource_name.clone()))?;
+    let resources = check_count_and_deduplicate(request.resources, |requested| {
+        (requested.resource_type, requested.resource_name.clone())
+    })?;
     let results = resources.into_iter().map(|requested| {
         let wire::DescribeConfigsResource { resource_type, resource_name, configuration_keys, .. } = requested;
         let mut described = describe(client, resource_type, resource_name.as_str());
@@ -64,11 +66,13 @@ pub(super) fn describe_configs(
     Ok(wire::DescribeConfigsResponseData { results: results.collect(), ..Default::default() })
 }
 
-fn describe(client: &Client, kind: i8, name: &str) -> Result<Vec<Entry>, ApiError> {
-    match kind {
-        TOPIC => Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config())),
-        BROKER => describe_broker(client, name),
-        GROUP => group_configs::describe(client, name),
+fn describe(client: &Client, resource_type: i8, name: &str) -> Result<Vec<Entry>, ApiError> {
+    match resource_type {
+        RESOURCE_TYPE_TOPIC => {
+            Ok(describe_topic(client, find_topic(client, Operation::DescribeConfigs, name)?.config()))
+        }
+        RESOURCE_TYPE_BROKER => describe_broker(client, name),
+        RESOURCE_TYPE_GROUP => group_configs::describe(client, name),
         _ => Err(ApiError::new(ErrorCode::InvalidRequest, "this resource type has no configuration on this server")),
     }
 }
@@ -78,12 +82,12 @@ pub(super) fn describe_topic(client: &Client, config: &TopicConfig) -> Vec<Entry
     let all = |config: &TopicConfig| {
         config.to_properties().into_iter().chain([("min.insync.replicas", "1".into())]).collect()
     };
-    entries(all(config), &all(client.node.config.get_topic_defaults()), DYNAMIC_TOPIC_CONFIG)
+    to_config_entries(all(config), &all(client.server_context.config.get_topic_defaults()), DYNAMIC_TOPIC_CONFIG)
 }
 
 fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> {
     client.authorize(Operation::DescribeConfigs, Resource::Cluster)?;
-    let id = client.node.id.to_string();
+    let id = client.server_context.node_id.to_string();
     if name.is_empty() {
         return Ok(Vec::new()); // the cluster-wide dynamic settings: there are none
     } else if name != id {
@@ -94,16 +98,16 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> 
         broker.to_properties().into_iter().chain(server.to_properties()).chain(fixed).collect()
     };
     let defaults = all(&BrokerConfig::new(), &ServerConfig::new());
-    let mut settings: Settings<'_> = all(&client.engine().config, &client.node.config);
+    let mut settings: Settings<'_> = all(&client.engine().config, &client.server_context.config);
     settings.entry("advertised.listeners").or_insert_with(|| client.server_address.to_string());
-    Ok(entries(settings, &defaults, STATIC_BROKER_CONFIG))
+    Ok(to_config_entries(settings, &defaults, STATIC_BROKER_CONFIG))
 }
 
 /// Converts settings to response entries. A value that differs from its default is attributed to `source`.
-fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
+fn to_config_entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
     let entry = |(name, value): (_, String)| Entry {
-        config_type: type_of(name, &value),
-        config_source: if defaults.get(name) == Some(&value) { DEFAULT } else { source },
+        config_type: config_type_code(name, &value),
+        config_source: if defaults.get(name) == Some(&value) { DEFAULT_CONFIG_SOURCE } else { source },
         name: KafkaString::from_static(name),
         value: Some(text(value)),
         read_only: source == STATIC_BROKER_CONFIG,
@@ -113,7 +117,7 @@ fn entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> 
 }
 
 /// Infers Kafka's `ConfigType` from a value. Every integer is reported as `LONG`.
-fn type_of(name: &str, value: &str) -> i8 {
+fn config_type_code(name: &str, value: &str) -> i8 {
     const BOOLEAN: i8 = 1;
     const STRING: i8 = 2;
     const LONG: i8 = 5;
@@ -138,8 +142,9 @@ pub(super) fn alter_configs(
     check_item_count(request.resources.iter().map(|requested| requested.configs.len()))?;
     let responses = request.resources.into_iter().map(|requested| {
         let (resource_type, resource_name) = (requested.resource_type, requested.resource_name);
-        let change =
-            |_: &_| with_settings(client, requested.configs.iter().map(|config| (&config.name, &config.value)));
+        let change = |_: &_| {
+            default_topic_config_with(client, requested.configs.iter().map(|config| (&config.name, &config.value)))
+        };
         let altered = alter(client, resource_type, resource_name.as_str(), request.validate_only, change);
         let ApiError { error_code, error_message } = ApiError::from_result(altered);
         Response { error_code, error_message, resource_type, resource_name, ..Default::default() }
@@ -157,9 +162,11 @@ pub(super) fn incremental_alter_configs(
     check_item_count(request.resources.iter().map(|requested| requested.configs.len()))?;
     let responses = request.resources.into_iter().map(|requested| {
         let (resource_type, resource_name) = (requested.resource_type, requested.resource_name);
-        let change = |current: &_| with_changes(client, current, &requested.configs);
+        let change = |current: &_| apply_config_changes(client, current, &requested.configs);
         let altered = match resource_type {
-            GROUP => group_configs::alter(client, resource_name.as_str(), &requested.configs, request.validate_only),
+            RESOURCE_TYPE_GROUP => {
+                group_configs::alter(client, resource_name.as_str(), &requested.configs, request.validate_only)
+            }
             _ => alter(client, resource_type, resource_name.as_str(), request.validate_only, change),
         };
         let ApiError { error_code, error_message } = ApiError::from_result(altered);
@@ -170,18 +177,18 @@ pub(super) fn incremental_alter_configs(
 
 fn alter(
     client: &Client,
-    kind: i8,
+    resource_type: i8,
     name: &str,
     validate_only: bool,
     change: impl FnOnce(&TopicConfig) -> Result<TopicConfig, ApiError>,
 ) -> Result<(), ApiError> {
-    if kind == GROUP {
+    if resource_type == RESOURCE_TYPE_GROUP {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
             "group settings can only be changed with IncrementalAlterConfigs",
         ));
     }
-    if kind != TOPIC {
+    if resource_type != RESOURCE_TYPE_TOPIC {
         return Err(ApiError::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
     }
     let config = change(find_topic(client, Operation::AlterConfigs, name)?.config())?;
@@ -193,19 +200,23 @@ fn alter(
 }
 
 /// Returns the server's default topic configuration with the `given` settings applied.
-pub(super) fn with_settings<'a>(
+pub(super) fn default_topic_config_with<'a>(
     client: &Client,
     given: impl Iterator<Item = (&'a KafkaString, &'a Option<KafkaString>)>,
 ) -> Result<TopicConfig, ApiError> {
-    let mut settings = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
+    let mut settings = Settings::from_iter(client.server_context.config.get_topic_defaults().to_properties());
     for (name, value) in given {
         settings.insert(name.as_str(), value.as_ref().ok_or_else(|| missing_value_error(name))?.to_string());
     }
     parse_topic_config(&settings)
 }
 
-fn with_changes(client: &Client, current: &TopicConfig, changes: &[AlterableConfig]) -> Result<TopicConfig, ApiError> {
-    let defaults = Settings::from_iter(client.node.config.get_topic_defaults().to_properties());
+fn apply_config_changes(
+    client: &Client,
+    current: &TopicConfig,
+    changes: &[AlterableConfig],
+) -> Result<TopicConfig, ApiError> {
+    let defaults = Settings::from_iter(client.server_context.config.get_topic_defaults().to_properties());
     let mut settings = Settings::from_iter(current.to_properties());
     let mut seen = std::collections::HashSet::new();
     for change in changes {
@@ -262,14 +273,23 @@ pub(super) fn list_config_resources(
         resource_name: text(name),
         ..Default::default()
     };
-    let mut config_resources =
-        Vec::from_iter(is_requested(BROKER).then(|| resource(BROKER, &client.node.id.to_string())));
-    if is_requested(TOPIC) {
-        config_resources.extend(visible_topics(client).map(|topic| resource(TOPIC, topic.name())));
+    let mut config_resources = Vec::from_iter(
+        is_requested(RESOURCE_TYPE_BROKER)
+            .then(|| resource(RESOURCE_TYPE_BROKER, &client.server_context.node_id.to_string())),
+    );
+    if is_requested(RESOURCE_TYPE_TOPIC) {
+        config_resources.extend(visible_topics(client).map(|topic| resource(RESOURCE_TYPE_TOPIC, topic.name())));
     }
-    if is_requested(GROUP) {
-        config_resources
-            .extend(client.engine().shares.groups_with_settings().iter().flatten().map(|group| resource(GROUP, group)));
+    if is_requested(RESOURCE_TYPE_GROUP) {
+        config_resources.extend(
+            client
+                .engine()
+                .share_groups
+                .groups_with_settings()
+                .iter()
+                .flatten()
+                .map(|group| resource(RESOURCE_TYPE_GROUP, group)),
+        );
     }
     let error_code = ApiError::from_result(allowed).error_code;
     Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use super::members::{check_member_size, leaving_member};
+use super::members::{check_member_metadata_size, leaving_member};
 use super::metadata::find_topic_by_id;
-use super::{millis, to_optional_string};
+use super::{duration_from_millis, to_optional_string};
 use crate::group::wire::{ConsumerHeartbeat, ConsumerMemberDescription, GroupMembership};
 use crate::group::{GroupState, TopicIdPartition};
 use crate::server::access::{Operation, Resource};
@@ -16,7 +16,8 @@ use crate::server::protocol::wire::{
     consumer_group_describe_response as described, consumer_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
+    check_item_count, text, wire,
 };
 use crate::topic::encode_topic_id;
 
@@ -27,7 +28,7 @@ const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The size in bytes up to which a heartbeat from an existing group member is always accepted, even if the server's
 /// memory budget for group member metadata is exhausted.
-const MAX_UNMETERED_HEARTBEAT_BYTES: usize = 1024;
+const MAX_HEARTBEAT_BYTES_EXEMPT_FROM_MEMORY_LIMIT: usize = 1024;
 
 pub(super) fn consumer_group_heartbeat(
     client: &Client,
@@ -45,7 +46,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
     validate_heartbeat(client, header, &requested)?;
     let (coordinator, group) = (&client.engine().coordinator, requested.group_id.as_str());
     if let member_epoch @ (LEAVE_EPOCH | STATIC_LEAVE_EPOCH) = requested.member_epoch {
-        coordinator.leave_modern(
+        coordinator.leave_consumer_protocol_group(
             group,
             &leaving_member(&requested.member_id, &requested.instance_id),
             member_epoch == STATIC_LEAVE_EPOCH,
@@ -58,11 +59,8 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
     }
     let result = coordinator.heartbeat_remote(group, &to_coordinator_heartbeat(client, header, &requested))?;
     let assignment = result.assignment.map(|partitions| {
-        let topics = by_topic(client, &partitions).map(|(topic_id, _, partitions)| assigned::TopicPartitions {
-            topic_id,
-            partitions,
-            ..Default::default()
-        });
+        let topics = group_partitions_by_topic(client, &partitions)
+            .map(|(topic_id, _, partitions)| assigned::TopicPartitions { topic_id, partitions, ..Default::default() });
         Box::new(assigned::Assignment { topic_partitions: topics.collect(), ..Default::default() })
     });
     Ok(Response {
@@ -82,9 +80,9 @@ fn validate_heartbeat(client: &Client, header: &RequestHeader, requested: &Heart
         [&requested.instance_id, &requested.rack_id, &requested.subscribed_topic_regex, &requested.server_assignor];
     let names = topics.chain(others.into_iter().flatten()).chain([&requested.member_id]);
     let len = names.clone().map(KafkaString::len).sum::<usize>() + requested.group_id.len() + header.client_id.len();
-    check_member_size(len, names)?;
-    if requested.member_epoch == 0 || MAX_UNMETERED_HEARTBEAT_BYTES < len {
-        client.node.member_memory.reserve(&client.engine().coordinator, len)?;
+    check_member_metadata_size(len, names)?;
+    if requested.member_epoch == 0 || MAX_HEARTBEAT_BYTES_EXEMPT_FROM_MEMORY_LIMIT < len {
+        client.server_context.group_member_memory.reserve_bytes(&client.engine().coordinator, len)?;
     }
     Ok(())
 }
@@ -100,14 +98,15 @@ fn to_coordinator_heartbeat(client: &Client, header: &RequestHeader, requested: 
         member_epoch: requested.member_epoch,
         instance_id: to_optional_string(&requested.instance_id),
         rack_id: to_optional_string(&requested.rack_id),
-        rebalance_timeout: (0 <= requested.rebalance_timeout_ms).then(|| millis(requested.rebalance_timeout_ms)),
+        rebalance_timeout: (0 <= requested.rebalance_timeout_ms)
+            .then(|| duration_from_millis(requested.rebalance_timeout_ms)),
         topics: requested
             .subscribed_topic_names
             .as_ref()
             .map(|topics| topics.iter().map(KafkaString::to_string).collect()),
         pattern: to_optional_string(&requested.subscribed_topic_regex),
         assignor: to_optional_string(&requested.server_assignor),
-        owned: partitions,
+        owned_partitions: partitions,
         client_id: header.client_id.clone(),
         client_host: client.host(),
     }
@@ -115,7 +114,7 @@ fn to_coordinator_heartbeat(client: &Client, header: &RequestHeader, requested: 
 
 /// Returns the id, name and partitions of each topic that the client may describe. A pattern subscription can also
 /// match other topics.
-fn by_topic(
+fn group_partitions_by_topic(
     client: &Client,
     partitions: &BTreeSet<TopicIdPartition>,
 ) -> impl Iterator<Item = (KafkaUuid, KafkaString, Vec<i32>)> {
@@ -134,7 +133,7 @@ pub(super) fn consumer_group_describe(
     _: &RequestHeader,
     request: wire::ConsumerGroupDescribeRequestData,
 ) -> Result<wire::ConsumerGroupDescribeResponseData, Disconnect> {
-    let groups = distinct(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
+    let groups = check_count_and_deduplicate(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
             described::DescribedGroup { error_code, error_message, ..Default::default() }
         });
@@ -156,7 +155,7 @@ fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Ap
     Ok(described::DescribedGroup {
         group_state: text(GroupState::from(group.state).to_string()),
         group_epoch: group.epoch,
-        assignment_epoch: group.target_epoch,
+        assignment_epoch: group.target_assignment_epoch,
         assignor_name: text(group.assignor),
         members: group.members.iter().map(|member| describe_member(client, member)).collect(),
         ..Default::default()
@@ -165,12 +164,12 @@ fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, Ap
 
 fn describe_member(client: &Client, member: &ConsumerMemberDescription) -> described::Member {
     let assignment = |partitions| {
-        let topics = by_topic(client, partitions).map(|(topic_id, topic_name, partitions)| {
+        let topics = group_partitions_by_topic(client, partitions).map(|(topic_id, topic_name, partitions)| {
             described::TopicPartitions { topic_id, topic_name, partitions, ..Default::default() }
         });
         described::Assignment { topic_partitions: topics.collect(), ..Default::default() }
     };
-    let description = &member.description;
+    let description = &member.metadata;
     let topics =
         description.topics.iter().filter(|topic| client.is_authorized(Operation::Describe, Resource::Topic(topic)));
     described::Member {
@@ -183,7 +182,7 @@ fn describe_member(client: &Client, member: &ConsumerMemberDescription) -> descr
         subscribed_topic_names: topics.map(text).collect(),
         subscribed_topic_regex: description.pattern.as_ref().map(text),
         assignment: assignment(&member.assigned),
-        target_assignment: assignment(&member.target),
+        target_assignment: assignment(&member.target_partitions),
         member_type: description.classic.is_none().into(),
         ..Default::default()
     }

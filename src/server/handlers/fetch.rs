@@ -8,8 +8,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::metadata::{find_topic, find_topic_by_id};
-use super::offsets::{isolation_level, partition_in_epoch};
-use super::{Request, ResponseFuture, millis, ready_response};
+use super::offsets::{find_partition_and_check_leader_epoch, isolation_level};
+use super::{Request, ResponseFuture, duration_from_millis, ready_response};
 use crate::config::IsolationLevel;
 use crate::error::Error;
 use crate::log::Fetched;
@@ -27,22 +27,22 @@ use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::Offset;
 
 /// The first `Fetch` version that identifies topics by id.
-const TOPIC_ID_VERSION: i16 = 13;
+const FIRST_VERSION_WITH_TOPIC_IDS: i16 = 13;
 
 /// The first `Fetch` version whose clients can read zstd batches.
-const ZSTD_VERSION: i16 = 10;
+const FIRST_VERSION_WITH_ZSTD: i16 = 10;
 
 /// For responses of at least this size, a blocking thread first loads uncached data into the page cache.
 const PREFETCH_THRESHOLD_BYTES: usize = 64 << 10;
 
 /// Maximum bytes of batches in a response if the log is not memory-mapped, so that they must be copied into memory.
-const MAX_UNMAPPED_RESPONSE_BYTES: usize = 1 << 20;
+const MAX_RESPONSE_BYTES_WITHOUT_MMAP: usize = 1 << 20;
 
 /// A requested topic, identified as in the request, with the plan for each of its partitions.
 struct TopicFetchPlan {
     name: String,
     id: Uuid,
-    parts: Vec<(i32, PartitionFetchPlan)>,
+    partition_plans: Vec<(i32, PartitionFetchPlan)>,
 }
 
 enum PartitionFetchPlan {
@@ -59,7 +59,7 @@ enum PartitionFetchPlan {
 impl TopicFetchPlan {
     /// Checks again that the client may read the topic, because the ACLs can change while a fetch waits.
     fn reauthorize(&self, client: &Client) -> Result<(), ApiError> {
-        let topic = self.parts.iter().find_map(|(_, part)| match part {
+        let topic = self.partition_plans.iter().find_map(|(_, part)| match part {
             PartitionFetchPlan::Read(partition, ..) => Some(partition.name().topic()),
             _ => None,
         });
@@ -68,7 +68,7 @@ impl TopicFetchPlan {
 }
 
 pub(super) async fn fetch(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
-    request.decode_with(start_fetch).await
+    request.decode_without_stalling_runtime(start_fetch).await
 }
 
 fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
@@ -81,38 +81,49 @@ fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
             .map(ready_response);
     }
     let mut seen = HashMap::new();
-    let topics = requested
-        .topics
-        .iter()
-        .map(|topic| plan(&client, &header, topic, seen.entry((topic.topic.as_str(), topic.topic_id)).or_default()));
+    let topics = requested.topics.iter().map(|topic| {
+        plan_topic_fetch(&client, &header, topic, seen.entry((topic.topic.as_str(), topic.topic_id)).or_default())
+    });
     let topics: Vec<_> = topics.collect();
-    let mut fetcher = fetcher(&client, &requested, &topics);
+    let mut fetcher = build_fetcher(&client, &requested, &topics);
     let level = isolation_level(requested.isolation_level);
     Ok(Box::pin(async move {
-        let found = if client.engine().topics.reads_from_maps() {
+        let found = if client.engine().topics.fetches_use_mmap() {
             let found = fetcher.fetch_async().await;
-            warm_up(&client, &found).await?;
+            load_into_page_cache(&client, &found).await?;
             found
         } else {
-            client.node.work_queues.await_blocking(WorkQueue::DiskReads, fetcher.fetch_async()).await
+            client
+                .server_context
+                .work_queues
+                .await_future_that_may_block(WorkQueue::DiskReads, fetcher.fetch_async())
+                .await
         };
         write_response(&client, &header, &topics, found, level)
     }))
 }
 
 /// Resolves the requested partitions of a topic. Partitions that are already in `seen` are skipped.
-fn plan(client: &Client, header: &RequestHeader, requested: &FetchTopic, seen: &mut HashSet<i32>) -> TopicFetchPlan {
+fn plan_topic_fetch(
+    client: &Client,
+    header: &RequestHeader,
+    requested: &FetchTopic,
+    seen: &mut HashSet<i32>,
+) -> TopicFetchPlan {
     let (name, id) = (requested.topic.as_str(), *requested.topic_id.inner());
-    let topic = match TOPIC_ID_VERSION <= header.version {
+    let topic = match FIRST_VERSION_WITH_TOPIC_IDS <= header.version {
         true => find_topic_by_id(client, Operation::Read, requested.topic_id),
         false => find_topic(client, Operation::Read, name),
     };
     let part = |requested: &FetchPartition| {
-        let partition = partition_in_epoch(&topic, requested.partition, requested.current_leader_epoch)?;
+        let partition =
+            find_partition_and_check_leader_epoch(&topic, requested.partition, requested.current_leader_epoch)?;
         // Detect divergence as in KIP-595 and Kafka's `Partition.fetchRecords`.
         if 0 <= requested.last_fetched_epoch {
-            let (epoch, end) =
-                partition.log()?.end_of_epoch(requested.last_fetched_epoch).ok_or(ErrorCode::OffsetOutOfRange)?;
+            let (epoch, end) = partition
+                .log()?
+                .end_offset_for_epoch(requested.last_fetched_epoch)
+                .ok_or(ErrorCode::OffsetOutOfRange)?;
             if epoch < requested.last_fetched_epoch || end < requested.fetch_offset {
                 return Ok(PartitionFetchPlan::Diverged { epoch, end });
             }
@@ -128,24 +139,26 @@ fn plan(client: &Client, header: &RequestHeader, requested: &FetchTopic, seen: &
     TopicFetchPlan {
         name: name.to_owned(),
         id,
-        parts: new.map(|requested| (requested.partition, part(requested).unwrap_or_else(to_failed_plan))).collect(),
+        partition_plans: new
+            .map(|requested| (requested.partition, part(requested).unwrap_or_else(to_failed_plan)))
+            .collect(),
     }
 }
 
-fn fetcher(client: &Client, requested: &FetchRequestData, topics: &[TopicFetchPlan]) -> Fetcher {
-    let parts = topics.iter().flat_map(|topic| &topic.parts).map(|(_, part)| part);
+fn build_fetcher(client: &Client, requested: &FetchRequestData, topics: &[TopicFetchPlan]) -> Fetcher {
+    let parts = topics.iter().flat_map(|topic| &topic.partition_plans).map(|(_, part)| part);
     let may_wait = parts.clone().all(|part| matches!(part, PartitionFetchPlan::Read(..)))
-        && topics.iter().all(|topic| !topic.parts.is_empty());
-    let wait_max = if may_wait { client.node.config.get_connections_max_idle() } else { Duration::ZERO };
-    let is_mapped = client.engine().topics.reads_from_maps();
+        && topics.iter().all(|topic| !topic.partition_plans.is_empty());
+    let wait_max = if may_wait { client.server_context.config.get_connections_max_idle() } else { Duration::ZERO };
+    let is_mapped = client.engine().topics.fetches_use_mmap();
     let options = FetchOptions::new()
         .min_bytes(non_negative_size(requested.min_bytes))
         .max_bytes(non_negative_size(requested.max_bytes).min(if is_mapped {
             usize::MAX
         } else {
-            MAX_UNMAPPED_RESPONSE_BYTES
+            MAX_RESPONSE_BYTES_WITHOUT_MMAP
         }))
-        .max_wait(millis(requested.max_wait_ms).min(wait_max))
+        .max_wait(duration_from_millis(requested.max_wait_ms).min(wait_max))
         .isolation_level(isolation_level(requested.isolation_level));
     let mut fetcher = Fetcher::new(options);
     for part in parts {
@@ -162,15 +175,16 @@ fn non_negative_size(bytes: i32) -> usize {
 
 /// Loads the fetched batches into the page cache on a blocking thread, so that sending them does not block a task on
 /// the disk.
-async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Disconnect> {
+async fn load_into_page_cache(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Result<(), Disconnect> {
     let found = found.iter().flatten().filter(|fetched| !fetched.is_empty());
     if found.clone().map(Fetched::len).sum::<usize>() < PREFETCH_THRESHOLD_BYTES {
         return Ok(());
     }
-    let cold = found.filter(|fetched| !fetched.are_samples_cached(PREFETCH_THRESHOLD_BYTES)).filter_map(|fetched| {
-        let partition = client.engine().topics.partition(fetched.partition()).ok()?;
-        Some((partition, fetched.offset(), fetched.len()))
-    });
+    let cold =
+        found.filter(|fetched| !fetched.are_sampled_pages_cached(PREFETCH_THRESHOLD_BYTES)).filter_map(|fetched| {
+            let partition = client.engine().topics.partition(fetched.partition()).ok()?;
+            Some((partition, fetched.offset(), fetched.len()))
+        });
     let cold: Vec<_> = cold.collect();
     if cold.is_empty() {
         return Ok(());
@@ -185,20 +199,23 @@ async fn warm_up(client: &Arc<Client>, found: &[Result<Fetched, Error>]) -> Resu
 
 /// Returns the fetched batches and the number of their bytes to send. A client without zstd support gets only the
 /// batches before the first zstd batch.
-fn sendable(header: &RequestHeader, found: Result<Fetched, Error>) -> Result<(Fetched, usize), ApiError> {
+fn limit_to_batches_client_can_decode(
+    header: &RequestHeader,
+    found: Result<Fetched, Error>,
+) -> Result<(Fetched, usize), ApiError> {
     let fetched = found?;
-    let len = fetched.decided_len()?;
-    if ZSTD_VERSION <= header.version {
+    let len = fetched.bytes_before_undecided_transaction()?;
+    if FIRST_VERSION_WITH_ZSTD <= header.version {
         return Ok((fetched, len));
     }
-    match bytes_before_zstd(&fetched) {
+    match bytes_before_first_zstd_batch(&fetched) {
         Some(0) => Err(ErrorCode::UnsupportedCompressionType.into()),
         before => Ok((fetched, before.map_or(len, |before| before.min(len)))),
     }
 }
 
 /// Returns the number of bytes before the first zstd batch, or `None` if there is none.
-fn bytes_before_zstd(fetched: &Fetched) -> Option<usize> {
+fn bytes_before_first_zstd_batch(fetched: &Fetched) -> Option<usize> {
     let mut before = 0;
     for slice in fetched.slices() {
         for (_, batch) in Batches::new(&slice).map_while(Result::ok) {
@@ -219,7 +236,7 @@ fn write_response(
     level: IsolationLevel,
 ) -> Result<Response, Disconnect> {
     let (mut builder, mut found) = (ResponseBuilder::new(header), found.into_iter());
-    let mut fields = builder.fields();
+    let mut fields = builder.field_writer();
     fields.i32(0); // throttle_time_ms
     if 7 <= header.version {
         fields.i16(0);
@@ -227,35 +244,37 @@ fn write_response(
     }
     fields.array_count(topics.len())?;
     for topic in topics {
-        match TOPIC_ID_VERSION <= header.version {
-            true => builder.fields().uuid(topic.id),
-            false => builder.fields().string(&topic.name)?,
+        match FIRST_VERSION_WITH_TOPIC_IDS <= header.version {
+            true => builder.field_writer().uuid(topic.id),
+            false => builder.field_writer().string(&topic.name)?,
         }
-        builder.fields().array_count(topic.parts.len())?;
+        builder.field_writer().array_count(topic.partition_plans.len())?;
         let allowed = topic.reauthorize(client);
-        for (number, part) in &topic.parts {
+        for (number, part) in &topic.partition_plans {
             let outcome = match part {
                 PartitionFetchPlan::Failed(code) => Err(*code),
                 PartitionFetchPlan::Diverged { .. } => Ok(None),
                 PartitionFetchPlan::Read(..) => {
-                    let outcome = found.next().map(|found| allowed.clone().and_then(|()| sendable(header, found)));
+                    let outcome = found
+                        .next()
+                        .map(|found| allowed.clone().and_then(|()| limit_to_batches_client_can_decode(header, found)));
                     outcome.transpose().map_err(|api_error| api_error.error_code)
                 }
             };
-            builder.fields().i32(*number);
-            builder.fields().i16(*outcome.as_ref().err().unwrap_or(&0));
+            builder.field_writer().i32(*number);
+            builder.field_writer().i16(*outcome.as_ref().err().unwrap_or(&0));
             write_batches(&mut builder, header, outcome.ok().flatten().as_ref(), level)?;
             match part {
                 PartitionFetchPlan::Diverged { epoch, end } => {
                     let diverging = [&epoch.to_be_bytes()[..], &end.to_be_bytes(), &[0]].concat();
-                    builder.fields().end_of_struct(&[(0, &diverging)])?;
+                    builder.field_writer().end_of_struct(&[(0, &diverging)])?;
                 }
-                _ => builder.fields().end_of_struct(&[])?,
+                _ => builder.field_writer().end_of_struct(&[])?,
             }
         }
-        builder.fields().end_of_struct(&[])?;
+        builder.field_writer().end_of_struct(&[])?;
     }
-    builder.fields().end_of_struct(&[])?;
+    builder.field_writer().end_of_struct(&[])?;
     builder.finish()
 }
 
@@ -268,7 +287,7 @@ fn write_batches(
     level: IsolationLevel,
 ) -> Result<(), Disconnect> {
     let (fetched, len) = found.map_or((None, 0), |(fetched, len)| (Some(fetched), *len));
-    let mut fields = builder.fields();
+    let mut fields = builder.field_writer();
     fields.optional_i64(fetched.map(Fetched::high_watermark));
     fields.optional_i64(fetched.map(Fetched::last_stable_offset));
     if 5 <= header.version {

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use super::configs::{DEFAULT, DELETE, SET};
+use super::configs::{DEFAULT_CONFIG_SOURCE, DELETE, SET};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{ApiError, ErrorCode, text};
-use crate::share::wire::DEAD_LETTER_KEY;
+use crate::share::wire::DEAD_LETTER_TOPIC_KEY;
 
 /// Kafka's `ConfigSource`.
 const DYNAMIC_GROUP_CONFIG: i8 = 8;
 
 pub(super) fn describe(client: &Client, group: &str) -> Result<Vec<Entry>, ApiError> {
     client.authorize(Operation::DescribeConfigs, Resource::Group(group))?;
-    let settings = client.engine().shares.settings(group, client.node.share_members.timing())?;
+    let settings = client.engine().share_groups.settings(group, client.server_context.share_group_members.timing())?;
     let entries = settings.into_iter().map(|setting| Entry {
         name: text(setting.key),
         value: Some(text(setting.value)),
-        config_source: if setting.is_default { DEFAULT } else { DYNAMIC_GROUP_CONFIG },
+        config_source: if setting.is_default { DEFAULT_CONFIG_SOURCE } else { DYNAMIC_GROUP_CONFIG },
         ..Default::default()
     });
     Ok(entries.collect())
@@ -53,11 +53,16 @@ pub(super) fn alter(
     }
     // Require write (and, if needed, create) permission on the dead-letter topic. Otherwise a client that may configure
     // a group could use dead letters to write to, or create, any topic.
-    if let Some(topic) = changes.get(DEAD_LETTER_KEY).copied().flatten().filter(|topic| !topic.is_empty()) {
+    if let Some(topic) = changes.get(DEAD_LETTER_TOPIC_KEY).copied().flatten().filter(|topic| !topic.is_empty()) {
         client.authorize(Operation::Write, Resource::Topic(topic))?;
         if client.engine().topics.get(topic).is_err() {
             client.authorize(Operation::Create, Resource::Topic(topic))?;
         }
     }
-    Ok(client.engine().shares.alter_settings(group, &changes, client.node.share_members.timing(), validate_only)?)
+    Ok(client.engine().share_groups.alter_settings(
+        group,
+        &changes,
+        client.server_context.share_group_members.timing(),
+        validate_only,
+    )?)
 }

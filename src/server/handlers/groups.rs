@@ -6,7 +6,8 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 
 pub(super) fn list_groups(
@@ -41,10 +42,10 @@ pub(super) fn describe_groups(
     header: &RequestHeader,
     request: wire::DescribeGroupsRequestData,
 ) -> Result<wire::DescribeGroupsResponseData, Disconnect> {
-    let groups = distinct(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
+    let groups = check_count_and_deduplicate(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
         let group =
             describe(client, header, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
-                DescribedGroup { error_code, error_message, ..in_state(GroupState::Dead) }
+                DescribedGroup { error_code, error_message, ..described_group_with_state(GroupState::Dead) }
             });
         let authorized_operations =
             client.authorized_operations(Resource::Group(group_id.as_str()), request.include_authorized_operations);
@@ -57,8 +58,8 @@ fn describe(client: &Client, header: &RequestHeader, name: &str) -> Result<Descr
     client.authorize(Operation::Describe, Resource::Group(name))?;
     match client.engine().coordinator.members(name) {
         Some(GroupMembership::Classic(state, group)) => Ok(describe_classic(state, group)),
-        Some(GroupMembership::OffsetsOnly) => Ok(in_state(GroupState::Empty)),
-        _ if header.version < 6 => Ok(in_state(GroupState::Dead)),
+        Some(GroupMembership::OffsetsOnly) => Ok(described_group_with_state(GroupState::Empty)),
+        _ if header.version < 6 => Ok(described_group_with_state(GroupState::Dead)),
         _ => Err(ApiError::new(
             ErrorCode::GroupIdNotFound,
             format!("group {name} does not exist, or is not of type classic"),
@@ -83,11 +84,11 @@ fn describe_classic(state: GroupState, group: GroupMetadata) -> DescribedGroup {
         protocol_type: text(group.protocol_type),
         protocol_data: text(group.protocol.filter(|_| is_stable).unwrap_or_default()),
         members: members.collect(),
-        ..in_state(state)
+        ..described_group_with_state(state)
     }
 }
 
-fn in_state(state: GroupState) -> DescribedGroup {
+fn described_group_with_state(state: GroupState) -> DescribedGroup {
     DescribedGroup { group_state: text(state.to_string()), ..Default::default() }
 }
 
@@ -96,7 +97,7 @@ pub(super) fn delete_groups(
     _: &RequestHeader,
     request: wire::DeleteGroupsRequestData,
 ) -> Result<wire::DeleteGroupsResponseData, Disconnect> {
-    let results = distinct(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
+    let results = check_count_and_deduplicate(request.groups_names, KafkaString::clone)?.into_iter().map(|group_id| {
         let allowed = client.authorize(Operation::Delete, Resource::Group(group_id.as_str()));
         let deleted =
             allowed.and_then(|()| client.engine().delete_group(group_id.as_str()).map_err(ApiError::from_coordinator));

@@ -29,7 +29,7 @@ enum AuthPhase {
 type SaslReply = (Response, Result<(), Disconnect>);
 
 impl Authenticator {
-    pub(in crate::server) fn not_needed() -> Self {
+    pub(in crate::server) fn without_sasl() -> Self {
         Authenticator { phase: AuthPhase::NotNeeded, with_plain: false, chain: None }
     }
 
@@ -38,7 +38,7 @@ impl Authenticator {
     }
 
     /// Attaches the client's certificate chain, if it presented one.
-    pub(in crate::server) fn with_chain(self, chain: Option<Box<ClientCertChain>>) -> Self {
+    pub(in crate::server) fn with_client_cert_chain(self, chain: Option<Box<ClientCertChain>>) -> Self {
         Authenticator { chain, ..self }
     }
 
@@ -48,7 +48,7 @@ impl Authenticator {
     }
 
     /// Fails if the client may not send a request of this type in its current authentication phase.
-    pub(in crate::server) fn admit(&self, client: &Client, api: Api) -> Result<(), Disconnect> {
+    pub(in crate::server) fn check_api_is_allowed(&self, client: &Client, api: Api) -> Result<(), Disconnect> {
         let reason = match (&self.phase, api) {
             (AuthPhase::NotNeeded, _) | (_, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate) => {
                 return Ok(());
@@ -57,24 +57,27 @@ impl Authenticator {
             (AuthPhase::Authenticated(Some(end), _), _) if *end < Instant::now() => {
                 "the SASL session expired and the client did not re-authenticate"
             }
-            (AuthPhase::Authenticated(..), _) => return self.check_password(client),
+            (AuthPhase::Authenticated(..), _) => return self.check_password_is_unchanged(client),
         };
         Err(Disconnect::because(reason))
     }
 
     /// Fails if the client's certificate or password is no longer valid after a reload.
-    pub(in crate::server) fn revalidate(&self, client: &Client) -> Result<(), Disconnect> {
-        match self.chain.as_ref().zip(client.node.access.tls()) {
+    pub(in crate::server) fn revalidate_credentials(&self, client: &Client) -> Result<(), Disconnect> {
+        match self.chain.as_ref().zip(client.server_context.access.tls()) {
             Some((chain, tls)) if !chain.is_accepted_by(&tls) => {
                 Err(Disconnect::because("the client's certificate is no longer trusted"))
             }
-            _ => self.check_password(client),
+            _ => self.check_password_is_unchanged(client),
         }
     }
 
-    fn check_password(&self, client: &Client) -> Result<(), Disconnect> {
+    fn check_password_is_unchanged(&self, client: &Client) -> Result<(), Disconnect> {
         let AuthPhase::Authenticated(_, fingerprint) = &self.phase else { return Ok(()) };
-        match client.principal().is_some_and(|user| client.node.access.users().fingerprint(user) == Some(fingerprint)) {
+        match client
+            .principal()
+            .is_some_and(|user| client.server_context.access.users().password_fingerprint(user) == Some(fingerprint))
+        {
             true => Ok(()),
             false => Err(Disconnect::because("the user was removed, or the password was changed")),
         }
@@ -112,7 +115,7 @@ impl Authenticator {
     fn handshake(&mut self, client: &Client, mechanism: &str) -> Result<(), ApiError> {
         let deadline = match self.phase {
             AuthPhase::Pending(deadline, None) => deadline,
-            AuthPhase::Authenticated(..) => Instant::now() + client.node.config.get_authentication_timeout(),
+            AuthPhase::Authenticated(..) => Instant::now() + client.server_context.config.get_authentication_timeout(),
             AuthPhase::NotNeeded | AuthPhase::Pending(_, Some(_)) => return Err(illegal_sasl_state()),
         };
         let reason = "unsupported SASL mechanism: use SCRAM, or PLAIN over TLS";
@@ -131,18 +134,18 @@ impl Authenticator {
             || ApiError::new(ErrorCode::SaslAuthenticationFailed, "authentication failed: wrong user or password");
         let AuthPhase::Pending(_, next) = &mut self.phase else { return Err(illegal_sasl_state()) };
         let exchange = next.take().ok_or_else(illegal_sasl_state)?;
-        let users = client.node.access.users();
+        let users = client.server_context.access.users();
         let known = Arc::clone(&users);
-        let handle_sasl_request =
-            client.run_blocking(WorkQueue::Authentication, move |_| exchange.step(&known, &message));
-        let (handle_sasl_request, reply) = handle_sasl_request.await.ok().flatten().ok_or_else(failed)?;
+        let progress = client.run_blocking(WorkQueue::Authentication, move |_| exchange.step(&known, &message));
+        let (progress, reply) = progress.await.ok().flatten().ok_or_else(failed)?;
         let mut response = wire::SaslAuthenticateResponseData { auth_bytes: reply.into(), ..Default::default() };
-        match handle_sasl_request {
+        match progress {
             SaslProgress::Next(exchange) => *next = Some(exchange),
             SaslProgress::Authenticated(user) if client.set_principal(&user) => {
-                let lifetime = client.node.config.get_connections_max_reauth();
+                let lifetime = client.server_context.config.get_connections_max_reauth();
                 let end = (!lifetime.is_zero()).then(|| Instant::now() + lifetime);
-                self.phase = AuthPhase::Authenticated(end, users.fingerprint(&user).ok_or_else(failed)?.to_vec());
+                self.phase =
+                    AuthPhase::Authenticated(end, users.password_fingerprint(&user).ok_or_else(failed)?.to_vec());
                 response.session_lifetime_ms = i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX);
             }
             SaslProgress::Authenticated(_) => return Err(failed()),

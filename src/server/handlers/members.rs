@@ -2,11 +2,11 @@
 
 use uuid::Uuid;
 
-use super::{Request, ResponseFuture, millis, ready_response, to_optional_string};
+use super::{Request, ResponseFuture, duration_from_millis, ready_response, to_optional_string};
 use crate::group::wire::{JoinGroup, LeavingMember, MemberIdentity, SyncGroup};
 use crate::group::{self, GroupCoordinator, GroupError, JoinGroupResponse, Protocol};
 use crate::server::access::{Operation, Resource};
-use crate::server::client::{Client, MAX_ID_BYTES};
+use crate::server::client::{Client, MAX_GROUP_MEMBER_OR_TXN_ID_BYTES};
 use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, Response, check_item_count, text, wire,
 };
@@ -18,7 +18,8 @@ use crate::wait::Waiter;
 pub(super) const MAX_MEMBER_METADATA_BYTES: usize = 1 << 20;
 
 pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
-    let (pending, Request { client, header, body }) = (request.decode_with(read_join).await?, request);
+    let (pending, Request { client, header, body }) =
+        (request.decode_without_stalling_runtime(decode_join_request).await?, request);
     let (group, join) = match pending {
         Ok(pending) => pending,
         Err(rejection) => return Ok(ready_response(rejection)),
@@ -36,7 +37,7 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, D
         }
         match result {
             Ok(group::GroupResponse::Join(Ok(joined))) => {
-                Response::encode(&header, &joined_response(joined, protocol_type))
+                Response::encode(&header, &to_wire_join_response(joined, protocol_type))
             }
             other => {
                 let rejection = group_error_of(other);
@@ -53,12 +54,12 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, D
 
 /// Decodes and validates a `JoinGroup` request. Returns the group id and the join, or the error response if it is
 /// rejected.
-fn read_join(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Response>, Disconnect> {
+fn decode_join_request(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Response>, Disconnect> {
     let (requested, Request { client, header, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
     check_item_count([requested.protocols.len()])?;
     let names = [&requested.member_id, &requested.protocol_type].into_iter().chain(&requested.group_instance_id);
     let names = names.chain(requested.protocols.iter().map(|protocol| &protocol.name));
-    match authorize_group_read(client, requested.group_id.as_str()).and(check_member_size(body.len(), names)) {
+    match authorize_group_read(client, requested.group_id.as_str()).and(check_member_metadata_size(body.len(), names)) {
         Ok(()) => Ok(Ok((requested.group_id.to_string(), to_coordinator_join(client, header, &requested)))),
         Err(api_error) => join_error_response(header, api_error, requested.member_id).map(Err),
     }
@@ -79,15 +80,15 @@ fn authorize_group_read(client: &Client, group: &str) -> Result<(), ApiError> {
 }
 
 /// Rejects a member whose metadata is too large to be stored, which would otherwise stall its whole group.
-pub(super) fn check_member_size<'a>(
+pub(super) fn check_member_metadata_size<'a>(
     len: usize,
     mut names: impl Iterator<Item = &'a KafkaString>,
 ) -> Result<(), ApiError> {
-    if len <= MAX_MEMBER_METADATA_BYTES && names.all(|name| name.len() <= MAX_ID_BYTES) {
+    if len <= MAX_MEMBER_METADATA_BYTES && names.all(|name| name.len() <= MAX_GROUP_MEMBER_OR_TXN_ID_BYTES) {
         return Ok(());
     }
     let reason = format!(
-        "member metadata is limited to {MAX_MEMBER_METADATA_BYTES} bytes in total and {MAX_ID_BYTES} bytes per name"
+        "member metadata is limited to {MAX_MEMBER_METADATA_BYTES} bytes in total and {MAX_GROUP_MEMBER_OR_TXN_ID_BYTES} bytes per name"
     );
     Err(ApiError::new(ErrorCode::InvalidRequest, reason))
 }
@@ -107,8 +108,8 @@ fn to_coordinator_join(client: &Client, header: &RequestHeader, requested: &wire
         instance_id,
         client_id: header.client_id.clone(),
         client_host: client.host(),
-        session_timeout: millis(requested.session_timeout_ms),
-        rebalance_timeout: millis(if header.version == 0 {
+        session_timeout: duration_from_millis(requested.session_timeout_ms),
+        rebalance_timeout: duration_from_millis(if header.version == 0 {
             requested.session_timeout_ms
         } else {
             requested.rebalance_timeout_ms
@@ -118,7 +119,7 @@ fn to_coordinator_join(client: &Client, header: &RequestHeader, requested: &wire
     }
 }
 
-fn joined_response(joined: JoinGroupResponse, protocol_type: String) -> wire::JoinGroupResponseData {
+fn to_wire_join_response(joined: JoinGroupResponse, protocol_type: String) -> wire::JoinGroupResponseData {
     let members = joined.members.into_iter().map(|member| wire::JoinGroupResponseMember {
         member_id: text(member.member_id),
         group_instance_id: member.instance_id.map(text),
@@ -138,7 +139,8 @@ fn joined_response(joined: JoinGroupResponse, protocol_type: String) -> wire::Jo
 }
 
 pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
-    let ((group, sync), Request { client, header, body }) = (request.decode_with(read_sync).await?, request);
+    let ((group, sync), Request { client, header, body }) =
+        (request.decode_without_stalling_runtime(decode_sync_request).await?, request);
     // Echo the protocol type and name. The coordinator checks them against the group's before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
     let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
@@ -159,7 +161,7 @@ pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, D
     }))
 }
 
-fn read_sync(request: &Request<'_>) -> Result<(String, SyncGroup), Disconnect> {
+fn decode_sync_request(request: &Request<'_>) -> Result<(String, SyncGroup), Disconnect> {
     let requested: wire::SyncGroupRequestData = request.decode()?;
     check_item_count([requested.assignments.len()])?;
     let sync = SyncGroup {
@@ -191,7 +193,7 @@ async fn submit_to_coordinator(
     let group = group.to_owned();
     let requested = client.run_blocking(WorkQueue::Coordination, move |client| {
         let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
-        client.node.member_memory.reserve(coordinator, len)?;
+        client.server_context.group_member_memory.reserve_bytes(coordinator, len)?;
         Ok((submit(coordinator, &group, &waiter)?, waiter))
     });
     requested.await

@@ -1,13 +1,14 @@
 //! Handlers for topic metadata. The single node is the leader of every partition.
 
-use super::cluster::this_node;
+use super::cluster::node_id_host_and_port;
 use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::describe_topic_partitions_response::Cursor;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -43,7 +44,7 @@ pub(super) fn visible_topics(client: &Client) -> impl Iterator<Item = Arc<Topic>
 }
 
 /// Returns the partition's current leader epoch.
-pub(super) fn latest_epoch(partition: &Partition) -> i32 {
+pub(super) fn latest_leader_epoch(partition: &Partition) -> i32 {
     partition.leader_epoch_at(i64::MAX).unwrap_or(0)
 }
 
@@ -59,7 +60,10 @@ pub(super) fn metadata(request: Request<'_>) -> Result<ResponseFuture, Disconnec
         requested.allow_auto_topic_creation
             && names.any(|name| should_auto_create(&request.client, name) && is_possible(name))
     };
-    request.run_in(if creates { WorkQueue::AdminChanges } else { WorkQueue::Queries }, build_metadata_response)
+    request.handle_on_work_queue(
+        if creates { WorkQueue::AdminChanges } else { WorkQueue::Queries },
+        build_metadata_response,
+    )
 }
 
 fn build_metadata_response(
@@ -71,7 +75,7 @@ fn build_metadata_response(
     let mut creations = request.allow_auto_topic_creation.then_some(0..MAX_AUTO_CREATED_TOPICS);
     let find = |wire::MetadataRequestTopic { name, topic_id, .. }| {
         let found = match &name {
-            Some(name) if topic_id.is_nil() => find_or_create(client, name.as_str(), creations.as_mut()),
+            Some(name) if topic_id.is_nil() => find_or_auto_create_topic(client, name.as_str(), creations.as_mut()),
             _ => find_topic_by_id(client, Operation::Describe, topic_id),
         };
         let missing = |ApiError { error_code, .. }| wire::MetadataResponseTopic {
@@ -88,14 +92,14 @@ fn build_metadata_response(
             let key = |topic: &wire::MetadataRequestTopic| {
                 (topic.name.clone().filter(|_| topic.topic_id.is_nil()), topic.topic_id)
             };
-            distinct(requested, key)?.into_iter().map(find).collect()
+            check_count_and_deduplicate(requested, key)?.into_iter().map(find).collect()
         }
         None => visible_topics(client).map(describe).collect(),
     };
-    let (node_id, host, port) = this_node(client);
+    let (node_id, host, port) = node_id_host_and_port(client);
     Ok(wire::MetadataResponseData {
         brokers: vec![wire::MetadataResponseBroker { node_id, host, port, ..Default::default() }],
-        cluster_id: Some(text(&client.node.cluster_id)),
+        cluster_id: Some(text(&client.server_context.cluster_id)),
         controller_id: node_id,
         topics,
         cluster_authorized_operations: client
@@ -105,20 +109,24 @@ fn build_metadata_response(
 }
 
 fn should_auto_create(client: &Client, name: &str) -> bool {
-    client.node.config.get_auto_create_topics_enable()
+    client.server_context.config.get_auto_create_topics_enable()
         && !is_internal(name)
         && client.engine().topics.get(name).is_err()
 }
 
-/// Looks up a topic, and auto-creates it if that is allowed. `creations` counts how many more topics the request may
+/// Looks up a topic, and auto-creates it if that is allowed. `creation_budget` counts how many more topics the request may
 /// create: each creation consumes one element of the range.
-fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::Range<usize>>) -> TopicLookup {
+fn find_or_auto_create_topic(
+    client: &Client,
+    name: &str,
+    creation_budget: Option<&mut std::ops::Range<usize>>,
+) -> TopicLookup {
     client.authorize(Operation::Describe, Resource::Topic(name))?;
     check_topic_name(name)?;
-    if let Some(creations) = creations.filter(|_| should_auto_create(client, name)) {
+    if let Some(creation_budget) = creation_budget.filter(|_| should_auto_create(client, name)) {
         client.authorize(Operation::Create, Resource::Topic(name))?;
-        creations.next().ok_or(ErrorCode::LeaderNotAvailable)?;
-        let config = &client.node.config;
+        creation_budget.next().ok_or(ErrorCode::LeaderNotAvailable)?;
+        let config = &client.server_context.config;
         match client.engine().create_topic(name, config.get_num_partitions(), config.get_topic_defaults().clone()) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
             created => return Ok(created?),
@@ -130,10 +138,10 @@ fn find_or_create(client: &Client, name: &str, creations: Option<&mut std::ops::
 fn describe(client: &Client, topic: &Topic, with_operations: bool) -> wire::MetadataResponseTopic {
     let partition = |partition: &Arc<Partition>| wire::MetadataResponsePartition {
         partition_index: partition.name().partition(),
-        leader_id: client.node.id,
-        leader_epoch: latest_epoch(partition),
-        replica_nodes: vec![client.node.id],
-        isr_nodes: vec![client.node.id],
+        leader_id: client.server_context.node_id,
+        leader_epoch: latest_leader_epoch(partition),
+        replica_nodes: vec![client.server_context.node_id],
+        isr_nodes: vec![client.server_context.node_id],
         ..Default::default()
     };
     wire::MetadataResponseTopic {
@@ -162,7 +170,7 @@ pub(super) fn describe_topic_partitions(
     let mut response = wire::DescribeTopicPartitionsResponseData::default();
     for name in names.split_off(cursor.topic_name.as_str()) {
         let mut page = wire::DescribeTopicPartitionsResponseTopic { name: Some(text(&name)), ..Default::default() };
-        match find_or_create(client, &name, None) {
+        match find_or_auto_create_topic(client, &name, None) {
             Err(api_error) => page.error_code = api_error.error_code,
             Ok(topic) => {
                 let count = topic.partition_count();
@@ -174,7 +182,7 @@ pub(super) fn describe_topic_partitions(
                     break;
                 }
                 remaining -= end - first;
-                page = as_page(describe(client, &topic, true), first..end);
+                page = to_paginated_topic_response(describe(client, &topic, true), first..end);
             }
         }
         response.topics.push(page);
@@ -185,7 +193,7 @@ pub(super) fn describe_topic_partitions(
     Ok(response)
 }
 
-fn as_page(
+fn to_paginated_topic_response(
     topic: wire::MetadataResponseTopic,
     numbers: std::ops::Range<i32>,
 ) -> wire::DescribeTopicPartitionsResponseTopic {

@@ -53,62 +53,74 @@ pub(super) async fn dispatch(
         Api::Produce => produce::produce(request).await,
         Api::Fetch => fetch::fetch(request).await,
         Api::ListOffsets => offsets::list_offsets(request).await,
-        Api::OffsetForLeaderEpoch => request.run_in(Queries, offsets::offset_for_leader_epoch),
-        Api::DeleteRecords => request.run_in(AdminChanges, offsets::delete_records),
-        Api::InitProducerId => request.run_in(Coordination, producer_ids::init_producer_id),
+        Api::OffsetForLeaderEpoch => request.handle_on_work_queue(Queries, offsets::offset_for_leader_epoch),
+        Api::DeleteRecords => request.handle_on_work_queue(AdminChanges, offsets::delete_records),
+        Api::InitProducerId => request.handle_on_work_queue(Coordination, producer_ids::init_producer_id),
 
-        Api::AddPartitionsToTxn => request.run_in(Coordination, transactions::add_partitions_to_txn),
-        Api::AddOffsetsToTxn => request.run_in(Coordination, transactions::add_offsets_to_txn),
-        Api::TxnOffsetCommit => request.run_in(Coordination, transactions::txn_offset_commit),
-        Api::EndTxn => request.run_in(Coordination, transactions::end_txn),
-        Api::DescribeProducers => request.run_in(LargeResponses, transaction_states::describe_producers),
-        Api::DescribeTransactions => request.run_in(LargeResponses, transaction_states::describe_transactions),
-        Api::ListTransactions => request.run_in(LargeResponses, transaction_states::list_transactions),
+        Api::AddPartitionsToTxn => request.handle_on_work_queue(Coordination, transactions::add_partitions_to_txn),
+        Api::AddOffsetsToTxn => request.handle_on_work_queue(Coordination, transactions::add_offsets_to_txn),
+        Api::TxnOffsetCommit => request.handle_on_work_queue(Coordination, transactions::txn_offset_commit),
+        Api::EndTxn => request.handle_on_work_queue(Coordination, transactions::end_txn),
+        Api::DescribeProducers => request.handle_on_work_queue(LargeResponses, transaction_states::describe_producers),
+        Api::DescribeTransactions => {
+            request.handle_on_work_queue(LargeResponses, transaction_states::describe_transactions)
+        }
+        Api::ListTransactions => request.handle_on_work_queue(LargeResponses, transaction_states::list_transactions),
 
-        Api::ApiVersions => request.decode_with(cluster::api_versions).await.map(ready_response),
-        Api::DescribeCluster => request.run_in(Queries, cluster::describe_cluster),
-        Api::FindCoordinator => request.run_in(Coordination, cluster::find_coordinator),
-        Api::DescribeLogDirs => request.run_in(Queries, cluster::describe_log_dirs),
-        Api::ListPartitionReassignments => request.run_in(Queries, cluster::list_partition_reassignments),
+        Api::ApiVersions => request.decode_without_stalling_runtime(cluster::api_versions).await.map(ready_response),
+        Api::DescribeCluster => request.handle_on_work_queue(Queries, cluster::describe_cluster),
+        Api::FindCoordinator => request.handle_on_work_queue(Coordination, cluster::find_coordinator),
+        Api::DescribeLogDirs => request.handle_on_work_queue(Queries, cluster::describe_log_dirs),
+        Api::ListPartitionReassignments => request.handle_on_work_queue(Queries, cluster::list_partition_reassignments),
         Api::SaslHandshake | Api::SaslAuthenticate => {
             Err(Disconnect::because("SASL requests must be handled by the connection"))
         }
 
         Api::Metadata => metadata::metadata(request),
-        Api::DescribeTopicPartitions => request.run_in(Queries, metadata::describe_topic_partitions),
-        Api::CreateTopics => request.run_in(AdminChanges, topics::create_topics),
-        Api::DeleteTopics => request.run_in(AdminChanges, topics::delete_topics),
-        Api::CreatePartitions => request.run_in(AdminChanges, topics::create_partitions),
-        Api::DescribeConfigs => request.run_in(Queries, configs::describe_configs),
-        Api::AlterConfigs => request.run_in(AdminChanges, configs::alter_configs),
-        Api::IncrementalAlterConfigs => request.run_in(AdminChanges, configs::incremental_alter_configs),
-        Api::ListConfigResources => request.run_in(Queries, configs::list_config_resources),
+        Api::DescribeTopicPartitions => request.handle_on_work_queue(Queries, metadata::describe_topic_partitions),
+        Api::CreateTopics => request.handle_on_work_queue(AdminChanges, topics::create_topics),
+        Api::DeleteTopics => request.handle_on_work_queue(AdminChanges, topics::delete_topics),
+        Api::CreatePartitions => request.handle_on_work_queue(AdminChanges, topics::create_partitions),
+        Api::DescribeConfigs => request.handle_on_work_queue(Queries, configs::describe_configs),
+        Api::AlterConfigs => request.handle_on_work_queue(AdminChanges, configs::alter_configs),
+        Api::IncrementalAlterConfigs => request.handle_on_work_queue(AdminChanges, configs::incremental_alter_configs),
+        Api::ListConfigResources => request.handle_on_work_queue(Queries, configs::list_config_resources),
 
         Api::JoinGroup => members::join_group(request).await,
         Api::SyncGroup => members::sync_group(request).await,
-        Api::Heartbeat => request.run_in(Coordination, members::heartbeat),
-        Api::LeaveGroup => request.run_in(Coordination, members::leave_group),
-        Api::ConsumerGroupHeartbeat => request.run_in(Coordination, consumer_groups::consumer_group_heartbeat),
-        Api::ConsumerGroupDescribe => request.run_in(LargeResponses, consumer_groups::consumer_group_describe),
-        Api::OffsetCommit => request.run_in(Coordination, commits::offset_commit),
+        Api::Heartbeat => request.handle_on_work_queue(Coordination, members::heartbeat),
+        Api::LeaveGroup => request.handle_on_work_queue(Coordination, members::leave_group),
+        Api::ConsumerGroupHeartbeat => {
+            request.handle_on_work_queue(Coordination, consumer_groups::consumer_group_heartbeat)
+        }
+        Api::ConsumerGroupDescribe => {
+            request.handle_on_work_queue(LargeResponses, consumer_groups::consumer_group_describe)
+        }
+        Api::OffsetCommit => request.handle_on_work_queue(Coordination, commits::offset_commit),
         Api::OffsetFetch => commits::offset_fetch(request),
-        Api::OffsetDelete => request.run_in(AdminChanges, commits::offset_delete),
-        Api::ListGroups => request.run_in(LargeResponses, groups::list_groups),
-        Api::DescribeGroups => request.run_in(LargeResponses, groups::describe_groups),
-        Api::DeleteGroups => request.run_in(AdminChanges, groups::delete_groups),
+        Api::OffsetDelete => request.handle_on_work_queue(AdminChanges, commits::offset_delete),
+        Api::ListGroups => request.handle_on_work_queue(LargeResponses, groups::list_groups),
+        Api::DescribeGroups => request.handle_on_work_queue(LargeResponses, groups::describe_groups),
+        Api::DeleteGroups => request.handle_on_work_queue(AdminChanges, groups::delete_groups),
 
-        Api::ShareGroupHeartbeat => request.run_in(Coordination, share_groups::share_group_heartbeat),
-        Api::ShareGroupDescribe => request.run_in(LargeResponses, share_groups::share_group_describe),
+        Api::ShareGroupHeartbeat => request.handle_on_work_queue(Coordination, share_groups::share_group_heartbeat),
+        Api::ShareGroupDescribe => request.handle_on_work_queue(LargeResponses, share_groups::share_group_describe),
         Api::ShareFetch | Api::ShareAcknowledge => share_fetch::share_fetch_or_acknowledge(request).await,
-        Api::DescribeShareGroupOffsets => request.run_in(LargeResponses, share_offsets::describe_share_group_offsets),
-        Api::AlterShareGroupOffsets => request.run_in(AdminChanges, share_offsets::alter_share_group_offsets),
-        Api::DeleteShareGroupOffsets => request.run_in(AdminChanges, share_offsets::delete_share_group_offsets),
+        Api::DescribeShareGroupOffsets => {
+            request.handle_on_work_queue(LargeResponses, share_offsets::describe_share_group_offsets)
+        }
+        Api::AlterShareGroupOffsets => {
+            request.handle_on_work_queue(AdminChanges, share_offsets::alter_share_group_offsets)
+        }
+        Api::DeleteShareGroupOffsets => {
+            request.handle_on_work_queue(AdminChanges, share_offsets::delete_share_group_offsets)
+        }
     }
 }
 
 /// Returns whether a request of this type can wait for other clients for an arbitrary time. The connection releases the
 /// memory reservation of such a request before it waits.
-pub(super) fn waits_for_others(api: Api) -> bool {
+pub(super) fn may_wait_for_other_clients(api: Api) -> bool {
     matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup)
 }
 
@@ -126,16 +138,18 @@ impl Request<'_> {
 
     /// Calls `decode` on this request. A large request is decoded in a way that does not stall other connections. The
     /// result of `decode` must not use more memory than the request itself.
-    async fn decode_with<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
+    async fn decode_without_stalling_runtime<T>(&self, decode: impl FnOnce(&Self) -> T) -> T {
         match LARGE_REQUEST_BYTES < self.body.len() {
-            true => self.client.node.work_queues.run_in_place(WorkQueue::Decoding, || decode(self)).await,
+            true => {
+                self.client.server_context.work_queues.run_on_current_thread(WorkQueue::Decoding, || decode(self)).await
+            }
             false => decode(self),
         }
     }
 
     /// Decodes the request and runs `handler` on a blocking thread of `queue`. A large request runs in `LargeRequests`
     /// instead, unless it is an administrative change.
-    fn run_in<Q: RequestBody + 'static, A: ResponseBody + 'static>(
+    fn handle_on_work_queue<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         queue: WorkQueue,
         handler: fn(&Client, &RequestHeader, Q) -> Result<A, Disconnect>,
@@ -164,7 +178,7 @@ fn ready_response(response: Response) -> ResponseFuture {
 }
 
 /// Converts a request's timeout in milliseconds. A negative value becomes zero.
-fn millis(count: i32) -> Duration {
+fn duration_from_millis(count: i32) -> Duration {
     Duration::from_millis(u64::try_from(count).unwrap_or(0))
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-use super::metadata::{TopicLookup, find_topic, latest_epoch};
+use super::metadata::{TopicLookup, find_topic, latest_leader_epoch};
 use super::{Request, ResponseFuture};
 use crate::config::IsolationLevel;
 use crate::log::{OffsetSpec, TimestampOffset};
@@ -22,21 +22,22 @@ type TopicOffsetLookups = (String, Vec<(i32, Result<(Arc<Partition>, OffsetSpec)
 /// Handles `ListOffsets`. Unless only the earliest offset is requested, it first waits, without occupying a thread,
 /// until records that were acknowledged with `acks=1` are visible to readers.
 pub(super) async fn list_offsets(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
-    let ((topics, level), Request { client, header, .. }) = (request.decode_with(plan_lookups).await?, request);
+    let ((topics, level), Request { client, header, .. }) =
+        (request.decode_without_stalling_runtime(plan_offset_lookups).await?, request);
     let lookup = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, lookup)| lookup.as_ref().ok());
     let at_end = lookup.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
-    let unseen = at_end.filter_map(|(partition, _)| appended(partition)).filter(|all| all.try_get().is_none());
+    let unseen = at_end.filter_map(|(partition, _)| pending_appends(partition)).filter(|all| all.try_get().is_none());
     let unseen: Vec<_> = unseen.collect();
     unseen.iter().for_each(PendingWrite::request_sync);
     Ok(Box::pin(async move {
-        for recorded in unseen {
-            let _ = CompletionFuture::new(recorded).await; // a failed log reports its current offsets
+        for write in unseen {
+            let _ = CompletionFuture::new(write).await; // a failed log reports its current offsets
         }
         client.run_blocking(WorkQueue::Queries, move |_| build_list_offsets_response(&header, level, topics)).await?
     }))
 }
 
-fn plan_lookups(request: &Request<'_>) -> Result<(Vec<TopicOffsetLookups>, IsolationLevel), Disconnect> {
+fn plan_offset_lookups(request: &Request<'_>) -> Result<(Vec<TopicOffsetLookups>, IsolationLevel), Disconnect> {
     let requested: wire::ListOffsetsRequestData = request.decode()?;
     check_item_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
     let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
@@ -50,7 +51,11 @@ fn plan_lookups(request: &Request<'_>) -> Result<(Vec<TopicOffsetLookups>, Isola
         let name = requested.name.as_str();
         let (topic, counts) = (find_topic(&request.client, Operation::Describe, name), &counts[name]);
         let lookup = |requested: &wire::ListOffsetsPartition| {
-            let partition = partition_in_epoch(&topic, requested.partition_index, requested.current_leader_epoch)?;
+            let partition = find_partition_and_check_leader_epoch(
+                &topic,
+                requested.partition_index,
+                requested.current_leader_epoch,
+            )?;
             // A duplicate partition is invalid, as in Kafka's `ReplicaManager.fetchOffset`.
             if 1 < counts[&requested.partition_index] {
                 return Err(ErrorCode::InvalidRequest.into());
@@ -100,7 +105,7 @@ fn list_offset(
     spec: OffsetSpec,
     response: &mut wire::ListOffsetsPartitionResponse,
 ) -> Result<(), ApiError> {
-    let (found, end) = (partition.list_offset(spec)?, partition.end_at(level)?);
+    let (found, end) = (partition.list_offset(spec)?, partition.readable_end_offset(level)?);
     let found = match spec {
         OffsetSpec::Latest => found.map(|found| TimestampOffset { offset: end, ..found }),
         OffsetSpec::Timestamp(_) | OffsetSpec::MaxTimestamp => found.filter(|found| found.offset < end),
@@ -114,7 +119,7 @@ fn list_offset(
 }
 
 /// Returns a handle for waiting until everything appended to the partition so far is visible to readers.
-fn appended(partition: &Arc<Partition>) -> Option<PendingWrite> {
+fn pending_appends(partition: &Arc<Partition>) -> Option<PendingWrite> {
     Some(PendingWrite::new(Arc::clone(partition), partition.log_end().ok()?))
 }
 
@@ -127,8 +132,9 @@ pub(super) fn offset_for_leader_epoch(
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Describe, requested.topic.as_str());
         let partitions = requested.partitions.iter().map(|requested| {
-            let end = partition_in_epoch(&topic, requested.partition, requested.current_leader_epoch)
-                .and_then(|partition| Ok(partition.log()?.end_of_epoch(requested.leader_epoch)));
+            let end =
+                find_partition_and_check_leader_epoch(&topic, requested.partition, requested.current_leader_epoch)
+                    .and_then(|partition| Ok(partition.log()?.end_offset_for_epoch(requested.leader_epoch)));
             let known = end.as_ref().ok().copied().flatten().filter(|_| 0 <= requested.leader_epoch);
             let ((leader_epoch, end_offset), error_code) =
                 (known.unwrap_or((-1, -1)), ApiError::from_result(end).error_code);
@@ -158,15 +164,16 @@ pub(super) fn delete_records(
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Delete, requested.name.as_str());
         let partitions = requested.partitions.iter().map(|requested| {
-            let start = partition_in_epoch(&topic, requested.partition_index, -1).and_then(|partition| {
-                client.engine().check_topic_is_mutable(partition.name().topic())?;
-                let _ = appended(&partition).map(|all| all.wait()); // a failed log reports its current offsets
-                match requested.offset {
-                    ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
-                    -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
-                    before => Ok(partition.delete_records(before)?),
-                }
-            });
+            let start =
+                find_partition_and_check_leader_epoch(&topic, requested.partition_index, -1).and_then(|partition| {
+                    client.engine().check_topic_is_mutable(partition.name().topic())?;
+                    let _ = pending_appends(&partition).map(|all| all.wait()); // a failed log reports its current offsets
+                    match requested.offset {
+                        ..-1 => Err(ErrorCode::OffsetOutOfRange.into()),
+                        -1 => Ok(partition.delete_records(partition.high_watermark()?)?),
+                        before => Ok(partition.delete_records(before)?),
+                    }
+                });
             wire::DeleteRecordsPartitionResult {
                 partition_index: requested.partition_index,
                 low_watermark: *start.as_ref().unwrap_or(&-1),
@@ -180,13 +187,13 @@ pub(super) fn delete_records(
 }
 
 /// Looks up a partition and validates the client's leader epoch. An epoch of -1 skips the validation.
-pub(super) fn partition_in_epoch(
+pub(super) fn find_partition_and_check_leader_epoch(
     topic: &TopicLookup,
     number: i32,
     leader_epoch: i32,
 ) -> Result<Arc<Partition>, ApiError> {
     let partition = topic.as_ref().map_err(ApiError::clone)?.partition(number)?;
-    match leader_epoch.cmp(&latest_epoch(partition)) {
+    match leader_epoch.cmp(&latest_leader_epoch(partition)) {
         Ordering::Less if 0 <= leader_epoch => Err(ErrorCode::FencedLeaderEpoch.into()),
         Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch.into()),
         _ => Ok(Arc::clone(partition)),

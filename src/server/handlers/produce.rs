@@ -3,10 +3,10 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::metadata::{TopicLookup, find_topic};
-use super::{Request, ResponseFuture, millis, transactions};
+use super::{Request, ResponseFuture, duration_from_millis, transactions};
 use crate::config::{StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
-use crate::record::{BatchHeader, Compression, ProducerEpoch};
+use crate::record::{BatchHeader, Compression, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
@@ -20,7 +20,7 @@ use crate::wait::CompletionFuture;
 const ACKS_ALL: i16 = -1;
 
 /// The first `Produce` version that allows zstd batches.
-const ZSTD_VERSION: i16 = 7;
+const FIRST_VERSION_WITH_ZSTD: i16 = 7;
 
 /// The error for a rejected batch, and the errors of the individual records that caused it.
 struct BatchError(ApiError, Vec<wire::BatchIndexAndErrorMessage>);
@@ -48,11 +48,11 @@ struct PendingBatch {
     batch: AppendedBatch,
     partition: Arc<Partition>,
     /// Set if the batch is transactional.
-    producer: Option<ProducerEpoch>,
+    producer: Option<ProducerIdAndEpoch>,
 }
 
 impl PendingBatch {
-    fn recorded(&self) -> PendingWrite {
+    fn pending_write(&self) -> PendingWrite {
         PendingWrite::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
     }
 
@@ -88,17 +88,18 @@ pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Re
         }
         return Ok(Box::pin(async { Ok(Response::default()) }));
     }
-    let deadline = Instant::now() + millis(request.timeout_ms);
+    let deadline = Instant::now() + duration_from_millis(request.timeout_ms);
     // Request the syncs after all appends, so that the partitions of a request are synced together.
     for pending in appended.iter().flatten().filter(|pending| pending.needs_durability(&request)) {
-        pending.recorded().request_sync();
+        pending.pending_write().request_sync();
     }
     Ok(Box::pin(async move {
         let (mut appended, mut responses) = (appended.into_iter(), Vec::with_capacity(request.topics.len()));
         for topic in std::mem::take(&mut request.topics) {
             let mut partition_responses = Vec::with_capacity(topic.batches.len());
             for ((index, _), appended) in topic.batches.into_iter().zip(&mut appended) {
-                let response = acknowledge(&client, &request, appended, deadline).await.unwrap_or_else(error_response);
+                let response =
+                    wait_for_required_acks(&client, &request, appended, deadline).await.unwrap_or_else(error_response);
                 partition_responses.push(PartitionProduceResponse { index, ..response });
             }
             responses.push(wire::TopicProduceResponse {
@@ -113,7 +114,7 @@ pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Re
 
 async fn append_partition_batch(
     client: &Client,
-    call: &RequestHeader,
+    request_header: &RequestHeader,
     request: &ProduceRequest,
     topic: &TopicLookup,
     number: i32,
@@ -123,7 +124,7 @@ async fn append_partition_batch(
         .and_then(|header| header.compression().ok())
         .unwrap_or(Compression::None);
     let topic = topic.as_ref().map_err(ApiError::clone)?;
-    if codec == Compression::Zstd && call.version < ZSTD_VERSION {
+    if codec == Compression::Zstd && request_header.version < FIRST_VERSION_WITH_ZSTD {
         return Err(ApiError::from(ErrorCode::UnsupportedCompressionType).into());
     }
     let (partition, producer) = (topic.partition(number)?, transactions::producer_of(batch));
@@ -132,9 +133,9 @@ async fn append_partition_batch(
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),
         _ => {
             client
-                .node
+                .server_context
                 .work_queues
-                .run_in_place(WorkQueue::SlowAppends, || append(client, request, partition, batch))
+                .run_on_current_thread(WorkQueue::SlowAppends, || append(client, request, partition, batch))
                 .await
         }
     };
@@ -144,10 +145,13 @@ async fn append_partition_batch(
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
         let evict_and_append =
-            || engine.topics.drop_oldest(len).and_then(|()| append(client, request, partition, batch));
-        appended = client.node.work_queues.run_in_place(WorkQueue::SlowAppends, evict_and_append).await;
+            || engine.topics.evict_oldest_segments(len).and_then(|()| append(client, request, partition, batch));
+        appended =
+            client.server_context.work_queues.run_on_current_thread(WorkQueue::SlowAppends, evict_and_append).await;
     }
-    let failure = |error| transactions::translate_error(call, &error).map_or_else(|| error.into(), BatchError::from);
+    let failure = |error| {
+        transactions::translate_coordinator_error(request_header, &error).map_or_else(|| error.into(), BatchError::from)
+    };
     Ok(PendingBatch { batch: appended.map_err(failure)?, partition: Arc::clone(partition), producer })
 }
 
@@ -169,7 +173,7 @@ fn append(
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
     // Limit decompression by a server setting, because clients can choose the topic's own limit.
-    let max_decompressed_bytes = client.node.config.get_queued_max_request_bytes();
+    let max_decompressed_bytes = client.server_context.config.get_queued_max_request_bytes();
     let id = request.transactional_id.as_deref();
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| match id {
         Some(id) => transactions::append(client.engine(), id, partition, checked),
@@ -178,7 +182,7 @@ fn append(
 }
 
 /// Waits until the batch is as durable as the request needs it. The records stay in the log if the deadline passes first.
-async fn acknowledge(
+async fn wait_for_required_acks(
     client: &Client,
     request: &ProduceRequest,
     appended: AppendResult,
@@ -186,12 +190,12 @@ async fn acknowledge(
 ) -> Result<PartitionProduceResponse, BatchError> {
     let pending = appended?;
     if pending.needs_durability(request) {
-        let kept = timeout_at(deadline, CompletionFuture::new(pending.recorded())).await;
+        let kept = timeout_at(deadline, CompletionFuture::new(pending.pending_write())).await;
         kept.map_err(|_| ApiError::from(ErrorCode::RequestTimedOut))??;
     }
     let PendingBatch { batch, partition, producer } = pending;
     if let Some((id, producer)) = request.transactional_id.as_deref().zip(producer) {
-        client.engine().transactions.acknowledge(id, producer, &partition, batch.last_offset + 1);
+        client.engine().transactions.record_acknowledged_offsets(id, producer, &partition, batch.last_offset + 1);
     }
     Ok(PartitionProduceResponse {
         base_offset: batch.base_offset,

@@ -11,7 +11,8 @@ pub(super) fn init_producer_id(
     request: wire::InitProducerIdRequestData,
 ) -> Result<wire::InitProducerIdResponseData, Disconnect> {
     let assigned = if let Some(id) = &request.transactional_id {
-        transactions::init(client, header, id, &request).map(|producer| (producer.id, producer.epoch))
+        transactions::init_transactional_producer(client, header, id, &request)
+            .map(|producer| (producer.id, producer.epoch))
     } else if client.is_authorized(Operation::Write, Resource::AnyTopic) {
         // As in Kafka, an idempotent producer gets a new id on every request, which restarts its sequence numbers.
         client.engine().producer_ids.next().map(|id| (id, 0)).map_err(ApiError::from_coordinator)

@@ -13,8 +13,8 @@ use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 
 use super::metadata::find_topic_by_id;
-use super::share_groups::{in_millis, member_name};
-use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, millis};
+use super::share_groups::{in_millis, member_key};
+use super::{LARGE_REQUEST_BYTES, Request, ResponseFuture, duration_from_millis};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::share_acknowledge_response as acknowledged;
@@ -32,12 +32,12 @@ use crate::topic::Partition;
 use crate::wait::Waiter;
 
 /// The share session epoch in the request that opens a session.
-const INITIAL_EPOCH: i32 = 0;
+const INITIAL_SESSION_EPOCH: i32 = 0;
 /// The share session epoch in the request that closes a session.
-const FINAL_EPOCH: i32 = -1;
+const FINAL_SESSION_EPOCH: i32 = -1;
 
 /// The value of Kafka's `ShareAcquireMode` that lets a fetch acquire whole batches.
-const BATCH_OPTIMIZED: i8 = 0;
+const ACQUIRE_MODE_BATCH_OPTIMIZED: i8 = 0;
 
 /// Maximum number of share sessions per connection. Kafka's clients use one.
 const MAX_SESSIONS_PER_CONNECTION: usize = 8;
@@ -53,19 +53,19 @@ struct ShareRequest {
     group: Option<KafkaString>,
     member: Option<KafkaString>,
     epoch: i32,
-    may_renew: bool,
-    named: BTreeMap<Key, Vec<Acknowledgement>>,
-    forgotten: Vec<Key>,
+    is_renew_ack: bool,
+    acknowledgements_by_partition: BTreeMap<Key, Vec<Acknowledgement>>,
+    forgotten_partitions: Vec<Key>,
     /// For `ShareFetch`: the limits on acquired records, and the maximum wait.
-    fetch: Option<(ShareFetchLimits, Duration)>,
+    fetch_limits_and_max_wait: Option<(ShareFetchLimits, Duration)>,
 }
 
 /// A request whose acknowledgements have been appended to the log, but may not be durable yet.
 struct PendingShareRequest {
     session: Arc<ShareSession>,
-    parts: BTreeMap<Key, SharePartitionResponse>,
+    partition_responses: BTreeMap<Key, SharePartitionResponse>,
     acks: Vec<(Key, ShareAck)>,
-    fetch: Option<(ShareFetchLimits, Duration)>,
+    fetch_limits_and_max_wait: Option<(ShareFetchLimits, Duration)>,
 }
 
 /// The response for one partition.
@@ -90,7 +90,7 @@ pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<R
         request.map(|request| apply_acknowledgements(client, request))
     });
     let pending = pending.await??;
-    let write = if is_fetch { write_fetched } else { write_acknowledged };
+    let write = if is_fetch { encode_share_fetch_response } else { encode_share_acknowledge_response };
     Ok(Box::pin(async move {
         let mut pending = match pending {
             Ok(pending) => pending,
@@ -100,7 +100,12 @@ pub(super) async fn share_fetch_or_acknowledge(request: Request<'_>) -> Result<R
         if let Err(api_error) = pending.acquire(&client).await? {
             return write(&header, api_error, 0, &[]);
         }
-        write(&header, ApiError::default(), in_millis(pending.session.lock_duration()), &Vec::from_iter(pending.parts))
+        write(
+            &header,
+            ApiError::default(),
+            in_millis(pending.session.lock_duration()),
+            &Vec::from_iter(pending.partition_responses),
+        )
     }))
 }
 
@@ -114,7 +119,7 @@ macro_rules! share_request {
                 let acknowledgements = partition.acknowledgement_batches.into_iter().map(|batch| Acknowledgement {
                     first: batch.first_offset,
                     last: batch.last_offset,
-                    types: batch.acknowledge_types,
+                    ack_types: batch.acknowledge_types,
                 });
                 named.entry((*topic.topic_id.inner(), partition.partition_index)).or_default().extend(acknowledgements);
             }
@@ -124,10 +129,10 @@ macro_rules! share_request {
             group,
             member,
             epoch,
-            may_renew: $request.is_renew_ack,
-            named,
-            forgotten: Vec::new(),
-            fetch: None,
+            is_renew_ack: $request.is_renew_ack,
+            acknowledgements_by_partition: named,
+            forgotten_partitions: Vec::new(),
+            fetch_limits_and_max_wait: None,
         }
     }};
 }
@@ -142,13 +147,13 @@ fn parse_fetch(request: wire::ShareFetchRequestData) -> Result<ShareRequest, Dis
     let forgotten =
         forgotten.flat_map(|topic| topic.partitions.iter().map(|number| (*topic.topic_id.inner(), *number)));
     let demand = ShareFetchLimits {
-        count: usize::try_from(request.max_records).unwrap_or(0).min(MAX_RESPONSE_RECORDS),
-        bytes: usize::try_from(request.max_bytes).unwrap_or(0).min(MAX_RESPONSE_BYTES),
-        whole_batches: request.share_acquire_mode == BATCH_OPTIMIZED,
+        max_records: usize::try_from(request.max_records).unwrap_or(0).min(MAX_RESPONSE_RECORDS),
+        max_bytes: usize::try_from(request.max_bytes).unwrap_or(0).min(MAX_RESPONSE_BYTES),
+        whole_batches: request.share_acquire_mode == ACQUIRE_MODE_BATCH_OPTIMIZED,
     };
     Ok(ShareRequest {
-        forgotten: forgotten.collect(),
-        fetch: Some((demand, millis(request.max_wait_ms))),
+        forgotten_partitions: forgotten.collect(),
+        fetch_limits_and_max_wait: Some((demand, duration_from_millis(request.max_wait_ms))),
         ..share_request!(request)
     })
 }
@@ -156,11 +161,11 @@ fn parse_fetch(request: wire::ShareFetchRequestData) -> Result<ShareRequest, Dis
 fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<PendingShareRequest, ApiError> {
     let session = find_session(client, &request)?;
     let (mut parts, mut acks) = (BTreeMap::<_, SharePartitionResponse>::new(), Vec::new());
-    for (key, acknowledgements) in request.named {
+    for (key, acknowledgements) in request.acknowledgements_by_partition {
         let part = parts.entry(key).or_default();
         // Add the partition to the share session even if the ACLs currently deny access. A client lists a partition
         // only once per session, so it would otherwise never be fetched after access is granted.
-        if request.fetch.is_some()
+        if request.fetch_limits_and_max_wait.is_some()
             && let Some(topic) = client.engine().topics.find_by_id(key.0)
             && let Ok(partition) = topic.partition(key.1)
         {
@@ -170,44 +175,46 @@ fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<Pend
             Ok(partition) => {
                 acks.extend(
                     (!acknowledgements.is_empty())
-                        .then(|| (key, session.acknowledge(&partition, &acknowledgements, request.may_renew))),
+                        .then(|| (key, session.acknowledge(&partition, &acknowledgements, request.is_renew_ack))),
                 );
             }
-            Err(api_error) if acknowledgements.is_empty() && request.fetch.is_some() => part.fetch_error = api_error,
+            Err(api_error) if acknowledgements.is_empty() && request.fetch_limits_and_max_wait.is_some() => {
+                part.fetch_error = api_error
+            }
             Err(api_error) => (part.fetch_error, part.acknowledge_error) = (api_error.clone(), api_error),
         }
     }
-    for key in request.forgotten {
+    for key in request.forgotten_partitions {
         session.remove(key);
     }
-    if request.epoch == FINAL_EPOCH {
+    if request.epoch == FINAL_SESSION_EPOCH {
         session.close();
     }
     // A member that renews locks is busy and needs the result immediately, so do not fetch.
-    let fetch = request.fetch.filter(|(demand, _)| 0 < demand.count && !request.may_renew);
-    Ok(PendingShareRequest { session, parts, acks, fetch })
+    let fetch = request.fetch_limits_and_max_wait.filter(|(demand, _)| 0 < demand.max_records && !request.is_renew_ack);
+    Ok(PendingShareRequest { session, partition_responses: parts, acks, fetch_limits_and_max_wait: fetch })
 }
 
 /// Finds or opens the request's share session, following Kafka's `SharePartitionManager.newContext` and
 /// `acknowledgeSessionUpdate`.
 fn find_session(client: &Client, request: &ShareRequest) -> Result<Arc<ShareSession>, ApiError> {
     let [group, member] = [&request.group, &request.member].map(|id| id.as_ref().map_or("", KafkaString::as_str));
-    let (members, name) = (&client.node.share_members, member_name(client, group, member)?);
-    if request.epoch != INITIAL_EPOCH {
-        return members.session(&name, (request.epoch != FINAL_EPOCH).then_some(request.epoch)).map_err(|rejection| {
-            match rejection {
+    let (members, name) = (&client.server_context.share_group_members, member_key(client, group, member)?);
+    if request.epoch != INITIAL_SESSION_EPOCH {
+        return members.session(&name, (request.epoch != FINAL_SESSION_EPOCH).then_some(request.epoch)).map_err(
+            |rejection| match rejection {
                 SessionError::NotFound => ErrorCode::ShareSessionNotFound.into(),
                 SessionError::InvalidEpoch => ErrorCode::InvalidShareSessionEpoch.into(),
-            }
-        });
+            },
+        );
     }
-    if request.fetch.is_none() {
+    if request.fetch_limits_and_max_wait.is_none() {
         return Err(ApiError::new(
             ErrorCode::InvalidShareSessionEpoch,
             "a share session must be opened with ShareFetch",
         ));
     }
-    if request.named.values().any(|acknowledgements| !acknowledgements.is_empty()) {
+    if request.acknowledgements_by_partition.values().any(|acknowledgements| !acknowledgements.is_empty()) {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
             "the request that opens a share session must not contain acknowledgements",
@@ -233,7 +240,7 @@ impl PendingShareRequest {
         let settled = poll_fn(|context| {
             self.acks.retain_mut(|(key, ack)| {
                 let Poll::Ready(outcome) = Pin::new(ack).poll(context) else { return true };
-                self.parts.entry(*key).or_default().acknowledge_error = ApiError::from_result(outcome);
+                self.partition_responses.entry(*key).or_default().acknowledge_error = ApiError::from_result(outcome);
                 false
             });
             if self.acks.is_empty() { Poll::Ready(()) } else { Poll::Pending }
@@ -244,12 +251,12 @@ impl PendingShareRequest {
     /// Acquires records, waiting for some unless there is a new error to report. The ACLs are checked on every attempt,
     /// because they can change.
     async fn acquire(&mut self, client: &Arc<Client>) -> Result<Result<(), ApiError>, Disconnect> {
-        let Some((demand, wait)) = self.fetch else { return Ok(Ok(())) };
-        let deadline = Instant::now() + wait.min(client.node.config.get_connections_max_idle());
+        let Some((demand, wait)) = self.fetch_limits_and_max_wait else { return Ok(Ok(())) };
+        let deadline = Instant::now() + wait.min(client.server_context.config.get_connections_max_idle());
         // Only a new error ends the wait for records. An error that was already reported recurs in every response, so
         // responding to it immediately would make the client poll in a busy loop.
-        let already_reported = self.session.rejected();
-        let may_wait = self.parts.iter().all(|(key, part)| {
+        let already_reported = self.session.partitions_rejected_in_last_fetch();
+        let may_wait = self.partition_responses.iter().all(|(key, part)| {
             (part.fetch_error.error_code == 0 || already_reported.contains(key))
                 && part.acknowledge_error.error_code == 0
         });
@@ -260,13 +267,13 @@ impl PendingShareRequest {
             let waiter = Arc::<Waiter>::default();
             let (session, cloned) = (Arc::clone(&self.session), Arc::clone(&waiter));
             let attempt = client.run_blocking(WorkQueue::Coordination, move |client| {
-                (session.watch(&cloned), try_acquire(client, &session, demand))
+                (session.watch_for_available_records(&cloned), try_acquire(client, &session, demand))
             });
             let (_watch, found) = attempt.await?;
             let has_news = found.iter().any(|(key, outcome)| outcome.is_ok() || !already_reported.contains(key));
             let is_done = has_news || !may_wait || !self.session.is_open() || deadline <= Instant::now();
             for (key, outcome) in found {
-                let part = self.parts.entry(key).or_default();
+                let part = self.partition_responses.entry(key).or_default();
                 match outcome {
                     Ok(acquired) => (part.acquired, part.fetch_error) = (acquired, ApiError::default()), // clears an earlier error
                     Err(api_error) => part.fetch_error = api_error,
@@ -282,17 +289,19 @@ impl PendingShareRequest {
 fn try_acquire(
     client: &Client,
     session: &ShareSession,
-    demand: ShareFetchLimits,
+    limits: ShareFetchLimits,
 ) -> Vec<(Key, Result<AcquiredBatches, ApiError>)> {
-    session.acquire(demand, |topic| client.authorize(Operation::Read, Resource::Topic(topic)))
+    session.acquire(limits, |topic| client.authorize(Operation::Read, Resource::Topic(topic)))
 }
 
-fn by_topic(parts: &[(Key, SharePartitionResponse)]) -> impl Iterator<Item = (Uuid, &[(Key, SharePartitionResponse)])> {
+fn group_responses_by_topic(
+    parts: &[(Key, SharePartitionResponse)],
+) -> impl Iterator<Item = (Uuid, &[(Key, SharePartitionResponse)])> {
     let topics = parts.chunk_by(|((one, _), _), ((next, _), _)| one == next);
     topics.filter_map(|parts| parts.first().map(|((id, _), _)| (*id, parts)))
 }
 
-fn write_acknowledged(
+fn encode_share_acknowledge_response(
     header: &RequestHeader,
     api_error: ApiError,
     lock_ms: i32,
@@ -309,7 +318,7 @@ fn write_acknowledged(
             ..Default::default()
         }
     };
-    let topics = by_topic(parts).map(|(id, parts)| acknowledged::ShareAcknowledgeTopicResponse {
+    let topics = group_responses_by_topic(parts).map(|(id, parts)| acknowledged::ShareAcknowledgeTopicResponse {
         topic_id: KafkaUuid::from_uuid(id),
         partitions: parts.iter().map(partition).collect(),
         ..Default::default()
@@ -325,41 +334,45 @@ fn write_acknowledged(
 }
 
 /// Encodes a `ShareFetch` response by hand, because the protocol crate would copy the batches.
-fn write_fetched(
+fn encode_share_fetch_response(
     header: &RequestHeader,
     api_error: ApiError,
     lock_ms: i32,
     parts: &[(Key, SharePartitionResponse)],
 ) -> Result<Response, Disconnect> {
     let mut builder = ResponseBuilder::new(header);
-    builder.fields().i32(0); // throttle_time_ms
+    builder.field_writer().i32(0); // throttle_time_ms
     write_error(&mut builder, &api_error)?;
-    builder.fields().i32(lock_ms);
-    builder.fields().array_count(by_topic(parts).count())?;
-    for (id, parts) in by_topic(parts) {
-        builder.fields().uuid(id);
-        builder.fields().array_count(parts.len())?;
-        parts.iter().try_for_each(|((_, number), part)| write_part(&mut builder, *number, part))?;
-        builder.fields().end_of_struct(&[])?;
+    builder.field_writer().i32(lock_ms);
+    builder.field_writer().array_count(group_responses_by_topic(parts).count())?;
+    for (id, parts) in group_responses_by_topic(parts) {
+        builder.field_writer().uuid(id);
+        builder.field_writer().array_count(parts.len())?;
+        parts.iter().try_for_each(|((_, number), part)| write_partition_response(&mut builder, *number, part))?;
+        builder.field_writer().end_of_struct(&[])?;
     }
-    builder.fields().array_count(0)?; // node_endpoints: none
-    builder.fields().end_of_struct(&[])?;
+    builder.field_writer().array_count(0)?; // node_endpoints: none
+    builder.field_writer().end_of_struct(&[])?;
     builder.finish()
 }
 
-fn write_part(builder: &mut ResponseBuilder, number: i32, part: &SharePartitionResponse) -> Result<(), Disconnect> {
-    builder.fields().i32(number);
+fn write_partition_response(
+    builder: &mut ResponseBuilder,
+    number: i32,
+    part: &SharePartitionResponse,
+) -> Result<(), Disconnect> {
+    builder.field_writer().i32(number);
     write_error(builder, &part.fetch_error)?;
     write_error(builder, &part.acknowledge_error)?;
-    let mut fields = builder.fields();
+    let mut fields = builder.field_writer();
     fields.i32(-1); // current_leader.leader_id: none
     fields.i32(-1); // current_leader.leader_epoch: none
     fields.end_of_struct(&[])?;
-    fields.array_count(part.acquired.len())?;
+    fields.array_count(part.acquired.total_bytes())?;
     for batch in part.acquired.batches() {
         builder.add(batch);
     }
-    let mut fields = builder.fields();
+    let mut fields = builder.field_writer();
     fields.array_count(part.acquired.ranges().len())?;
     for (first, last, count) in part.acquired.ranges() {
         fields.i64(first);
@@ -371,6 +384,6 @@ fn write_part(builder: &mut ResponseBuilder, number: i32, part: &SharePartitionR
 }
 
 fn write_error(builder: &mut ResponseBuilder, api_error: &ApiError) -> Result<(), Disconnect> {
-    builder.fields().i16(api_error.error_code);
-    Ok(builder.fields().nullable_string(api_error.error_message.as_ref().map(KafkaString::as_str))?)
+    builder.field_writer().i16(api_error.error_code);
+    Ok(builder.field_writer().nullable_string(api_error.error_message.as_ref().map(KafkaString::as_str))?)
 }

@@ -11,7 +11,8 @@ use crate::server::protocol::wire::{
     share_group_describe_response as described, share_group_heartbeat_response as assigned,
 };
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
+    check_item_count, text, wire,
 };
 use crate::share::wire::{DescribedMember, Heartbeat, MemberKey};
 
@@ -30,12 +31,12 @@ pub(super) fn share_group_heartbeat(
 }
 
 fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatRequest) -> Result<Response, ApiError> {
-    let name = member_name(client, requested.group_id.as_str(), requested.member_id.as_str())?;
+    let name = member_key(client, requested.group_id.as_str(), requested.member_id.as_str())?;
     let topics =
         requested.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
     topics.iter().flatten().try_for_each(|topic| client.authorize(Operation::Describe, Resource::Topic(topic)))?;
-    let result = client.node.share_members.heartbeat(Heartbeat {
-        name,
+    let result = client.server_context.share_group_members.heartbeat(Heartbeat {
+        member_key: name,
         epoch: requested.member_epoch,
         topics,
         rack: to_optional_string(&requested.rack_id),
@@ -60,7 +61,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
 }
 
 /// Authorizes access to the group, validates the member id, and returns both as a member key.
-pub(super) fn member_name(client: &Client, group: &str, id: &str) -> Result<MemberKey, ApiError> {
+pub(super) fn member_key(client: &Client, group: &str, id: &str) -> Result<MemberKey, ApiError> {
     client.authorize(Operation::Read, Resource::Group(group))?;
     if id.is_empty() || MAX_MEMBER_ID_BYTES < id.len() {
         return Err(ApiError::new(
@@ -80,7 +81,7 @@ pub(super) fn share_group_describe(
     _: &RequestHeader,
     request: wire::ShareGroupDescribeRequestData,
 ) -> Result<wire::ShareGroupDescribeResponseData, Disconnect> {
-    let groups = distinct(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
+    let groups = check_count_and_deduplicate(request.group_ids, KafkaString::clone)?.into_iter().map(|group_id| {
         let group = describe(client, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
             described::DescribedGroup { error_code, error_message, ..Default::default() }
         });
@@ -93,11 +94,11 @@ pub(super) fn share_group_describe(
 
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
     client.authorize(Operation::Describe, Resource::Group(name))?;
-    let members = client.node.share_members.describe(name)?;
+    let members = client.server_context.share_group_members.describe(name)?;
     // No member's assignment depends on another's, so the group needs no epoch of its own.
     let epoch = members.iter().map(|member| member.epoch).max().unwrap_or(1);
     Ok(described::DescribedGroup {
-        group_state: text(client.engine().shares.state(name).to_string()),
+        group_state: text(client.engine().share_groups.state(name).to_string()),
         group_epoch: epoch,
         assignment_epoch: epoch,
         assignor_name: text("simple"),

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::metadata::{find_topic, latest_epoch};
+use super::metadata::{find_topic, latest_leader_epoch};
 use crate::error::ErrorKind;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaUuid, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 use crate::share::SharePartitionDescription;
 use crate::sync::Arc;
@@ -22,17 +23,19 @@ pub(super) fn describe_share_group_offsets(
     check_item_count(
         request.groups.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partitions.len()),
     )?;
-    let groups = distinct(request.groups, |group| group.group_id.clone())?.into_iter().map(|requested| {
-        let (topics, ApiError { error_code, error_message }) = split_result(describe(client, header, &requested));
-        let group_id = requested.group_id;
-        wire::DescribeShareGroupOffsetsResponseGroup {
-            group_id,
-            topics,
-            error_code,
-            error_message,
-            ..Default::default()
-        }
-    });
+    let groups =
+        check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?.into_iter().map(|requested| {
+            let (topics, ApiError { error_code, error_message }) =
+                split_into_items_and_error(describe(client, header, &requested));
+            let group_id = requested.group_id;
+            wire::DescribeShareGroupOffsetsResponseGroup {
+                group_id,
+                topics,
+                error_code,
+                error_message,
+                ..Default::default()
+            }
+        });
     Ok(wire::DescribeShareGroupOffsetsResponseData { groups: groups.collect(), ..Default::default() })
 }
 
@@ -43,7 +46,7 @@ fn describe(
     requested: &wire::DescribeShareGroupOffsetsRequestGroup,
 ) -> Result<Vec<wire::DescribeShareGroupOffsetsResponseTopic>, ApiError> {
     client.authorize(Operation::Describe, Resource::Group(requested.group_id.as_str()))?;
-    let known = match client.engine().shares.describe(requested.group_id.as_str()) {
+    let known = match client.engine().share_groups.describe(requested.group_id.as_str()) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.partitions,
     };
@@ -66,12 +69,12 @@ fn describe(
             wire::DescribeShareGroupOffsetsResponsePartition {
                 partition_index,
                 error_code,
-                ..position(client, header, found)
+                ..describe_partition_offsets(client, header, found)
             }
         });
         wire::DescribeShareGroupOffsetsResponseTopic {
             topic_name: text(name),
-            topic_id: id_of(&find_topic(client, Operation::Describe, name)),
+            topic_id: topic_id_of(&find_topic(client, Operation::Describe, name)),
             partitions: partitions.collect(),
             ..Default::default()
         }
@@ -79,7 +82,7 @@ fn describe(
     Ok(topics.collect())
 }
 
-fn position(
+fn describe_partition_offsets(
     client: &Client,
     header: &RequestHeader,
     found: Option<&SharePartitionDescription>,
@@ -87,7 +90,7 @@ fn position(
     let partition = found.and_then(|found| client.engine().topics.partition(&found.partition).ok());
     wire::DescribeShareGroupOffsetsResponsePartition {
         start_offset: found.map_or(-1, |found| found.start),
-        leader_epoch: partition.map_or(-1, |partition| latest_epoch(&partition)),
+        leader_epoch: partition.map_or(-1, |partition| latest_leader_epoch(&partition)),
         lag: found.and_then(|found| found.backlog).filter(|_| 1 <= header.version).unwrap_or(-1),
         ..Default::default()
     }
@@ -99,7 +102,7 @@ pub(super) fn alter_share_group_offsets(
     request: wire::AlterShareGroupOffsetsRequestData,
 ) -> Result<wire::AlterShareGroupOffsetsResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
-    let (responses, ApiError { error_code, error_message }) = split_result(alter(client, request));
+    let (responses, ApiError { error_code, error_message }) = split_into_items_and_error(alter(client, request));
     Ok(wire::AlterShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
 }
 
@@ -129,11 +132,15 @@ fn alter(
                 ..Default::default()
             }
         });
-        let (topic_name, topic_id, partitions) = (requested.topic_name, id_of(&topic), partitions.collect());
+        let (topic_name, topic_id, partitions) = (requested.topic_name, topic_id_of(&topic), partitions.collect());
         wire::AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() }
     });
     let topics = topics.collect();
-    match engine.coordinator.register_share_group(group).and_then(|()| engine.shares.reset(group, &offsets)) {
+    match engine
+        .coordinator
+        .register_share_group(group)
+        .and_then(|()| engine.share_groups.reset_start_offsets(group, &offsets))
+    {
         Err(error) if matches!(error.kind(), ErrorKind::InconsistentGroupProtocol { .. }) => {
             Err(ApiError::new(ErrorCode::GroupIdNotFound, format!("{group} is not a share group")))
         }
@@ -146,13 +153,18 @@ pub(super) fn delete_share_group_offsets(
     _: &RequestHeader,
     request: wire::DeleteShareGroupOffsetsRequestData,
 ) -> Result<wire::DeleteShareGroupOffsetsResponseData, Disconnect> {
-    let (group, topics) = (request.group_id.as_str(), distinct(request.topics, |topic| topic.topic_name.clone())?);
+    let (group, topics) =
+        (request.group_id.as_str(), check_count_and_deduplicate(request.topics, |topic| topic.topic_name.clone())?);
     let deleted = topics.into_iter().map(|wire::DeleteShareGroupOffsetsRequestTopic { topic_name, .. }| {
         let topic = find_topic(client, Operation::Read, topic_name.as_str());
         if topic.is_ok() {
-            client.engine().shares.delete_offsets(group, topic_name.as_str()).map_err(ApiError::from_coordinator)?;
+            client
+                .engine()
+                .share_groups
+                .delete_offsets(group, topic_name.as_str())
+                .map_err(ApiError::from_coordinator)?;
         }
-        let (topic_id, ApiError { error_code, error_message }) = (id_of(&topic), ApiError::from_result(topic));
+        let (topic_id, ApiError { error_code, error_message }) = (topic_id_of(&topic), ApiError::from_result(topic));
         Ok(wire::DeleteShareGroupOffsetsResponseTopic {
             topic_name,
             topic_id,
@@ -162,15 +174,16 @@ pub(super) fn delete_share_group_offsets(
         })
     });
     let allowed = client.authorize(Operation::Delete, Resource::Group(group));
-    let (responses, ApiError { error_code, error_message }) = split_result(allowed.and_then(|()| deleted.collect()));
+    let (responses, ApiError { error_code, error_message }) =
+        split_into_items_and_error(allowed.and_then(|()| deleted.collect()));
     Ok(wire::DeleteShareGroupOffsetsResponseData { error_code, error_message, responses, ..Default::default() })
 }
 
-fn id_of(topic: &Result<Arc<Topic>, ApiError>) -> KafkaUuid {
+fn topic_id_of(topic: &Result<Arc<Topic>, ApiError>) -> KafkaUuid {
     KafkaUuid::from_uuid(topic.as_ref().map(|topic| topic.id()).unwrap_or_default())
 }
 
 /// Splits a result into the list and the error, because a response has a field for each.
-fn split_result<T>(outcome: Result<Vec<T>, ApiError>) -> (Vec<T>, ApiError) {
+fn split_into_items_and_error<T>(outcome: Result<Vec<T>, ApiError>) -> (Vec<T>, ApiError) {
     outcome.map_or_else(|api_error| (Vec::new(), api_error), |list| (list, ApiError::default()))
 }

@@ -2,33 +2,34 @@
 
 use std::collections::HashSet;
 
-use super::configs::{describe_topic, with_settings};
+use super::configs::{default_topic_config_with, describe_topic};
 use super::metadata::{find_topic, find_topic_by_id};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader,
+    check_count_and_deduplicate, text, wire,
 };
 use crate::topic::MAX_PARTITIONS;
 
 /// The limits on the partitions that one request may still create.
-struct PartitionBudget {
+struct PartitionCreationBudget {
     /// Topic names that occur more than once in the request, and are rejected as ambiguous.
-    repeated: HashSet<KafkaString>,
-    partitions: usize,
+    duplicate_topic_names: HashSet<KafkaString>,
+    remaining_partitions: usize,
     validate_only: bool,
 }
 
-impl PartitionBudget {
+impl PartitionCreationBudget {
     fn new<'a>(names: impl Iterator<Item = &'a KafkaString>, validate_only: bool) -> Self {
         let mut seen = HashSet::new();
-        let repeated = names.take(MAX_REQUEST_ITEMS).filter(|name| !seen.insert(*name)).cloned().collect();
-        PartitionBudget { repeated, partitions: MAX_REQUEST_ITEMS, validate_only }
+        let duplicate_topic_names = names.take(MAX_REQUEST_ITEMS).filter(|name| !seen.insert(*name)).cloned().collect();
+        PartitionCreationBudget { duplicate_topic_names, remaining_partitions: MAX_REQUEST_ITEMS, validate_only }
     }
 
     /// Charges a topic's new partitions to the budget. Returns `false` if the request only validates.
     fn charge(&mut self, name: &KafkaString, partitions: i32) -> Result<bool, ApiError> {
-        if self.repeated.contains(name) {
+        if self.duplicate_topic_names.contains(name) {
             return Err(ApiError::new(ErrorCode::InvalidRequest, "the request names this topic more than once"));
         }
         let too_many = || {
@@ -37,7 +38,8 @@ impl PartitionBudget {
                 format!("one request can create at most {MAX_REQUEST_ITEMS} partitions"),
             )
         };
-        self.partitions = self.partitions.checked_sub(partitions.unsigned_abs() as usize).ok_or_else(too_many)?;
+        self.remaining_partitions =
+            self.remaining_partitions.checked_sub(partitions.unsigned_abs() as usize).ok_or_else(too_many)?;
         Ok(!self.validate_only)
     }
 }
@@ -47,33 +49,36 @@ pub(super) fn create_topics(
     _: &RequestHeader,
     request: wire::CreateTopicsRequestData,
 ) -> Result<wire::CreateTopicsResponseData, Disconnect> {
-    let mut budget = PartitionBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
-    let topics = distinct(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
-        let result =
-            create(client, &requested, &mut budget).unwrap_or_else(|ApiError { error_code, error_message }| {
-                wire::CreatableTopicResult {
-                    error_code,
-                    error_message,
-                    configs: Some(Vec::new()),
-                    ..Default::default()
-                }
-            });
-        wire::CreatableTopicResult { name: requested.name, ..result }
-    });
+    let mut budget =
+        PartitionCreationBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
+    let topics =
+        check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
+            let result =
+                create(client, &requested, &mut budget).unwrap_or_else(|ApiError { error_code, error_message }| {
+                    wire::CreatableTopicResult {
+                        error_code,
+                        error_message,
+                        configs: Some(Vec::new()),
+                        ..Default::default()
+                    }
+                });
+            wire::CreatableTopicResult { name: requested.name, ..result }
+        });
     Ok(wire::CreateTopicsResponseData { topics: topics.collect(), ..Default::default() })
 }
 
 fn create(
     client: &Client,
     requested: &wire::CreatableTopic,
-    budget: &mut PartitionBudget,
+    budget: &mut PartitionCreationBudget,
 ) -> Result<wire::CreatableTopicResult, ApiError> {
     let (engine, name) = (client.engine(), requested.name.as_str());
     client.authorize(Operation::Create, Resource::Topic(name))?;
     let num_partitions = partition_count(client, requested)?;
-    let config = with_settings(client, requested.configs.iter().map(|config| (&config.name, &config.value)))?;
+    let config =
+        default_topic_config_with(client, requested.configs.iter().map(|config| (&config.name, &config.value)))?;
     engine.check_topic_is_mutable(name)?;
-    engine.topics.check_creation(name, num_partitions, &config)?;
+    engine.topics.check_can_create(name, num_partitions, &config)?;
     let mut result = wire::CreatableTopicResult { num_partitions, replication_factor: 1, ..Default::default() };
     let visible = client.authorize(Operation::DescribeConfigs, Resource::Topic(name));
     let configs = describe_topic(client, &config).into_iter().filter(|_| visible.is_ok()).map(|entry| {
@@ -96,7 +101,7 @@ fn create(
 
 /// Returns the requested partition count, after checking that this node can host all replicas.
 fn partition_count(client: &Client, requested: &wire::CreatableTopic) -> Result<i32, ApiError> {
-    let config = &client.node.config;
+    let config = &client.server_context.config;
     if requested.assignments.is_empty() {
         let is_accepted = config.get_any_replication_factor() && 0 < requested.replication_factor;
         if !matches!(requested.replication_factor, -1 | 1) && !is_accepted {
@@ -111,13 +116,14 @@ fn partition_count(client: &Client, requested: &wire::CreatableTopic) -> Result<
         return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     let count = i32::try_from(requested.assignments.len()).unwrap_or(i32::MAX);
-    let local = requested.assignments.iter().filter(|partition| partition.broker_ids == [client.node.id]);
+    let local =
+        requested.assignments.iter().filter(|partition| partition.broker_ids == [client.server_context.node_id]);
     let local: HashSet<_> = local.map(|partition| partition.partition_index).collect();
     if (0..count).all(|number| local.contains(&number)) { Ok(count) } else { Err(invalid_assignment_error(client)) }
 }
 
 fn invalid_assignment_error(client: &Client) -> ApiError {
-    let reason = format!("each new partition must be assigned to broker {} only", client.node.id);
+    let reason = format!("each new partition must be assigned to broker {} only", client.server_context.node_id);
     ApiError::new(ErrorCode::InvalidReplicaAssignment, reason)
 }
 
@@ -126,19 +132,21 @@ pub(super) fn create_partitions(
     _: &RequestHeader,
     request: wire::CreatePartitionsRequestData,
 ) -> Result<wire::CreatePartitionsResponseData, Disconnect> {
-    let mut budget = PartitionBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
-    let results = distinct(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
-        let ApiError { error_code, error_message } =
-            ApiError::from_result(add_partitions(client, &requested, &mut budget));
-        wire::CreatePartitionsTopicResult { name: requested.name, error_code, error_message, ..Default::default() }
-    });
+    let mut budget =
+        PartitionCreationBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
+    let results =
+        check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
+            let ApiError { error_code, error_message } =
+                ApiError::from_result(add_partitions(client, &requested, &mut budget));
+            wire::CreatePartitionsTopicResult { name: requested.name, error_code, error_message, ..Default::default() }
+        });
     Ok(wire::CreatePartitionsResponseData { results: results.collect(), ..Default::default() })
 }
 
 fn add_partitions(
     client: &Client,
     requested: &wire::CreatePartitionsTopic,
-    budget: &mut PartitionBudget,
+    budget: &mut PartitionCreationBudget,
 ) -> Result<(), ApiError> {
     let name = requested.name.as_str();
     let current = find_topic(client, Operation::Alter, name)?.partition_count();
@@ -150,7 +158,7 @@ fn add_partitions(
         return Err(ApiError::new(ErrorCode::InvalidPartitions, reason));
     }
     if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
-        let expected = (current..requested.count).map(|_| std::slice::from_ref(&client.node.id));
+        let expected = (current..requested.count).map(|_| std::slice::from_ref(&client.server_context.node_id));
         if !assignments.iter().map(|partition| &partition.broker_ids[..]).eq(expected) {
             return Err(invalid_assignment_error(client));
         }
@@ -166,9 +174,10 @@ pub(super) fn delete_topics(
     _: &RequestHeader,
     request: wire::DeleteTopicsRequestData,
 ) -> Result<wire::DeleteTopicsResponseData, Disconnect> {
-    let by_name =
-        distinct(request.topic_names, KafkaString::clone)?.into_iter().map(|name| (Some(name), KafkaUuid::default()));
-    let by_either = distinct(request.topics, |topic| (topic.name.clone(), topic.topic_id))?;
+    let by_name = check_count_and_deduplicate(request.topic_names, KafkaString::clone)?
+        .into_iter()
+        .map(|name| (Some(name), KafkaUuid::default()));
+    let by_either = check_count_and_deduplicate(request.topics, |topic| (topic.name.clone(), topic.topic_id))?;
     let responses =
         by_name.chain(by_either.into_iter().map(|topic| (topic.name, topic.topic_id))).map(|(name, topic_id)| {
             let found = match (&name, topic_id.is_nil()) {

@@ -3,16 +3,17 @@
 use std::collections::HashSet;
 
 use super::metadata::find_topic;
-use super::offsets::partition_in_epoch;
+use super::offsets::find_partition_and_check_leader_epoch;
 use crate::client::TopicPattern;
 use crate::server::access::{Operation, Resource};
-use crate::server::client::{Client, MAX_ID_BYTES};
+use crate::server::client::{Client, MAX_GROUP_MEMBER_OR_TXN_ID_BYTES};
 use crate::server::protocol::wire::{
     describe_producers_response as producers, describe_transactions_response as described,
     list_transactions_response as listed,
 };
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, distinct, text, wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
+    wire,
 };
 use crate::topic::Partition;
 use crate::transaction::TransactionState;
@@ -24,20 +25,23 @@ pub(super) fn describe_producers(
 ) -> Result<wire::DescribeProducersResponseData, Disconnect> {
     check_item_count(request.topics.iter().map(|topic| topic.partition_indexes.len()))?;
     let mut topics = Vec::new();
-    for requested in distinct(request.topics, |topic| topic.name.clone())? {
+    for requested in check_count_and_deduplicate(request.topics, |topic| topic.name.clone())? {
         let topic = find_topic(client, Operation::Read, requested.name.as_str());
-        let partitions = distinct(requested.partition_indexes, |number| *number)?.into_iter().map(|partition_index| {
-            let mut found = partition_in_epoch(&topic, partition_index, -1).and_then(|found| producers_of(&found));
-            let active_producers = found.as_mut().map(std::mem::take).unwrap_or_default();
-            let ApiError { error_code, error_message } = ApiError::from_result(found);
-            producers::PartitionResponse {
-                partition_index,
-                error_code,
-                error_message,
-                active_producers,
-                ..Default::default()
-            }
-        });
+        let partitions = check_count_and_deduplicate(requested.partition_indexes, |number| *number)?.into_iter().map(
+            |partition_index| {
+                let mut found = find_partition_and_check_leader_epoch(&topic, partition_index, -1)
+                    .and_then(|found| producers_of(&found));
+                let active_producers = found.as_mut().map(std::mem::take).unwrap_or_default();
+                let ApiError { error_code, error_message } = ApiError::from_result(found);
+                producers::PartitionResponse {
+                    partition_index,
+                    error_code,
+                    error_message,
+                    active_producers,
+                    ..Default::default()
+                }
+            },
+        );
         topics.push(producers::TopicResponse {
             name: requested.name,
             partitions: partitions.collect(),
@@ -52,10 +56,10 @@ fn producers_of(partition: &Partition) -> Result<Vec<producers::ProducerState>, 
     let states = known.into_iter().map(|(producer_id, state)| producers::ProducerState {
         producer_id,
         producer_epoch: state.epoch.into(),
-        last_sequence: state.batches().last().map_or(-1, |batch| batch.last_sequence),
+        last_sequence: state.recent_batches().last().map_or(-1, |batch| batch.last_sequence),
         last_timestamp: state.last_timestamp,
         coordinator_epoch: state.coordinator_epoch,
-        current_txn_start_offset: state.transaction_start.unwrap_or(-1),
+        current_txn_start_offset: state.open_transaction_first_offset.unwrap_or(-1),
         ..Default::default()
     });
     Ok(states.collect())
@@ -67,7 +71,7 @@ pub(super) fn describe_transactions(
     request: wire::DescribeTransactionsRequestData,
 ) -> Result<wire::DescribeTransactionsResponseData, Disconnect> {
     let states =
-        distinct(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
+        check_count_and_deduplicate(request.transactional_ids, Clone::clone)?.into_iter().map(|transactional_id| {
             match describe(client, transactional_id.as_str()) {
                 Ok(state) => described::TransactionState { transactional_id, ..state },
                 Err(ApiError { error_code, .. }) => {
@@ -88,7 +92,7 @@ fn describe(client: &Client, id: &str) -> Result<described::TransactionState, Ap
     let topics =
         topics.map(|(topic, partitions)| described::TopicData { topic: text(topic), partitions, ..Default::default() });
     Ok(described::TransactionState {
-        transaction_state: name_of(known.state),
+        transaction_state: transaction_state_name(known.state),
         transaction_timeout_ms: known.timeout_ms,
         transaction_start_time_ms: known.start_time,
         producer_id: known.producer.id,
@@ -105,7 +109,9 @@ pub(super) fn list_transactions(
 ) -> Result<wire::ListTransactionsResponseData, Disconnect> {
     check_item_count([request.state_filters.len(), request.producer_id_filters.len()])?;
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    let compile = |text: &str| (text.len() <= MAX_ID_BYTES).then(|| TopicPattern::new(text).ok()).flatten().ok_or(());
+    let compile = |text: &str| {
+        (text.len() <= MAX_GROUP_MEMBER_OR_TXN_ID_BYTES).then(|| TopicPattern::new(text).ok()).flatten().ok_or(())
+    };
     let Ok(pattern) = pattern.map(|pattern| compile(pattern.as_str())).transpose() else {
         let error_code = ErrorCode::InvalidRegularExpression.code();
         return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
@@ -115,7 +121,7 @@ pub(super) fn list_transactions(
     let now = client.engine().clock.now();
     let matching = client.engine().transactions.describe_all().filter(|(id, known)| {
         client.is_authorized(Operation::Describe, Resource::TransactionalId(id))
-            && (states.is_empty() || states.contains(&name_of(known.state)))
+            && (states.is_empty() || states.contains(&transaction_state_name(known.state)))
             && (producers.is_empty() || producers.contains(&known.producer.id))
             && (request.duration_filter < 0 || request.duration_filter < now.saturating_sub(known.start_time))
             && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
@@ -123,10 +129,10 @@ pub(super) fn list_transactions(
     let matching = matching.map(|(id, known)| listed::TransactionState {
         transactional_id: text(id),
         producer_id: known.producer.id,
-        transaction_state: name_of(known.state),
+        transaction_state: transaction_state_name(known.state),
         ..Default::default()
     });
-    let (transaction_states, names) = (matching.collect(), TransactionState::ALL.map(name_of));
+    let (transaction_states, names) = (matching.collect(), TransactionState::ALL.map(transaction_state_name));
     // `PrepareEpochFence` is a valid Kafka state, although no transaction here is ever in it.
     let unknown = states.into_iter().filter(|state| !names.contains(state) && state.as_str() != "PrepareEpochFence");
     Ok(wire::ListTransactionsResponseData {
@@ -136,6 +142,6 @@ pub(super) fn list_transactions(
     })
 }
 
-fn name_of(state: TransactionState) -> KafkaString {
+fn transaction_state_name(state: TransactionState) -> KafkaString {
     text(format!("{state:?}"))
 }

@@ -7,16 +7,16 @@
 //! error instead.
 
 use super::commits::{check_commit_size, validate_partition_commit};
+use super::duration_from_millis;
 use super::members::member_identity;
 use super::metadata::find_topic;
-use super::millis;
-use super::offsets::partition_in_epoch;
+use super::offsets::find_partition_and_check_leader_epoch;
 use crate::broker::Engine;
 use crate::client::OffsetAndMetadata;
 use crate::error::{Error, ErrorKind};
 use crate::group::{GroupError, TransactionalCommit};
 use crate::log::AppendInfo;
-use crate::record::{BatchHeader, ProducerEpoch};
+use crate::record::{BatchHeader, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
@@ -27,22 +27,22 @@ use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
 
 /// Handles `InitProducerId` with a `transactional.id`.
-pub(super) fn init(
+pub(super) fn init_transactional_producer(
     client: &Client,
     header: &RequestHeader,
     id: &KafkaString,
     request: &wire::InitProducerIdRequestData,
-) -> Result<ProducerEpoch, ApiError> {
+) -> Result<ProducerIdAndEpoch, ApiError> {
     let (engine, id) = (client.engine(), authorize_transactional_id(client, id)?);
     let current_producer = match (request.producer_id, request.producer_epoch) {
         (-1, -1) => None,
-        (id @ 0.., epoch @ 0..) => Some(ProducerEpoch { id, epoch }),
+        (id @ 0.., epoch @ 0..) => Some(ProducerIdAndEpoch { id, epoch }),
         _ => return Err(ErrorCode::InvalidRequest.into()),
     };
-    let (timeout, now) = (millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
+    let (timeout, now) = (duration_from_millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
     engine
         .transactions
-        .init(id, timeout, current_producer, || engine.producer_ids.next(), now)
+        .init_producer_id(id, timeout, current_producer, || engine.producer_ids.next(), now)
         .map_err(|error| to_api_error(header, error))
 }
 
@@ -61,7 +61,8 @@ pub(super) fn add_partitions_to_txn(
             if is_internal(topic.name()) { Err(ErrorCode::InvalidTopicException.into()) } else { Ok(topic) }
         });
         let results = requested.partitions.iter().map(|&partition_index| {
-            let found = partition_in_epoch(&topic, partition_index, -1).map(|found| names.push(found.name().clone()));
+            let found = find_partition_and_check_leader_epoch(&topic, partition_index, -1)
+                .map(|found| names.push(found.name().clone()));
             let partition_error_code = ApiError::from_result(found).error_code;
             wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code, ..Default::default() }
         });
@@ -74,11 +75,14 @@ pub(super) fn add_partitions_to_txn(
     let mut topics: Vec<_> = topics.collect();
     let results = topics.iter_mut().flat_map(|topic| &mut topic.results_by_partition);
     let (passed, failed): (Vec<_>, Vec<_>) = results.partition(|result| result.partition_error_code == 0);
-    let producer = ProducerEpoch { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch };
+    let producer =
+        ProducerIdAndEpoch { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch };
     let added = match id {
-        Ok(id) if failed.is_empty() => {
-            client.engine().transactions.add_durably(id, producer, &names).map_err(|error| to_api_error(header, error))
-        }
+        Ok(id) if failed.is_empty() => client
+            .engine()
+            .transactions
+            .add_partitions_durably(id, producer, &names)
+            .map_err(|error| to_api_error(header, error)),
         _ => Err(ErrorCode::OperationNotAttempted.into()),
     };
     let error_code = ApiError::from_result(added).error_code;
@@ -94,14 +98,14 @@ pub(super) fn add_offsets_to_txn(
     request: wire::AddOffsetsToTxnRequestData,
 ) -> Result<wire::AddOffsetsToTxnResponseData, Disconnect> {
     let (engine, group) = (client.engine(), request.group_id.as_str());
-    let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
+    let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let added = authorize_transactional_id(client, &request.transactional_id).and_then(|id| {
         client.authorize(Operation::Read, Resource::Group(group))?;
         let partition = engine.coordinator.offsets_partition(group).map_err(ApiError::from_coordinator)?;
         engine
             .transactions
-            .add_durably(id, producer, std::slice::from_ref(partition.name()))
-            .or_else(|error| ignore_if_aborted(header, error))
+            .add_partitions_durably(id, producer, std::slice::from_ref(partition.name()))
+            .or_else(|error| ignore_error_if_transaction_aborted(header, error))
     });
     Ok(wire::AddOffsetsToTxnResponseData { error_code: ApiError::from_result(added).error_code, ..Default::default() })
 }
@@ -164,19 +168,19 @@ fn commit(
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
     // Clients send offset -1 for a partition in which they have no position.
     let offsets: &Vec<_> = &offsets.iter().filter(|(_, at)| 0 <= at.offset()).cloned().collect();
-    let commit = TransactionalCommit { group, member, allows_missing_member: true, offsets };
-    let producer = ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch };
+    let commit = TransactionalCommit { group, member, allows_commit_without_member_id: true, offsets };
+    let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
     let partition = engine.coordinator.offsets_partition(group).map_err(ApiError::from_coordinator)?;
     let append = || Ok(engine.coordinator.commit_in_transaction(producer, &partition, &commit));
     let committed = engine.transactions.append_in_transaction(id, producer, partition.name(), append);
-    match committed.or_else(|error| ignore_if_aborted(header, error).map(|()| Ok(None)))? {
+    match committed.or_else(|error| ignore_error_if_transaction_aborted(header, error).map(|()| Ok(None)))? {
         // Follows Kafka's `OffsetMetadataManager.validateTransactionalOffsetCommit`.
         Err(GroupError::GroupIdNotFound | GroupError::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration.into()),
         Err(rejection) => Err(rejection.into()),
         Ok(None) => Ok(()),
         Ok(Some(end)) => {
             partition.sync_to(end).map_err(ApiError::from_coordinator)?;
-            engine.transactions.acknowledge(id, producer, &partition, end);
+            engine.transactions.record_acknowledged_offsets(id, producer, &partition, end);
             Ok(())
         }
     }
@@ -189,7 +193,7 @@ pub(super) fn end_txn(
     request: wire::EndTxnRequestData,
 ) -> Result<wire::EndTxnResponseData, Disconnect> {
     let (engine, producer) =
-        (client.engine(), ProducerEpoch { id: request.producer_id, epoch: request.producer_epoch });
+        (client.engine(), ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch });
     let ended = authorize_transactional_id(client, &request.transactional_id).and_then(|id| {
         engine
             .transactions
@@ -214,9 +218,9 @@ pub(super) fn append(
 }
 
 /// Returns the producer of a transactional batch, and `None` for other batches.
-pub(super) fn producer_of(batch: &[u8]) -> Option<ProducerEpoch> {
+pub(super) fn producer_of(batch: &[u8]) -> Option<ProducerIdAndEpoch> {
     let header = BatchHeader::from_prefix_unchecked(batch).filter(|header| header.is_transactional())?;
-    Some(ProducerEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() })
+    Some(ProducerIdAndEpoch { id: header.producer_id().unwrap_or(-1), epoch: header.producer_epoch() })
 }
 
 fn authorize_transactional_id<'a>(client: &Client, id: &'a KafkaString) -> Result<&'a str, ApiError> {
@@ -226,7 +230,7 @@ fn authorize_transactional_id<'a>(client: &Client, id: &'a KafkaString) -> Resul
 /// Ignores the error for offsets sent to a transaction that the coordinator has aborted. The offsets are dropped, and
 /// the commit fails later. If these requests failed instead, librdkafka would not request a new epoch and would fail
 /// the same way in every transaction.
-fn ignore_if_aborted(header: &RequestHeader, error: Error) -> Result<(), ApiError> {
+fn ignore_error_if_transaction_aborted(header: &RequestHeader, error: Error) -> Result<(), ApiError> {
     if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
         Ok(())
     } else {
@@ -235,12 +239,12 @@ fn ignore_if_aborted(header: &RequestHeader, error: Error) -> Result<(), ApiErro
 }
 
 fn to_api_error(header: &RequestHeader, error: Error) -> ApiError {
-    translate_error(header, &error).unwrap_or_else(|| ApiError::from_coordinator(error))
+    translate_coordinator_error(header, &error).unwrap_or_else(|| ApiError::from_coordinator(error))
 }
 
 /// Maps a coordinator error to the code that clients expect for this API and version. Returns `None` if the error's own
 /// code applies.
-pub(super) fn translate_error(header: &RequestHeader, error: &Error) -> Option<ApiError> {
+pub(super) fn translate_coordinator_error(header: &RequestHeader, error: &Error) -> Option<ApiError> {
     use Api::{AddPartitionsToTxn, EndTxn, InitProducerId, Produce, TxnOffsetCommit};
     let code = match (error.kind(), (header.api, header.version)) {
         (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::frames::FrameReader;
-use super::memory::{MemoryReservation, RequestMemoryPool, UNMETERED_BYTES};
+use super::memory::{MemoryReservation, PER_CONNECTION_BYTES_OUTSIDE_POOL, RequestMemoryPool};
 use super::socket::{self, Socket};
 use crate::server::client::Client;
 use crate::server::handlers::{self, Authenticator, ResponseFuture};
@@ -33,7 +33,7 @@ pub(super) struct Connection<'m, S> {
     /// The pending responses in request order, each with the memory that its request holds.
     in_flight: VecDeque<(ResponseFuture, MemoryReservation<'m>)>,
     /// The API of the pending requests.
-    api: Api,
+    in_flight_api: Api,
 }
 
 impl<'m, S: Socket> Connection<'m, S> {
@@ -44,7 +44,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         memory: &'m RequestMemoryPool,
     ) -> Self {
         let (frames, in_flight) = (FrameReader::new(memory), VecDeque::new());
-        Connection { stream, client, authenticator, memory, frames, in_flight, api: Api::ApiVersions }
+        Connection { stream, client, authenticator, memory, frames, in_flight, in_flight_api: Api::ApiVersions }
     }
 
     /// Serves the client until it disconnects, violates the protocol or a limit, or `shutdown` becomes `true`. On
@@ -54,25 +54,25 @@ impl<'m, S: Socket> Connection<'m, S> {
         let mut shutdown = pin!(async move { drop(shutdown.wait_for(|shutdown| *shutdown).await) });
         let (mut is_closing, mut since) = (false, Instant::now());
         let mut timer = pin!(sleep_until(since));
-        let mut access_change = pin!(next_change(self.client.node.access.changes()));
+        let mut access_change = pin!(wait_for_access_reload(self.client.server_context.access.reload_notifications()));
         loop {
             while self.start_next_request().await? {
                 since = Instant::now();
             }
-            if is_closing && (self.in_flight.is_empty() || handlers::waits_for_others(self.api)) {
+            if is_closing && (self.in_flight.is_empty() || handlers::may_wait_for_other_clients(self.in_flight_api)) {
                 return Ok(());
             }
             let (should_read, was_within_request) = (self.should_read(), self.frames.has_partial_request());
             let grows_since = self.frames.is_full().then(Instant::now);
-            let deadline = self.deadline(since);
+            let deadline = self.read_deadline_and_close_reason(since);
             if let Some((instant, _)) = deadline {
                 timer.as_mut().reset(instant);
             }
             tokio::select! {
                 biased;
                 changes = &mut access_change => {
-                    self.authenticator.revalidate(&self.client)?;
-                    access_change.set(next_change(changes));
+                    self.authenticator.revalidate_credentials(&self.client)?;
+                    access_change.set(wait_for_access_reload(changes));
                 }
                 response = poll_fn(|context| poll_responses(&mut self.in_flight, context)) => {
                     self.send(response?).await?;
@@ -98,14 +98,14 @@ impl<'m, S: Socket> Connection<'m, S> {
     /// Returns whether to read from the socket now. Reading stops at a small buffer size while the next request has to
     /// wait for earlier ones anyway, so that it takes no memory from the shared pool.
     fn should_read(&self) -> bool {
-        let may_grow = self.in_flight.is_empty() || self.api == Api::Produce;
-        self.frames.len() < UNMETERED_BYTES || may_grow && self.frames.has_partial_request()
+        let may_grow = self.in_flight.is_empty() || self.in_flight_api == Api::Produce;
+        self.frames.len() < PER_CONNECTION_BYTES_OUTSIDE_POOL || may_grow && self.frames.has_partial_request()
     }
 
     /// Returns the time at which to close the connection if no data arrives after `since`, and the reason to log. The
     /// reason is `None` for the ordinary idle timeout.
-    fn deadline(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
-        let config = &self.client.node.config;
+    fn read_deadline_and_close_reason(&self, since: Instant) -> Option<(Instant, Option<&'static str>)> {
+        let config = &self.client.server_context.config;
         if let Some(deadline) = self.authenticator.deadline() {
             Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
         } else if self.frames.has_partial_request() && self.should_read() && !self.frames.is_full() {
@@ -121,31 +121,42 @@ impl<'m, S: Socket> Connection<'m, S> {
 
     /// Starts the next request if it is complete and need not wait for earlier ones. Returns whether it started one.
     async fn start_next_request(&mut self) -> Result<bool, Disconnect> {
-        let config = &self.client.node.config;
+        let config = &self.client.server_context.config;
         // Unauthenticated clients may not use the shared memory pool.
-        let size_max =
-            if self.client.principal().is_some() { config.get_socket_request_max_bytes() } else { UNMETERED_BYTES / 2 };
-        let Some(frame) = self.frames.first(size_max)? else { return Ok(false) };
+        let size_max = if self.client.principal().is_some() {
+            config.get_socket_request_max_bytes()
+        } else {
+            PER_CONNECTION_BYTES_OUTSIDE_POOL / 2
+        };
+        let Some(frame) = self.frames.peek_request(size_max)? else { return Ok(false) };
         let (header, body_start) = RequestHeader::read(frame)?;
-        let overlaps = [self.api, header.api] == [Api::Produce; 2] && self.in_flight.len() < MAX_PIPELINED_PRODUCES;
+        let overlaps =
+            [self.in_flight_api, header.api] == [Api::Produce; 2] && self.in_flight.len() < MAX_PIPELINED_PRODUCES;
         if !self.in_flight.is_empty() && !overlaps {
             return Ok(false);
         }
-        self.api = header.api;
-        self.authenticator.admit(&self.client, header.api)?;
+        self.in_flight_api = header.api;
+        self.authenticator.check_api_is_allowed(&self.client, header.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = header.api {
-            if UNMETERED_BYTES / 2 < frame.len() {
-                return Err(Disconnect::because(format_args!("a SASL request exceeds {} bytes", UNMETERED_BYTES / 2)));
+            if PER_CONNECTION_BYTES_OUTSIDE_POOL / 2 < frame.len() {
+                return Err(Disconnect::because(format_args!(
+                    "a SASL request exceeds {} bytes",
+                    PER_CONNECTION_BYTES_OUTSIDE_POOL / 2
+                )));
             }
             let body = Bytes::copy_from_slice(&frame[body_start..]);
-            self.frames.pop();
+            self.frames.consume_request();
             Box::pin(self.handle_sasl(&header, body)).await?;
         } else {
             let in_flight = handlers::dispatch(&self.client, header, &mut frame[body_start..]).await?;
-            let reservation = self.frames.pop();
+            let reservation = self.frames.consume_request();
             self.in_flight.push_back((
                 in_flight,
-                if handlers::waits_for_others(self.api) { MemoryReservation::default() } else { reservation },
+                if handlers::may_wait_for_other_clients(self.in_flight_api) {
+                    MemoryReservation::default()
+                } else {
+                    reservation
+                },
             ));
         }
         Ok(true)
@@ -154,14 +165,14 @@ impl<'m, S: Socket> Connection<'m, S> {
     async fn handle_sasl(&mut self, header: &RequestHeader, body: Bytes) -> Result<(), Disconnect> {
         let (response, outcome) = self.authenticator.handle_sasl_request(&self.client, header, body).await?;
         if outcome.is_err() {
-            sleep(self.client.node.config.get_connection_failed_authentication_delay()).await;
+            sleep(self.client.server_context.config.get_connection_failed_authentication_delay()).await;
         }
         self.send(response).await.and(outcome)
     }
 
     async fn send(&mut self, response: Response) -> Result<(), Disconnect> {
-        let node = &self.client.node;
-        let reserved = self.memory.try_reserve_response(response.heap_bytes(node.engine.topics.reads_from_maps()));
+        let node = &self.client.server_context;
+        let reserved = self.memory.try_reserve_response(response.heap_bytes(node.engine.topics.fetches_use_mmap()));
         let limits = [
             reserved.is_none().then_some(Duration::ZERO), // no memory to buffer it: send immediately or fail
             self.authenticator.deadline().map(|deadline| deadline - Instant::now()),
@@ -172,7 +183,7 @@ impl<'m, S: Socket> Connection<'m, S> {
     }
 }
 
-async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
+async fn wait_for_access_reload(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
     let _ = changes.changed().await; // the sender outlives the connections
     changes
 }

@@ -13,7 +13,7 @@ use crate::sys::handles_allowed;
 /// Counts connections per client IP address.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionLimiter {
-    open: Mutex<HashMap<IpAddr, usize>>,
+    open_connections_by_ip: Mutex<HashMap<IpAddr, usize>>,
     /// The start of the current one-second window, and the connection attempts in it from each non-loopback address.
     recent_attempts: Mutex<(Option<Instant>, HashMap<IpAddr, usize>)>,
 }
@@ -22,7 +22,7 @@ pub(super) struct ConnectionLimiter {
 #[derive(Debug)]
 pub(super) struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
-    from: IpAddr,
+    peer_ip: IpAddr,
 }
 
 impl ConnectionLimiter {
@@ -33,7 +33,7 @@ impl ConnectionLimiter {
         config: &ServerConfig,
         now: Instant,
     ) -> Option<ConnectionPermit> {
-        let mut open = self.open.lock();
+        let mut open = self.open_connections_by_ip.lock();
         let taken: usize = open.values().sum();
         let from_same_ip = open.get(&from).copied().unwrap_or(0);
         // A connection uses one file descriptor, and a second one during `sendfile`. Reserve the remaining third for
@@ -45,7 +45,7 @@ impl ConnectionLimiter {
             return None;
         }
         open.insert(from, from_same_ip + 1);
-        Some(ConnectionPermit { limiter: Arc::clone(self), from })
+        Some(ConnectionPermit { limiter: Arc::clone(self), peer_ip: from })
     }
 
     /// Counts a connection attempt, and returns the number of attempts from this address in the current second.
@@ -60,11 +60,11 @@ impl ConnectionLimiter {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut open = self.limiter.open.lock();
-        if let Some(count) = open.get_mut(&self.from) {
+        let mut open = self.limiter.open_connections_by_ip.lock();
+        if let Some(count) = open.get_mut(&self.peer_ip) {
             *count -= 1;
             if *count == 0 {
-                open.remove(&self.from);
+                open.remove(&self.peer_ip);
             }
         }
     }
@@ -86,7 +86,7 @@ mod tests {
         drop(from_one);
         take("192.0.2.1").unwrap();
         drop(local);
-        assert!(limiter.open.lock().is_empty());
+        assert!(limiter.open_connections_by_ip.lock().is_empty());
     }
 
     #[test]

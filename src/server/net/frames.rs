@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::memory::{MemoryReservation, RequestMemoryPool, UNMETERED_BYTES};
+use super::memory::{MemoryReservation, PER_CONNECTION_BYTES_OUTSIDE_POOL, RequestMemoryPool};
 use crate::server::protocol::{Api, Disconnect};
 
 /// Length in bytes of the size prefix of a request.
@@ -24,7 +24,7 @@ const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
 const MIN_TRANSFER_RATE: (usize, Duration) = (16 << 10, Duration::from_secs(3));
 
 thread_local! {
-    /// A buffer of [`UNMETERED_BYTES`] bytes, reused by the next connection that reads on this thread.
+    /// A buffer of [`PER_CONNECTION_BYTES_OUTSIDE_POOL`] bytes, reused by the next connection that reads on this thread.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -33,29 +33,29 @@ thread_local! {
 pub(super) struct FrameReader<'m> {
     bytes: Vec<u8>,
     /// The index in `bytes` at which the first request starts.
-    start: usize,
+    first_request_start: usize,
     memory: &'m RequestMemoryPool,
     reservation: MemoryReservation<'m>,
     /// For the minimum transfer rate: the number of bytes of a large request that must have arrived, and the deadline
     /// for that.
-    progress_deadline: Option<(usize, Instant)>,
+    min_length_and_deadline: Option<(usize, Instant)>,
 }
 
 impl<'m> FrameReader<'m> {
     pub(super) fn new(memory: &'m RequestMemoryPool) -> Self {
         FrameReader {
             bytes: Vec::new(),
-            start: 0,
+            first_request_start: 0,
             memory,
             reservation: MemoryReservation::default(),
-            progress_deadline: None,
+            min_length_and_deadline: None,
         }
     }
 
     /// Returns the first request without its size prefix, or `None` if it is incomplete.
-    pub(super) fn first(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Disconnect> {
-        let Some(size) = self.size() else { return Ok(None) };
-        let rest = &mut self.bytes[self.start + SIZE_PREFIX_BYTES..];
+    pub(super) fn peek_request(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Disconnect> {
+        let Some(size) = self.first_request_size() else { return Ok(None) };
+        let rest = &mut self.bytes[self.first_request_start + SIZE_PREFIX_BYTES..];
         let is_decoded = rest.first_chunk().is_some_and(|key| i16::from_be_bytes(*key) != Api::Produce as i16);
         let size_max = if is_decoded { size_max.min(MAX_NON_PRODUCE_REQUEST_BYTES) } else { size_max };
         if size <= size_max {
@@ -67,17 +67,17 @@ impl<'m> FrameReader<'m> {
         }))
     }
 
-    /// Consumes the [first](FrameReader::first) request. Returns its memory reservation, which then covers the decoded
+    /// Consumes the [first](FrameReader::peek_request) request. Returns its memory reservation, which then covers the decoded
     /// request.
-    pub(super) fn pop(&mut self) -> MemoryReservation<'m> {
-        self.start += SIZE_PREFIX_BYTES + self.size().unwrap_or(0);
-        self.release_if_empty();
+    pub(super) fn consume_request(&mut self) -> MemoryReservation<'m> {
+        self.first_request_start += SIZE_PREFIX_BYTES + self.first_request_size().unwrap_or(0);
+        self.release_buffer_if_empty();
         std::mem::take(&mut self.reservation) // a large request never shares its buffer
     }
 
     /// Returns whether the first request has been received only in part.
     pub(super) fn has_partial_request(&self) -> bool {
-        0 < self.len() && self.size().is_none_or(|size| self.len() < SIZE_PREFIX_BYTES + size)
+        0 < self.len() && self.first_request_size().is_none_or(|size| self.len() < SIZE_PREFIX_BYTES + size)
     }
 
     /// Returns whether the buffer must grow before more can be read. Growing may wait for other connections to release
@@ -89,27 +89,27 @@ impl<'m> FrameReader<'m> {
     /// Reads the available bytes, or grows a [full](FrameReader::is_full) buffer. Returns `false` if the client has closed
     /// the connection.
     ///
-    /// [`first`](FrameReader::first) must have accepted the request's size before. This method is cancel safe.
+    /// [`peek_request`](FrameReader::peek_request) must have accepted the request's size before. This method is cancel safe.
     pub(super) async fn read(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Disconnect> {
-        self.bytes.drain(..std::mem::take(&mut self.start));
-        if let Some(size) = self.size().filter(|_| self.is_full()) {
+        self.bytes.drain(..std::mem::take(&mut self.first_request_start));
+        if let Some(size) = self.first_request_size().filter(|_| self.is_full()) {
             let capacity = (SIZE_PREFIX_BYTES + size).min(8 * self.bytes.len());
             self.memory.reserve(&mut self.reservation, capacity).await;
             self.bytes.reserve_exact(capacity.saturating_sub(self.bytes.len()));
-            self.progress_deadline = None;
+            self.min_length_and_deadline = None;
             return Ok(true);
         }
-        if self.bytes.capacity() <= UNMETERED_BYTES {
-            return Ok(self.fill(stream).await);
+        if self.bytes.capacity() <= PER_CONNECTION_BYTES_OUTSIDE_POOL {
+            return Ok(self.read_into_buffer(stream).await);
         }
         loop {
             let (len, time) = MIN_TRANSFER_RATE;
             let progress_deadline = self
-                .progress_deadline
+                .min_length_and_deadline
                 .filter(|(progress_deadline, _)| self.len() < *progress_deadline)
                 .unwrap_or_else(|| (self.len() + len, Instant::now() + time));
-            self.progress_deadline = Some(progress_deadline);
-            match timeout_at(progress_deadline.1, self.fill(stream)).await {
+            self.min_length_and_deadline = Some(progress_deadline);
+            match timeout_at(progress_deadline.1, self.read_into_buffer(stream)).await {
                 Ok(is_open) => return Ok(is_open),
                 Err(_) if self.memory.is_exhausted() => {
                     return Err(Disconnect::because(
@@ -117,30 +117,30 @@ impl<'m> FrameReader<'m> {
                          for request memory",
                     ));
                 }
-                Err(_) => self.progress_deadline = None,
+                Err(_) => self.min_length_and_deadline = None,
             }
         }
     }
 
-    async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> bool {
+    async fn read_into_buffer(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> bool {
         poll_fn(|context| {
             if self.bytes.capacity() == 0 {
                 self.bytes = SPARE_BUFFER.take();
-                self.bytes.reserve_exact(UNMETERED_BYTES);
+                self.bytes.reserve_exact(PER_CONNECTION_BYTES_OUTSIDE_POOL);
             }
-            let read = pin!(stream.read_buf(&mut self.bytes)).poll(context);
-            self.release_if_empty();
-            read.map(|read| read.is_ok_and(|len| 0 < len))
+            let read_result = pin!(stream.read_buf(&mut self.bytes)).poll(context);
+            self.release_buffer_if_empty();
+            read_result.map(|read_result| read_result.is_ok_and(|len| 0 < len))
         })
         .await
     }
 
     /// Releases the buffer if it is empty.
-    fn release_if_empty(&mut self) {
+    fn release_buffer_if_empty(&mut self) {
         if self.len() == 0 {
             let mut bytes = std::mem::take(&mut self.bytes);
-            self.start = 0;
-            if bytes.capacity() == UNMETERED_BYTES {
+            self.first_request_start = 0;
+            if bytes.capacity() == PER_CONNECTION_BYTES_OUTSIDE_POOL {
                 bytes.clear();
                 SPARE_BUFFER.set(bytes);
             }
@@ -149,11 +149,11 @@ impl<'m> FrameReader<'m> {
 
     /// Returns the number of unconsumed bytes.
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() - self.start
+        self.bytes.len() - self.first_request_start
     }
 
     /// Returns the announced size of the first request. A negative size is treated as a huge one.
-    fn size(&self) -> Option<usize> {
-        self.bytes[self.start..].first_chunk().map(|size| u32::from_be_bytes(*size) as usize)
+    fn first_request_size(&self) -> Option<usize> {
+        self.bytes[self.first_request_start..].first_chunk().map(|size| u32::from_be_bytes(*size) as usize)
     }
 }

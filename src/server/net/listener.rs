@@ -31,17 +31,17 @@ pub(in crate::server) struct Listener {
     socket: TcpSocket,
     local: SocketAddr,
     advertised: HostAndPort,
-    security: SecurityProtocol,
+    security_protocol_of_listener: SecurityProtocol,
 }
 
 impl Listener {
     /// Binds all configured listeners.
     pub(in crate::server) fn open_all(config: &ServerConfig) -> Result<Vec<Self>> {
-        let listeners = parse("listeners", config.get_listeners())?;
+        let listeners = parse_listeners("listeners", config.get_listeners())?;
         let mut advertised = vec![None; listeners.len()];
         if let Some(text) = config.get_advertised_listeners() {
-            let to_error = |expected| invalid("advertised.listeners", text, expected);
-            for (index, (name, address)) in parse("advertised.listeners", text)?.into_iter().enumerate() {
+            let to_error = |expected| invalid_setting_error("advertised.listeners", text, expected);
+            for (index, (name, address)) in parse_listeners("advertised.listeners", text)?.into_iter().enumerate() {
                 if address.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
                     return Err(to_error("a host that clients can connect to"));
                 }
@@ -56,15 +56,15 @@ impl Listener {
             }
         }
         let open = |((name, address), advertised): ((Option<String>, _), _)| {
-            Listener::open(address, advertised, security(name.as_deref(), config)?, config)
+            Listener::open(address, advertised, security_protocol_of_listener(name.as_deref(), config)?, config)
         };
         let all: Vec<Listener> = listeners.into_iter().zip(advertised).map(open).collect::<Result<_>>()?;
-        let has_tls = all.iter().any(|listener| listener.security.has_tls);
-        let has_sasl = all.iter().any(|listener| listener.security.has_sasl);
-        if (SecurityProtocol { has_tls, has_sasl }) != security(None, config)? {
+        let has_tls = all.iter().any(|listener| listener.security_protocol_of_listener.has_tls);
+        let has_sasl = all.iter().any(|listener| listener.security_protocol_of_listener.has_sasl);
+        if (SecurityProtocol { has_tls, has_sasl }) != security_protocol_of_listener(None, config)? {
             let expected = "at least one TLS listener when a certificate is configured, and at least one SASL \
              listener when credentials are configured";
-            return Err(invalid("listeners", config.get_listeners(), expected));
+            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
         }
         Ok(all)
     }
@@ -83,12 +83,12 @@ impl Listener {
         if !resolved.ip().is_loopback() && !is_secured && !config.get_open_to_everyone() {
             let expected = "a loopback address such as 127.0.0.1; to accept other machines, set up TLS and authentication, or \
              set open.to.everyone=true";
-            return Err(invalid("listeners", config.get_listeners(), expected));
+            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
         }
         if advertised.is_none() && resolved.ip().is_unspecified() {
             let expected = "the host name by which clients reach this machine, because the server listens on all addresses; \
              use NAME://HOST:PORT if there are several listeners";
-            return Err(invalid("advertised.listeners", "unset", expected));
+            return Err(invalid_setting_error("advertised.listeners", "unset", expected));
         }
         let socket = bind(resolved).map_err(to_error)?;
         let local = socket.local_addr().map_err(to_error)?;
@@ -96,7 +96,7 @@ impl Listener {
         if advertised.port == 0 {
             advertised.port = local.port();
         }
-        Ok(Listener { socket, local, advertised, security })
+        Ok(Listener { socket, local, advertised, security_protocol_of_listener: security })
     }
 
     pub(in crate::server) fn local_addr(&self) -> SocketAddr {
@@ -110,7 +110,7 @@ impl Listener {
     /// Starts listening. Must be called within the server's Tokio runtime.
     pub(super) fn listen(self) -> Result<(TcpListener, HostAndPort, SecurityProtocol)> {
         let socket = self.socket.listen(BACKLOG).map_err(|error| cannot_listen(&self.local.to_string(), error))?;
-        Ok((socket, self.advertised, self.security))
+        Ok((socket, self.advertised, self.security_protocol_of_listener))
     }
 }
 
@@ -123,9 +123,9 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Returns the security protocol of a listener. An unnamed listener uses TLS and SASL if they are configured.
-fn security(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtocol> {
+fn security_protocol_of_listener(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtocol> {
     let configured = SecurityProtocol {
-        has_tls: config.get_ssl_identity().is_some(),
+        has_tls: config.ssl_certificate_and_key_paths().is_some(),
         has_sasl: config.get_credentials_file().is_some(),
     };
     let Some(name) = name else { return Ok(configured) };
@@ -139,18 +139,18 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtoco
         _ => {
             let expected = "each listener name to be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL, or to be mapped to \
              one of these by listener.security.protocol.map";
-            return Err(invalid("listeners", config.get_listeners(), expected));
+            return Err(invalid_setting_error("listeners", config.get_listeners(), expected));
         }
     };
     if has_tls && !configured.has_tls {
-        return Err(invalid(
+        return Err(invalid_setting_error(
             "ssl.certificate.location",
             "unset",
             "the server's certificate file, because a listener uses TLS",
         ));
     }
     if has_sasl && !configured.has_sasl {
-        return Err(invalid(
+        return Err(invalid_setting_error(
             "credentials.file",
             "unset",
             "the path of a credentials file, because a listener uses SASL",
@@ -160,7 +160,7 @@ fn security(name: Option<&str>, config: &ServerConfig) -> Result<SecurityProtoco
 }
 
 /// Parses listeners in Kafka's syntax, such as `PLAINTEXT://host:9092,[::1]:9093`. An empty host means all interfaces.
-fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, HostAndPort)>> {
+fn parse_listeners(key: &str, text: &str) -> Result<Vec<(Option<String>, HostAndPort)>> {
     let one = |part: &str| {
         let (name, address) = part.split_once("://").map_or((None, part), |(name, address)| (Some(name), address));
         let (host, port) = address.rsplit_once(':')?;
@@ -172,13 +172,13 @@ fn parse(key: &str, text: &str) -> Result<Vec<(Option<String>, HostAndPort)>> {
     let all: Option<Vec<_>> =
         text.split(',').map(str::trim).filter(|part| !part.starts_with("CONTROLLER://")).map(one).collect();
     all.filter(|all| !all.is_empty())
-        .ok_or_else(|| invalid(key, text, "a comma-separated list of HOST:PORT or NAME://HOST:PORT"))
+        .ok_or_else(|| invalid_setting_error(key, text, "a comma-separated list of HOST:PORT or NAME://HOST:PORT"))
 }
 
 fn cannot_listen(address: &str, error: io::Error) -> Error {
     Error::illegal_state(format!("cannot listen on {address}")).caused_by(error)
 }
 
-fn invalid(key: &str, value: &str, expected: &'static str) -> Error {
+fn invalid_setting_error(key: &str, value: &str, expected: &'static str) -> Error {
     Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value: value.to_owned(), expected })
 }

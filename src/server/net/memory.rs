@@ -3,56 +3,56 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Bytes that each connection may use without reserving them from the pool.
-pub(super) const UNMETERED_BYTES: usize = 128 << 10;
+pub(super) const PER_CONNECTION_BYTES_OUTSIDE_POOL: usize = 128 << 10;
 
 #[derive(Debug)]
 pub(super) struct RequestMemoryPool {
-    bytes: Semaphore,
+    request_bytes: Semaphore,
     /// Lets one connection exceed the limit. Otherwise partial requests could hold all memory and deadlock.
-    overdraft: Semaphore,
+    over_limit_permit: Semaphore,
     /// A separate memory budget for responses, of the same size as the one for requests. A response cannot wait for
     /// memory, so large produce requests must not be able to use up its budget.
-    responses: Semaphore,
+    response_bytes: Semaphore,
 }
 
 /// Memory reserved by one connection, which is released on drop.
 #[derive(Debug, Default)]
 pub(super) struct MemoryReservation<'m> {
-    bytes: Vec<SemaphorePermit<'m>>,
-    overdraft: Option<SemaphorePermit<'m>>,
+    byte_permits: Vec<SemaphorePermit<'m>>,
+    over_limit_permit: Option<SemaphorePermit<'m>>,
 }
 
 impl RequestMemoryPool {
     pub(super) fn new(bytes: usize) -> Self {
         let all = || Semaphore::new(bytes.min(Semaphore::MAX_PERMITS));
-        RequestMemoryPool { bytes: all(), overdraft: Semaphore::new(1), responses: all() }
+        RequestMemoryPool { request_bytes: all(), over_limit_permit: Semaphore::new(1), response_bytes: all() }
     }
 
     /// Returns whether the pool is exhausted, so that the next large request must wait.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.overdraft.available_permits() == 0
+        self.over_limit_permit.available_permits() == 0
     }
 
     /// Waits until `reservation` covers `len` bytes.
     pub(super) async fn reserve<'m>(&'m self, reservation: &mut MemoryReservation<'m>, len: usize) {
-        let covered: usize = reservation.bytes.iter().map(SemaphorePermit::num_permits).sum();
-        let missing = metered_bytes(len.saturating_sub(covered));
-        if missing == 0 || reservation.overdraft.is_some() {
+        let covered: usize = reservation.byte_permits.iter().map(SemaphorePermit::num_permits).sum();
+        let missing = bytes_charged_to_pool(len.saturating_sub(covered));
+        if missing == 0 || reservation.over_limit_permit.is_some() {
             return;
         }
         tokio::select! {
             biased;
-            bytes = self.bytes.acquire_many(missing) => reservation.bytes.extend(bytes),
-            overdraft = self.overdraft.acquire() => reservation.overdraft = overdraft.ok(),
+            bytes = self.request_bytes.acquire_many(missing) => reservation.byte_permits.extend(bytes),
+            over_limit_permit = self.over_limit_permit.acquire() => reservation.over_limit_permit = over_limit_permit.ok(),
         }
     }
 
     /// Reserves memory for a response of `len` bytes, or returns `None` if the budget is exhausted.
     pub(super) fn try_reserve_response(&self, len: usize) -> Option<SemaphorePermit<'_>> {
-        self.responses.try_acquire_many(metered_bytes(len)).ok()
+        self.response_bytes.try_acquire_many(bytes_charged_to_pool(len)).ok()
     }
 }
 
-fn metered_bytes(len: usize) -> u32 {
-    u32::try_from(len.saturating_sub(UNMETERED_BYTES)).unwrap_or(u32::MAX)
+fn bytes_charged_to_pool(len: usize) -> u32 {
+    u32::try_from(len.saturating_sub(PER_CONNECTION_BYTES_OUTSIDE_POOL)).unwrap_or(u32::MAX)
 }

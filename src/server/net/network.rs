@@ -39,14 +39,17 @@ impl ConnectionAcceptor {
 
     /// Starts listening and returns the listener's accept loop. The future completes once the server has shut down and
     /// all of these connections have closed.
-    pub(in crate::server) fn accept(self: Arc<Self>, listener: Listener) -> Result<impl Future<Output = ()>, Error> {
+    pub(in crate::server) fn start_listening(
+        self: Arc<Self>,
+        listener: Listener,
+    ) -> Result<impl Future<Output = ()>, Error> {
         let local = listener.local_addr();
         let (socket, advertised, security) = listener.listen()?;
         tracing::info!("listening on {local} with {security}, advertised as {advertised}");
-        Ok(self.accept_all(socket, Arc::new(advertised), security))
+        Ok(self.run_accept_loop(socket, Arc::new(advertised), security))
     }
 
-    async fn accept_all(
+    async fn run_accept_loop(
         self: Arc<Self>,
         socket: TcpListener,
         advertised: Arc<HostAndPort>,
@@ -67,8 +70,8 @@ impl ConnectionAcceptor {
             };
             let from = peer.ip().to_canonical();
             let Some(permit) = self.limiter.try_acquire(from, config, Instant::now()) else {
-                static REJECTION_LOG: LogRateLimiter = LogRateLimiter::new();
-                if REJECTION_LOG.should_log() {
+                static REJECTION_LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                if REJECTION_LOG_LIMITER.should_log() {
                     tracing::warn!(%peer, "connection rejected: reached max.connections, max.connections.per.ip, \
                      max.connection.creation.rate, or the connection limit of one third of the open-file limit \
                      (`ulimit -n`)");
@@ -94,12 +97,12 @@ impl ConnectionAcceptor {
         let served = if security.has_tls {
             Box::pin(self.serve_encrypted(stream, client, security, deadline)).await
         } else {
-            let login = login(&client, ANONYMOUS, security, deadline);
+            let login = new_authenticator(&client, ANONYMOUS, security, deadline);
             Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
         };
         if let Err(Disconnect::Because(reason)) = served {
-            static CLOSE_LOG: LogRateLimiter = LogRateLimiter::new();
-            if CLOSE_LOG.should_log() {
+            static DISCONNECT_LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+            if DISCONNECT_LOG_LIMITER.should_log() {
                 tracing::info!(%peer, "connection closed: {reason}");
             } else {
                 tracing::debug!(%peer, "connection closed: {reason}");
@@ -128,21 +131,21 @@ impl ConnectionAcceptor {
         })?;
         let principal =
             principal_of(stream.get_ref().1).ok_or_else(|| failed(&"the certificate has no common name"))?;
-        let login =
-            login(&client, &principal, security, deadline).with_chain(ClientCertChain::of(stream.get_ref().1, tls));
+        let login = new_authenticator(&client, &principal, security, deadline)
+            .with_client_cert_chain(ClientCertChain::from_connection(stream.get_ref().1, tls));
         Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
     }
 }
 
 /// Returns the authenticator for a new connection. Without SASL, the client is authenticated as `principal`, which
 /// comes from the transport.
-fn login(client: &Client, principal: &str, security: SecurityProtocol, deadline: Instant) -> Authenticator {
+fn new_authenticator(client: &Client, principal: &str, security: SecurityProtocol, deadline: Instant) -> Authenticator {
     if security.has_sasl {
         return Authenticator::with_deadline(
             deadline,
-            security.has_tls || client.node.config.get_sasl_plain_without_tls(),
+            security.has_tls || client.server_context.config.get_sasl_plain_without_tls(),
         );
     }
     client.set_principal(principal);
-    Authenticator::not_needed()
+    Authenticator::without_sasl()
 }

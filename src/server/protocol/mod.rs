@@ -10,7 +10,7 @@ mod response;
 pub(super) use codes::{ApiError, Disconnect};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
 pub(super) use produce_request::ProduceRequest;
-pub(super) use request_header::{MAX_REQUEST_ITEMS, RequestHeader, check_item_count, distinct};
+pub(super) use request_header::{MAX_REQUEST_ITEMS, RequestHeader, check_count_and_deduplicate, check_item_count};
 pub(super) use response::{Response, ResponseBuilder};
 
 /// Decodes a request, for the fuzzer. For `Produce`, it asserts that the server's own decoder agrees with the protocol

@@ -65,7 +65,7 @@ pub(in crate::server) fn check_item_count(lens: impl IntoIterator<Item = usize>)
 }
 
 /// Checks the number of items and removes duplicates, so that a small request cannot multiply a large response.
-pub(in crate::server) fn distinct<T, K: Hash + Eq>(
+pub(in crate::server) fn check_count_and_deduplicate<T, K: Hash + Eq>(
     mut items: Vec<T>,
     key: impl Fn(&T) -> K,
 ) -> Result<Vec<T>, Disconnect> {

@@ -39,10 +39,10 @@ impl Response {
         Ok(Response { borrowed: 0, ..builder.finish()? })
     }
 
-    /// Returns the heap memory in bytes that the unsent response uses. If `are_mapped` is set, slices of log data are
+    /// Returns the heap memory in bytes that the unsent response uses. If `slices_are_mapped` is set, slices of log data are
     /// memory-mapped and do not count.
-    pub(in crate::server) fn heap_bytes(&self, are_mapped: bool) -> usize {
-        if are_mapped { self.len - self.borrowed } else { self.len }
+    pub(in crate::server) fn heap_bytes(&self, slices_are_mapped: bool) -> usize {
+        if slices_are_mapped { self.len - self.borrowed } else { self.len }
     }
 
     /// Takes the file region of the next [chunk](Buf::chunk), if that chunk should be sent with `sendfile`.
@@ -113,7 +113,7 @@ impl ResponseBuilder {
     }
 
     /// Returns a writer that appends fields.
-    pub(in crate::server) fn fields(&mut self) -> Writer<'_> {
+    pub(in crate::server) fn field_writer(&mut self) -> Writer<'_> {
         Writer::new(&mut self.own, self.encoding)
     }
 
@@ -127,7 +127,7 @@ impl ResponseBuilder {
 
     /// Appends the first `len` bytes of the fetched batches.
     pub(in crate::server) fn add_fetched(&mut self, fetched: &Fetched, mut len: usize) {
-        for (slice, in_file) in fetched.slices_in_files() {
+        for (slice, in_file) in fetched.slices_with_file_regions() {
             if len < slice.len() {
                 return self.add(slice.slice(..len));
             }

@@ -7,8 +7,8 @@
 use std::thread;
 use std::time::Duration;
 
-use super::topic::redrive_group;
-use super::writer::{DeadLetterGuard, PREFIX};
+use super::topic::redrive_tracking_group_id;
+use super::writer::{DeadLetterWriterGuard, HEADER_PREFIX};
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::Record;
@@ -21,12 +21,12 @@ use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
 /// Maximum number of dead letters that are handled with one sync.
-const LETTERS_PER_SYNC: usize = 500;
+const DEAD_LETTERS_HANDLED_PER_SYNC: usize = 500;
 
 /// A membership in a redrive group, which keeps the group from being reset or deleted.
-struct RedriveMembership(Arc<ShareMember>);
+struct RedriveGroupMemberGuard(Arc<ShareMember>);
 
-impl Drop for RedriveMembership {
+impl Drop for RedriveGroupMemberGuard {
     fn drop(&mut self) {
         self.0.leave();
     }
@@ -38,13 +38,16 @@ impl ShareGroups {
     /// # Errors
     ///
     /// Fails if the state of the redrive group is corrupt.
-    pub(crate) fn unhandled_letters(&self, partition: &Partition) -> Result<impl Fn(Offset) -> Offset + use<>> {
-        let group = redrive_group(partition.name().topic());
+    pub(crate) fn next_unhandled_offset_finder(
+        &self,
+        partition: &Partition,
+    ) -> Result<impl Fn(Offset) -> Offset + use<>> {
+        let group = redrive_tracking_group_id(partition.name().topic());
         let share = self.find(&group).and_then(|group| group.find(partition));
         if share.is_none() && self.context.coordinator.is_share_group(&group) {
-            self.check_state(&group, partition)?;
+            self.check_state_not_lost(&group, partition)?;
         }
-        Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled(from)))
+        Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled_dead_letter(from)))
     }
 
     /// Handles, in batches, the dead letters that `topic` contains when the call starts.
@@ -56,7 +59,7 @@ impl ShareGroups {
     /// # Errors
     ///
     /// Fails on a disk error. Corrupt dead letters are skipped, and reported after the others are handled.
-    pub(crate) fn handle_letters<T>(
+    pub(crate) fn handle_dead_letters<T>(
         &self,
         topic: &str,
         mut select: impl FnMut(&Partition, &Record<'_>) -> Option<T>,
@@ -65,31 +68,31 @@ impl ShareGroups {
         let letters = self.context.topics.get(topic)?;
         let ends: Vec<_> = letters.partitions().iter().map(|partition| partition.high_watermark()).collect();
         let config = ShareConsumerConfig::new()
-            .group_id(redrive_group(topic))
+            .group_id(redrive_tracking_group_id(topic))
             .errors_deadletterqueue_topic_name("")
             .share_delivery_count_limit(i32::from(i16::MAX))
             .share_retry_backoff(Duration::ZERO)
             .share_partition_max_record_locks(100_000);
-        let membership = RedriveMembership(self.join(&config)?);
+        let membership = RedriveGroupMemberGuard(self.join(&config)?);
         membership.0.subscribe(&[topic])?;
         let group = self.existing_group(config.get_group_id())?;
         let mut outcome = Ok(());
         for (partition, end) in letters.partitions().iter().zip(ends) {
             let Some(share) = group.find(partition) else { continue }; // the topic was deleted
-            outcome = outcome.and(end.and_then(|end| share.handle_letters(end, &mut select, &mut handle)));
+            outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, &mut select, &mut handle)));
         }
         outcome
     }
 
     /// Discards the dead letters of a deleted queue before its name is reused. Until then they can still be redriven
     /// elsewhere.
-    pub(crate) fn discard_letters_of_deleted_queue(&self, queue: &str) -> Result<()> {
+    pub(crate) fn discard_dead_letters_of_deleted_queue(&self, queue: &str) -> Result<()> {
         let topics = &self.context.topics;
         let is_deleted =
             || topics.get(queue).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
         let belongs_to_queue = |letter: &Record<'_>| {
             let has = |name| {
-                let name = format!("{PREFIX}errors.{name}");
+                let name = format!("{HEADER_PREFIX}errors.{name}");
                 letter.headers().any(|header| header.key() == name && header.value() == Some(queue.as_bytes()))
             };
             has("group") && has("topic")
@@ -109,7 +112,7 @@ impl ShareGroups {
             }
             // Checked for each letter, because another thread may create the queue meanwhile.
             let select = |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
-            match self.handle_letters(&name, select, |letters| vec![true; letters.len()]) {
+            match self.handle_dead_letters(&name, select, |letters| vec![true; letters.len()]) {
                 Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
                     tracing::error!("cannot discard all dead letters of the deleted queue {queue}: {error}");
                 }
@@ -121,16 +124,16 @@ impl ShareGroups {
 }
 
 impl SharePartition {
-    fn is_handled(&self, offset: Offset) -> bool {
-        self.state.lock().in_flight.is_done(offset)
+    fn is_redriven_or_discarded(&self, offset: Offset) -> bool {
+        self.state.lock().in_flight.is_finished(offset)
     }
 
-    fn next_unhandled(&self, from: Offset) -> Offset {
+    fn next_unhandled_dead_letter(&self, from: Offset) -> Offset {
         let in_flight = &self.state.lock().in_flight;
-        in_flight.unfinished_from(from).map_or(in_flight.end().max(from), |(first, _)| first)
+        in_flight.first_unfinished_range_from(from).map_or(in_flight.end().max(from), |(first, _)| first)
     }
 
-    fn handle_letters<T>(
+    fn handle_dead_letters<T>(
         &self,
         end: Offset,
         select: &mut impl FnMut(&Partition, &Record<'_>) -> Option<T>,
@@ -138,7 +141,7 @@ impl SharePartition {
     ) -> Result<()> {
         let (mut next, mut outcome) = (0, Ok(()));
         loop {
-            next = self.next_unhandled(next.max(self.partition.log_start()?));
+            next = self.next_unhandled_dead_letter(next.max(self.partition.log_start()?));
             if end <= next {
                 return outcome;
             }
@@ -160,20 +163,24 @@ impl SharePartition {
                 let offset = record.offset();
                 gaps.extend((next < offset).then_some((next, offset - 1)));
                 next = offset + 1;
-                if !self.is_handled(offset) {
+                if !self.is_redriven_or_discarded(offset) {
                     selected.extend(select(&self.partition, &record).map(|letter| (offset, letter)));
                 }
-                if selected.len() == LETTERS_PER_SYNC {
-                    self.handle_selected(std::mem::take(&mut selected), std::mem::take(&mut gaps), handle)?;
+                if selected.len() == DEAD_LETTERS_HANDLED_PER_SYNC {
+                    self.handle_selected_dead_letters(
+                        std::mem::take(&mut selected),
+                        std::mem::take(&mut gaps),
+                        handle,
+                    )?;
                 }
             }
             gaps.extend((next < page_end).then_some((next, page_end - 1)));
             next = page_end;
-            self.handle_selected(selected, gaps, handle)?;
+            self.handle_selected_dead_letters(selected, gaps, handle)?;
         }
     }
 
-    fn handle_selected<T>(
+    fn handle_selected_dead_letters<T>(
         &self,
         selected: Vec<(Offset, T)>,
         mut done: Vec<(Offset, Offset)>,
@@ -184,14 +191,14 @@ impl SharePartition {
         }
         let _guard = self.wait_for_other_redrives()?;
         let (offsets, letters): (Vec<_>, Vec<_>) =
-            selected.into_iter().filter(|(offset, _)| !self.is_handled(*offset)).unzip();
+            selected.into_iter().filter(|(offset, _)| !self.is_redriven_or_discarded(*offset)).unzip();
         let handled = offsets.into_iter().zip(handle(letters)).filter(|(_, is_done)| *is_done);
         done.extend(handled.map(|(offset, _)| (offset, offset)));
-        if done.is_empty() { Ok(()) } else { self.mark_handled(done) }
+        if done.is_empty() { Ok(()) } else { self.mark_redriven_or_discarded(done) }
     }
 
-    fn wait_for_other_redrives(&self) -> Result<DeadLetterGuard<'_>> {
-        let (mut state, this_thread) = (self.lock_open_state()?, thread::current().id());
+    fn wait_for_other_redrives(&self) -> Result<DeadLetterWriterGuard<'_>> {
+        let (mut state, this_thread) = (self.lock_state_if_open()?, thread::current().id());
         while state.dead_letter_thread.is_some_and(|other| other != this_thread) {
             self.dead_letter_writer_idle.wait(&mut state);
         }
@@ -204,24 +211,25 @@ impl SharePartition {
                  thread and woke the calling task",
             ));
         }
-        Ok(DeadLetterGuard(self))
+        Ok(DeadLetterWriterGuard(self))
     }
 
     /// Marks the given inclusive offset ranges of dead letters as finished, and syncs the state log.
-    fn mark_handled(&self, runs: Vec<(Offset, Offset)>) -> Result<()> {
+    fn mark_redriven_or_discarded(&self, offset_runs: Vec<(Offset, Offset)>) -> Result<()> {
         let now = self.group.context.clock.now();
         let mut writer = self.writer.lock();
-        drop(self.lock_open_state()?);
-        let ranges = acknowledged_ranges(runs);
-        writer.update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
+        drop(self.lock_state_if_open()?);
+        let ranges = acknowledged_ranges(offset_runs);
+        writer.append_update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
         let (start, done_count) = {
             let in_flight = &mut self.state.lock().in_flight;
             for range in &ranges {
-                in_flight.mark_done(range.first, range.last);
+                in_flight.finish_without_delivery(range.first, range.last);
             }
-            (Some(in_flight.start()), Some(i32::try_from(in_flight.done_count()).unwrap_or(i32::MAX)))
+            (Some(in_flight.start()), Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX)))
         };
-        let end = writer.update(Update { start, done_count, ..Update::default() }, now)?;
+        let end =
+            writer.append_update(Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
         if writer.needs_snapshot() {
             // A snapshot that fails is tried again with the next change.
             let _ = self.write_snapshot(&mut writer, false);
@@ -233,10 +241,10 @@ impl SharePartition {
 }
 
 /// Sorts and merges inclusive ranges of finished offsets, and converts them to `Acknowledged` state ranges.
-fn acknowledged_ranges(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
-    runs.sort_unstable();
+fn acknowledged_ranges(mut offset_runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
+    offset_runs.sort_unstable();
     let mut ranges: Vec<StateRange> = Vec::new();
-    for (first, last) in runs {
+    for (first, last) in offset_runs {
         match ranges.last_mut() {
             Some(range) if first <= range.last + 1 => range.last = range.last.max(last),
             _ => ranges.push(StateRange {
@@ -244,7 +252,7 @@ fn acknowledged_ranges(mut runs: Vec<(Offset, Offset)>) -> Vec<StateRange> {
                 last,
                 state: RecordState::Acknowledged,
                 delivery_count: 0,
-                not_before: None,
+                deliver_not_before: None,
             }),
         }
     }

@@ -11,7 +11,7 @@ use crate::types::Offset;
 const BATCH_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Returns the name of the share group that tracks which dead letters in `topic` were redriven or discarded.
-pub(crate) fn redrive_group(topic: &str) -> String {
+pub(crate) fn redrive_tracking_group_id(topic: &str) -> String {
     format!("redrive.{topic}")
 }
 
@@ -28,7 +28,9 @@ pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
             // `Topics::create` can wait for a backup, which would stall this thread while producers depend on it.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
-            topics.reserve().for_move(create, |error| *error.kind() == ErrorKind::StorageFull)
+            topics
+                .disk_space_reserve()
+                .run_job_move_with_workspace(create, |error| *error.kind() == ErrorKind::StorageFull)
         }
         known => known,
     }
@@ -59,35 +61,35 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
 
 /// Appends `batch`, which holds one record, and returns the end offset. The caller syncs the partition.
 ///
-/// With `is_accepted`, the record has already passed its source topic's size limit: `max.message.bytes` does not apply,
+/// With `is_exempt_from_size_limit`, the record has already passed its source topic's size limit: `max.message.bytes` does not apply,
 /// and `segment.bytes` is raised if necessary. `store.max.bytes` never applies, because moving a record is what lets
 /// its source be freed.
-pub(crate) fn append_moved_record(
+pub(crate) fn append_dead_letter_or_redriven_record(
     topics: &Topics,
     target: &Arc<Partition>,
     batch: &mut BatchBuilder,
     has_key: bool,
-    is_accepted: bool,
+    is_exempt_from_size_limit: bool,
 ) -> Result<Offset> {
     let config = TopicConfig::clone(&target.log()?.config());
     let invalid = |reason| Error::new(ErrorKind::InvalidRecord { reason }).in_partition(target.name());
     if !has_key && config.get_cleanup_policy().compacts() {
         return Err(invalid("a compacted topic needs a key"));
     }
-    let compression = config.get_compression_type().target(Compression::None);
+    let compression = config.get_compression_type().codec_to_store(Compression::None);
     let batch = batch
         .finish(compression, config.get_compression_level(compression))
         .map_err(|malformed| invalid("the record does not fit into a batch").caused_by(malformed))?;
     let (size, limit) = (batch.len(), config.get_max_message_bytes());
-    if !is_accepted && limit < size {
+    if !is_exempt_from_size_limit && limit < size {
         return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(target.name()));
     }
-    if is_accepted && config.get_segment_bytes() < size as u64 {
+    if is_exempt_from_size_limit && config.get_segment_bytes() < size as u64 {
         let name = target.name().topic();
         tracing::warn!("raising segment.bytes of {name} for a record of {size} bytes");
         topics.alter(name, config.segment_bytes((size as u64).max(1 << 20)))?;
     }
-    let appended = target.append_copy(batch);
+    let appended = target.append_ignoring_max_message_bytes(batch);
     target.wake_waiters();
-    Ok(appended?.end)
+    Ok(appended?.end_offset)
 }

@@ -8,11 +8,11 @@
 use std::thread;
 use std::time::Duration;
 
-use super::topic::{append_moved_record, get_or_create};
+use super::topic::{append_dead_letter_or_redriven_record, get_or_create};
 use crate::error::{ErrorKind, Result};
 use crate::record::{BatchBuilder, Record};
-use crate::share::in_flight::InFlight;
-use crate::share::partition::reader::PlanReader;
+use crate::share::in_flight::InFlightRecords;
+use crate::share::partition::reader::BufferedRecordReader;
 use crate::share::partition::{SharePartition, micros};
 use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
@@ -20,10 +20,10 @@ use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
 /// Prefix of the header names that a dead letter adds (Kafka's `ShareGroupDLQRecordHelper`).
-pub(crate) const PREFIX: &str = "__dlq.";
+pub(crate) const HEADER_PREFIX: &str = "__dlq.";
 
 /// Header that marks the copy of a record with neither key nor value. An empty dead letter without it holds no copy.
-pub(crate) const EMPTY_COPY_HEADER: &str = "__dlq.errors.empty";
+pub(crate) const EMPTY_ORIGINAL_RECORD_HEADER: &str = "__dlq.errors.empty";
 
 /// Maximum number of dead letters that are written with one sync.
 const DEAD_LETTERS_PER_SYNC: i64 = 100;
@@ -33,9 +33,9 @@ const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Held by the one thread that is writing or redriving the dead letters of a partition. Dropping it schedules the timer
 /// for the remaining dead letters.
-pub(in crate::share) struct DeadLetterGuard<'a>(pub(in crate::share) &'a SharePartition);
+pub(in crate::share) struct DeadLetterWriterGuard<'a>(pub(in crate::share) &'a SharePartition);
 
-impl Drop for DeadLetterGuard<'_> {
+impl Drop for DeadLetterWriterGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.dead_letter_thread = None;
@@ -54,25 +54,26 @@ impl SharePartition {
     pub(in crate::share) fn write_dead_letters(&self) -> Result<()> {
         let Some(rules) = self.group.rules() else { return Ok(()) };
         {
-            let mut state = self.lock_open_state()?;
+            let mut state = self.lock_state_if_open()?;
             if state.dead_letter_thread.is_some() {
                 return Ok(()); // another thread is already writing them; a thread that deletes a topic also runs timer tasks
             }
             state.dead_letter_thread = Some(thread::current().id());
         }
-        let _guard = DeadLetterGuard(self);
+        let _guard = DeadLetterWriterGuard(self);
         loop {
             let (first, last, is_sent, letters) = {
-                let state = self.lock_open_state()?;
+                let state = self.lock_state_if_open()?;
                 if state.is_closing || state.dead_letter_failure.as_ref().is_some_and(|(_, at)| self.now() < *at) {
                     return Ok(());
                 }
-                let Some((first, last, count, is_sent)) = state.in_flight.next_archiving_run(DEAD_LETTERS_PER_SYNC)
+                let Some((first, last, delivery_count, is_sent)) =
+                    state.in_flight.next_offsets_to_archive(DEAD_LETTERS_PER_SYNC)
                 else {
                     return Ok(());
                 };
                 let reason = |offset| SharePartition::failure_reason(&state, offset);
-                let letters: Vec<_> = (first..=last).map(|offset| (offset, count, reason(offset))).collect();
+                let letters: Vec<_> = (first..=last).map(|offset| (offset, delivery_count, reason(offset))).collect();
                 (first, last, is_sent, letters)
             };
             let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.append_dead_letters(&rules, &letters) };
@@ -125,9 +126,9 @@ impl SharePartition {
             Ok(None) => return (first + Offset::try_from(letters.len()).unwrap_or(0), Ok(())), // dead letters were disabled
             Err(error) => return (first, Err(error)),
         };
-        let (mut end, mut outcome, mut reader) = (first, Ok(()), PlanReader::default());
-        for (offset, count, reason) in letters {
-            outcome = self.append_dead_letter(rules, &target, &mut reader, *offset, *count, reason.as_deref());
+        let (mut end, mut outcome, mut reader) = (first, Ok(()), BufferedRecordReader::default());
+        for (offset, delivery_count, reason) in letters {
+            outcome = self.append_dead_letter(rules, &target, &mut reader, *offset, *delivery_count, reason.as_deref());
             if outcome.is_err() {
                 break;
             }
@@ -143,34 +144,35 @@ impl SharePartition {
         &self,
         rules: &GroupRules,
         target: &Arc<Partition>,
-        reader: &mut PlanReader,
+        reader: &mut BufferedRecordReader,
         offset: Offset,
-        count: i16,
+        delivery_count: i16,
         reason: Option<&str>,
     ) -> Result<()> {
         let topics = &self.group.context.topics;
         // Ignore the group's isolation level: the record may have been delivered under other settings.
         let options = FetchOptions::new().max_bytes(1);
-        let records = match reader.read(&self.partition, &InFlight::read_only_plan(offset, offset), 1, false, &options)
-        {
-            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                let mut build_dead_letter = self.build_dead_letter(offset, NO_TIMESTAMP, count, reason, None);
-                return append_moved_record(topics, target, &mut build_dead_letter, false, false).map(drop);
-            }
-            records => records?,
-        };
+        let records =
+            match reader.read(&self.partition, &InFlightRecords::read_only_plan(offset, offset), 1, false, &options) {
+                Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
+                Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
+                    let mut dead_letter = self.build_dead_letter(offset, NO_TIMESTAMP, delivery_count, reason, None);
+                    return append_dead_letter_or_redriven_record(topics, target, &mut dead_letter, false, false)
+                        .map(drop);
+                }
+                records => records?,
+            };
         for record in &records {
-            let build_dead_letter =
-                |copied| self.build_dead_letter(record.offset(), record.timestamp(), count, reason, copied);
+            let dead_letter =
+                |copied| self.build_dead_letter(record.offset(), record.timestamp(), delivery_count, reason, copied);
             // The size limit of the dead-letter topic applies only to the added headers. The record itself has already
             // passed the limit of its own topic.
-            let is_accepted = build_dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
-            let copied = rules.copies_dead_letter_records.then_some(&record);
-            append_moved_record(
+            let is_accepted = dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
+            let copied = rules.copies_record_into_dead_letter.then_some(&record);
+            append_dead_letter_or_redriven_record(
                 topics,
                 target,
-                &mut build_dead_letter(copied),
+                &mut dead_letter(copied),
                 copied.and_then(Record::key).is_some(),
                 is_accepted,
             )?;
@@ -184,34 +186,34 @@ impl SharePartition {
         &self,
         offset: Offset,
         timestamp: Timestamp,
-        count: i16,
+        delivery_count: i16,
         reason: Option<&str>,
         copied: Option<&Record<'_>>,
     ) -> BatchBuilder {
         let name = self.partition.name();
-        let crash_reason = format!("the process ended during delivery {count}");
+        let crash_reason = format!("the process ended during delivery {delivery_count}");
         let dlq_headers = [
             ("errors.topic", name.topic().to_owned()),
             ("errors.partition", name.partition().to_string()),
             ("errors.offset", offset.to_string()),
             ("errors.group", self.group.name.to_string()),
-            ("errors.delivery.count", count.to_string()),
+            ("errors.delivery.count", delivery_count.to_string()),
             ("errors.message", reason.map_or(crash_reason, str::to_owned)),
             ("errors.timestamp", timestamp.to_string()),
         ];
         let dlq_headers: Vec<_> =
-            dlq_headers.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)).collect();
+            dlq_headers.into_iter().map(|(name, value)| (format!("{HEADER_PREFIX}{name}"), value)).collect();
         let copied_headers = copied.into_iter().flat_map(Record::headers);
         let copied_headers: Vec<_> = copied_headers.map(|header| (header.key().into_owned(), header.value())).collect();
         let copied_headers = copied_headers.iter().filter(|(name, _)| {
-            name != EMPTY_COPY_HEADER && !dlq_headers.iter().any(|(dlq_headers, _)| dlq_headers == name)
+            name != EMPTY_ORIGINAL_RECORD_HEADER && !dlq_headers.iter().any(|(dlq_headers, _)| dlq_headers == name)
         });
         let headers = copied_headers.map(|(name, value)| (name.as_str(), *value));
         let headers = headers.chain(dlq_headers.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes()))));
         let mut headers: Vec<_> = headers.collect();
         let (key, value) = (copied.and_then(Record::key), copied.and_then(Record::value));
         if copied.is_some() && key.is_none() && value.is_none() {
-            headers.push((EMPTY_COPY_HEADER, Some(b"true")));
+            headers.push((EMPTY_ORIGINAL_RECORD_HEADER, Some(b"true")));
         }
         let mut batch = BatchBuilder::new();
         batch.push(self.group.context.clock.now(), key, value, headers.iter().copied());

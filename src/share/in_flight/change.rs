@@ -1,12 +1,12 @@
 //! Persistent state changes. Each is first marked as pending, and takes effect once it is written to the state log.
 
-use super::runs::{AcquiredRun, ArchivingRun, AvailableRun, DelayedRun, PendingChange};
-use super::{DeliveryRange, InFlight, Micros};
+use super::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use super::{DeliveryRange, InFlightRecords, Micros};
 use crate::types::{Offset, Timestamp};
 
 /// The state that records enter when their delivery ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::share) enum NextState {
+pub(in crate::share) enum StateAfterDelivery {
     Accepted,
     /// Rejected or out of attempts, in a group without a dead-letter topic.
     Archived,
@@ -23,10 +23,10 @@ pub(in crate::share) enum NextState {
     },
 }
 
-impl NextState {
+impl StateAfterDelivery {
     /// Returns whether a record in this state is finished.
     pub(in crate::share) fn is_finished(self) -> bool {
-        matches!(self, NextState::Accepted | NextState::Archived)
+        matches!(self, StateAfterDelivery::Accepted | StateAfterDelivery::Archived)
     }
 }
 
@@ -34,43 +34,43 @@ impl NextState {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::share) enum StateChange {
     Acquired { part: DeliveryRange, count: i16, was_interrupted: bool },
-    DeliveryEnded { part: DeliveryRange, count: i16, next: NextState },
+    DeliveryEnded { part: DeliveryRange, count: i16, next: StateAfterDelivery },
     DeadLettered { first: Offset, last: Offset, count: i16 },
 }
 
-impl InFlight {
+impl InFlightRecords {
     /// Marks the end of a delivery as pending, and returns the change to write. Returns `None` and changes nothing
-    /// unless all records in `part` are still acquired by that delivery.
+    /// unless all records in `range` are still acquired by that delivery.
     pub(in crate::share) fn end_delivery(
         &mut self,
-        part: DeliveryRange,
-        next: impl FnOnce(&AcquiredRun) -> NextState,
+        range: DeliveryRange,
+        next: impl FnOnce(&AcquiredOffsetRun) -> StateAfterDelivery,
     ) -> Option<StateChange> {
-        if !self.is_acquired(part) {
+        if !self.is_acquired(range) {
             return None;
         }
-        self.split_acquired_at(part.first);
-        self.split_acquired_at(part.last + 1);
-        let runs = self.runs_of_delivery(part);
+        self.split_acquired_at(range.first);
+        self.split_acquired_at(range.last + 1);
+        let runs = self.first_offsets_of_delivery_runs(range);
         let next = next(&self.acquired.find(*runs.first()?)?.1);
         let changing = if next.is_finished() { PendingChange::Finishing } else { PendingChange::Updating };
         let mut count = 0;
         for first in runs {
-            if let Some(held) = self.acquired.get_mut(first) {
-                held.pending_change = changing;
-                held.has_handler = false;
-                count = held.delivery_count;
-                self.lock_expiries.remove(&(held.lock_expiry, first));
+            if let Some(acquired_run) = self.acquired.get_mut(first) {
+                acquired_run.pending_change = changing;
+                acquired_run.has_handler = false;
+                count = acquired_run.delivery_count;
+                self.lock_expiries.remove(&(acquired_run.lock_expiry, first));
             }
         }
-        self.finishing_count += if changing == PendingChange::Finishing { part.len } else { 0 };
-        Some(StateChange::DeliveryEnded { part, count, next })
+        self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
+        Some(StateChange::DeliveryEnded { part: range, count, next })
     }
 
     /// Returns the next range of at most `max` consecutive records that wait to be dead-lettered and archived: first
     /// offset, last offset, delivery count, and whether their dead letters are already written.
-    pub(in crate::share) fn next_archiving_run(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
-        let (first, dead) = self.archiving.iter().find(|(_, dead)| !dead.is_finishing)?;
+    pub(in crate::share) fn next_offsets_to_archive(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
+        let (first, dead) = self.archiving.iter().find(|(_, dead)| !dead.is_archive_write_pending)?;
         Some((first, dead.last.min(first + max - 1), dead.delivery_count, dead.is_dead_letter_written))
     }
 
@@ -78,49 +78,62 @@ impl InFlight {
     pub(in crate::share) fn mark_dead_lettered(&mut self, first: Offset, last: Offset) -> Option<StateChange> {
         let mut count = None;
         for (first, dead) in self.archiving.remove_range(first, last) {
-            self.finishing_count += dead.last - first + 1;
+            self.pending_finished_count += dead.last - first + 1;
             count = Some(dead.delivery_count);
-            self.archiving.insert(first, ArchivingRun { is_dead_letter_written: true, is_finishing: true, ..dead });
+            self.archiving.insert(
+                first,
+                ArchivingOffsetRun { is_dead_letter_written: true, is_archive_write_pending: true, ..dead },
+            );
         }
         count.map(|count| StateChange::DeadLettered { first, last, count })
     }
 
     /// Applies a pending change if it was written, and rolls it back otherwise. Returns whether records have become
     /// available.
-    pub(in crate::share) fn complete_change(&mut self, change: &StateChange, is_written: bool) -> bool {
+    pub(in crate::share) fn apply_or_roll_back_change(&mut self, change: &StateChange, is_written: bool) -> bool {
         match *change {
-            StateChange::Acquired { part, .. } if is_written => {
-                for first in self.runs_of_delivery(part) {
-                    if let Some(held) = self.acquired.get_mut(first) {
-                        held.pending_change = PendingChange::Nothing;
-                        self.lock_expiries.insert((held.lock_expiry, first));
+            StateChange::Acquired { part: range, .. } if is_written => {
+                for first in self.first_offsets_of_delivery_runs(range) {
+                    if let Some(acquired_run) = self.acquired.get_mut(first) {
+                        acquired_run.pending_change = PendingChange::Nothing;
+                        self.lock_expiries.insert((acquired_run.lock_expiry, first));
                     }
                 }
                 false
             }
-            StateChange::Acquired { part, count, was_interrupted } => {
-                for first in self.runs_of_delivery(part) {
-                    if let Some(held) = self.acquired.remove(first) {
-                        let list = if held.is_poison_suspect { &mut self.poison_suspects } else { &mut self.available };
+            StateChange::Acquired { part: range, count, was_interrupted } => {
+                for first in self.first_offsets_of_delivery_runs(range) {
+                    if let Some(acquired_run) = self.acquired.remove(first) {
+                        let list = if acquired_run.is_poison_suspect {
+                            &mut self.suspected_poison_records
+                        } else {
+                            &mut self.available
+                        };
                         list.insert(
                             first,
-                            AvailableRun { last: held.last, delivery_count: count - 1, was_interrupted },
+                            AvailableOffsetRun {
+                                last: acquired_run.last,
+                                delivery_count: count - 1,
+                                was_interrupted_by_crash: was_interrupted,
+                            },
                         );
                     }
                 }
                 true
             }
-            StateChange::DeliveryEnded { part, next, .. } => {
+            StateChange::DeliveryEnded { part: range, next, .. } => {
                 let mut has_available = false;
-                for first in self.runs_of_delivery(part) {
-                    let len = self.acquired.find(first).map_or(0, |(_, held)| held.last - first + 1);
-                    self.finishing_count -= if next.is_finished() { len } else { 0 };
+                for first in self.first_offsets_of_delivery_runs(range) {
+                    let len = self.acquired.find(first).map_or(0, |(_, acquired_run)| acquired_run.last - first + 1);
+                    self.pending_finished_count -= if next.is_finished() { len } else { 0 };
                     if is_written {
-                        has_available |=
-                            self.acquired.remove(first).is_some_and(|held| self.enter_next_state(first, held, next));
-                    } else if let Some(held) = self.acquired.get_mut(first) {
-                        held.pending_change = PendingChange::Nothing;
-                        self.lock_expiries.insert((held.lock_expiry, first));
+                        has_available |= self
+                            .acquired
+                            .remove(first)
+                            .is_some_and(|acquired_run| self.enter_next_state(first, acquired_run, next));
+                    } else if let Some(acquired_run) = self.acquired.get_mut(first) {
+                        acquired_run.pending_change = PendingChange::Nothing;
+                        self.lock_expiries.insert((acquired_run.lock_expiry, first));
                     }
                 }
                 has_available
@@ -128,11 +141,11 @@ impl InFlight {
             StateChange::DeadLettered { first, last, .. } => {
                 let mut has_available = false;
                 for (first, dead) in self.archiving.remove_range(first, last) {
-                    self.finishing_count -= dead.last - first + 1;
+                    self.pending_finished_count -= dead.last - first + 1;
                     if is_written {
-                        has_available |= self.finish(first, dead.last);
+                        has_available |= self.finish_and_unblock_keys(first, dead.last);
                     } else {
-                        self.archiving.insert(first, ArchivingRun { is_finishing: false, ..dead });
+                        self.archiving.insert(first, ArchivingOffsetRun { is_archive_write_pending: false, ..dead });
                     }
                 }
                 has_available
@@ -140,29 +153,42 @@ impl InFlight {
         }
     }
 
-    fn enter_next_state(&mut self, first: Offset, held: AcquiredRun, next: NextState) -> bool {
-        let (last, count) = (held.last, held.delivery_count);
+    fn enter_next_state(&mut self, first: Offset, acquired_run: AcquiredOffsetRun, next: StateAfterDelivery) -> bool {
+        let (last, count) = (acquired_run.last, acquired_run.delivery_count);
         match next {
-            NextState::Accepted | NextState::Archived => self.finish(first, last),
-            NextState::Archiving => {
+            StateAfterDelivery::Accepted | StateAfterDelivery::Archived => self.finish_and_unblock_keys(first, last),
+            StateAfterDelivery::Archiving => {
                 self.archiving.insert(
                     first,
-                    ArchivingRun { last, delivery_count: count, is_dead_letter_written: false, is_finishing: false },
+                    ArchivingOffsetRun {
+                        last,
+                        delivery_count: count,
+                        is_dead_letter_written: false,
+                        is_archive_write_pending: false,
+                    },
                 );
                 false
             }
-            NextState::Available => {
-                self.available.insert(first, AvailableRun { last, delivery_count: count, was_interrupted: false });
+            StateAfterDelivery::Available => {
+                self.available
+                    .insert(first, AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: false });
                 true
             }
-            NextState::AvailableUncounted => {
-                self.available.insert(first, AvailableRun { last, delivery_count: count - 1, was_interrupted: false });
+            StateAfterDelivery::AvailableUncounted => {
+                self.available.insert(
+                    first,
+                    AvailableOffsetRun { last, delivery_count: count - 1, was_interrupted_by_crash: false },
+                );
                 true
             }
-            NextState::Delayed { until, counts_as_attempt, .. } => {
+            StateAfterDelivery::Delayed { until, counts_as_attempt, .. } => {
                 self.insert_delayed(
                     first,
-                    DelayedRun { last, until, delivery_count: count - i16::from(!counts_as_attempt) },
+                    DelayedOffsetRun {
+                        last,
+                        available_at: until,
+                        delivery_count: count - i16::from(!counts_as_attempt),
+                    },
                 );
                 false
             }

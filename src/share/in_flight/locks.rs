@@ -1,9 +1,9 @@
 //! Acquisition locks: which member and delivery own a record, and when the lock expires.
 
-use super::runs::{AcquiredRun, PendingChange};
-use super::{InFlight, Micros};
+use super::runs::{AcquiredOffsetRun, PendingChange};
+use super::{InFlightRecords, Micros};
 #[cfg(feature = "server")]
-use crate::share::run_map::OffsetRun;
+use crate::share::run_map::ConsecutiveOffsets;
 use crate::types::Offset;
 
 /// A range of the records that one delivery has acquired. Acknowledgements and renewals refer to such ranges.
@@ -13,103 +13,104 @@ pub(crate) struct DeliveryRange {
     /// The last offset, inclusive.
     pub(crate) last: Offset,
     /// The number of records. It is less than the width of the range if the offsets have gaps.
-    pub(crate) len: i64,
+    pub(crate) record_count: i64,
     pub(crate) delivery_id: u64,
 }
 
-impl InFlight {
+impl InFlightRecords {
     /// Returns each range of consecutive acquired records, with its first offset.
-    pub(in crate::share) fn acquired_runs(&self) -> impl Iterator<Item = (Offset, AcquiredRun)> + '_ {
+    pub(in crate::share) fn acquired_offset_runs(&self) -> impl Iterator<Item = (Offset, AcquiredOffsetRun)> + '_ {
         self.acquired.iter()
     }
 
     /// Returns when the record at `offset` was acquired, or `None` if it is not acquired.
     pub(in crate::share) fn acquired_at(&self, offset: Offset) -> Option<Micros> {
-        self.acquired.find(offset).map(|(_, acquired_runs)| acquired_runs.acquired_at)
+        self.acquired.find(offset).map(|(_, acquired)| acquired.acquired_at)
     }
 
-    /// Returns how many of the deliveries of the acquired records in `part` count towards the delivery limit.
-    pub(in crate::share) fn attempts_of_acquired(&self, part: DeliveryRange) -> i16 {
+    /// Returns how many of the deliveries of the acquired records in `range` count towards the delivery limit.
+    pub(in crate::share) fn counted_delivery_attempts_of(&self, range: DeliveryRange) -> i16 {
         self.acquired
-            .find(part.first)
-            .map_or(0, |(_, acquired_runs)| self.attempts(part.first, part.last, acquired_runs.delivery_count))
+            .find(range.first)
+            .map_or(0, |(_, acquired)| self.counted_delivery_attempts(range.first, range.last, acquired.delivery_count))
     }
 
     /// If a job handler in this process is processing the record at `offset`, returns the record's acquisition state
     /// and its key hash.
-    pub(in crate::share) fn running_handler(&self, offset: Offset) -> Option<(AcquiredRun, Option<u64>)> {
-        let (_, acquired_runs) = self.acquired.find(offset).filter(|(_, acquired_runs)| acquired_runs.has_handler)?;
-        Some((acquired_runs, self.keys.key_of(offset)))
+    pub(in crate::share) fn handler_delivery_and_key_hash(
+        &self,
+        offset: Offset,
+    ) -> Option<(AcquiredOffsetRun, Option<u64>)> {
+        let (_, acquired) = self.acquired.find(offset).filter(|(_, acquired)| acquired.has_handler)?;
+        Some((acquired, self.key_ordering.key_hash_at_offset(offset)))
     }
 
-    /// Returns whether all records in `part` are still acquired by its delivery and have no pending change.
-    pub(in crate::share) fn is_acquired(&self, part: DeliveryRange) -> bool {
-        let from = self.acquired.find(part.first).map_or(part.first, |(first, _)| first);
-        let runs_of_delivery = self.acquired.within(from, part.last);
-        let runs_of_delivery = runs_of_delivery.filter(|(_, acquired_runs)| {
-            acquired_runs.delivery_id == part.delivery_id && acquired_runs.pending_change == PendingChange::Nothing
+    /// Returns whether all records in `range` are still acquired by its delivery and have no pending change.
+    pub(in crate::share) fn is_acquired(&self, range: DeliveryRange) -> bool {
+        let from = self.acquired.find(range.first).map_or(range.first, |(first, _)| first);
+        let delivery_runs = self.acquired.runs_starting_within(from, range.last);
+        let delivery_runs = delivery_runs.filter(|(_, acquired)| {
+            acquired.delivery_id == range.delivery_id && acquired.pending_change == PendingChange::Nothing
         });
-        let len = runs_of_delivery
-            .map(|(first, acquired_runs)| acquired_runs.last.min(part.last) - first.max(part.first) + 1)
+        let len = delivery_runs
+            .map(|(first, acquired)| acquired.last.min(range.last) - first.max(range.first) + 1)
             .sum::<i64>();
-        0 < len && len == part.len
+        0 < len && len == range.record_count
     }
 
-    /// Returns `part` without the records below the start offset, which may have been deleted since the delivery.
-    pub(in crate::share) fn trim_to_start(&self, part: DeliveryRange) -> DeliveryRange {
+    /// Returns `range` without the records below the start offset, which may have been deleted since the delivery.
+    pub(in crate::share) fn trim_to_start_offset(&self, range: DeliveryRange) -> DeliveryRange {
         let first = self.start();
-        if first <= part.first {
-            return part;
+        if first <= range.first {
+            return range;
         }
-        let runs_of_delivery = self
+        let delivery_runs = self
             .acquired
-            .within(first, part.last)
-            .filter(|(_, acquired_runs)| acquired_runs.delivery_id == part.delivery_id);
+            .runs_starting_within(first, range.last)
+            .filter(|(_, acquired)| acquired.delivery_id == range.delivery_id);
         DeliveryRange {
             first,
-            len: runs_of_delivery.map(|(first, acquired_runs)| acquired_runs.last.min(part.last) - first + 1).sum(),
-            ..part
+            record_count: delivery_runs.map(|(first, acquired)| acquired.last.min(range.last) - first + 1).sum(),
+            ..range
         }
     }
 
     /// Returns the ranges that `member` has acquired, or those of all members for `None`. Ranges with a pending change
     /// are left out.
-    pub(in crate::share) fn acquired_by(&self, member: Option<u32>) -> Vec<DeliveryRange> {
-        let acquired_runs =
-            self.acquired.iter().filter(|(_, acquired_runs)| acquired_runs.pending_change == PendingChange::Nothing);
-        let acquired_runs =
-            acquired_runs.filter(|(_, acquired_runs)| member.is_none_or(|member| acquired_runs.member == member));
-        acquired_runs.map(|(first, acquired_runs)| delivery_range(first, acquired_runs)).collect()
+    pub(in crate::share) fn ranges_acquired_by(&self, member: Option<u32>) -> Vec<DeliveryRange> {
+        let acquired = self.acquired.iter().filter(|(_, acquired)| acquired.pending_change == PendingChange::Nothing);
+        let acquired = acquired.filter(|(_, acquired)| member.is_none_or(|member| acquired.member == member));
+        acquired.map(|(first, acquired)| delivery_range(first, acquired)).collect()
     }
 
     /// Returns the ranges that `member` has acquired from `first` to `last`, inclusive.
     #[cfg(feature = "server")]
-    pub(in crate::share) fn acquired_within(
+    pub(in crate::share) fn ranges_acquired_within(
         &self,
         member: u32,
         first: Offset,
         last: Offset,
     ) -> impl Iterator<Item = DeliveryRange> + '_ {
-        let acquired_runs = self.acquired.within(self.acquired.find(first).map_or(first, |(from, _)| from), last);
-        let runs_of_delivery = acquired_runs.filter(move |(_, acquired_runs)| {
-            acquired_runs.member == member && acquired_runs.pending_change == PendingChange::Nothing
+        let acquired =
+            self.acquired.runs_starting_within(self.acquired.find(first).map_or(first, |(from, _)| from), last);
+        let delivery_runs = acquired.filter(move |(_, acquired)| {
+            acquired.member == member && acquired.pending_change == PendingChange::Nothing
         });
-        runs_of_delivery.map(move |(from, acquired_runs)| {
-            delivery_range(from.max(first), acquired_runs.with_last(acquired_runs.last.min(last)))
-        })
+        delivery_runs
+            .map(move |(from, acquired)| delivery_range(from.max(first), acquired.with_last(acquired.last.min(last))))
     }
 
-    /// Sets the lock expiry of `part` to `until`. Returns false if the records are no longer acquired by its delivery.
-    pub(in crate::share) fn renew(&mut self, part: DeliveryRange, until: Micros) -> bool {
-        if !self.is_acquired(part) {
+    /// Sets the lock expiry of `range` to `until`. Returns false if the records are no longer acquired by its delivery.
+    pub(in crate::share) fn renew_lock(&mut self, range: DeliveryRange, until: Micros) -> bool {
+        if !self.is_acquired(range) {
             return false;
         }
-        self.split_acquired_at(part.first);
-        self.split_acquired_at(part.last + 1);
-        for first in self.runs_of_delivery(part) {
-            if let Some(acquired_runs) = self.acquired.get_mut(first) {
-                self.lock_expiries.remove(&(acquired_runs.lock_expiry, first));
-                acquired_runs.lock_expiry = until;
+        self.split_acquired_at(range.first);
+        self.split_acquired_at(range.last + 1);
+        for first in self.first_offsets_of_delivery_runs(range) {
+            if let Some(acquired) = self.acquired.get_mut(first) {
+                self.lock_expiries.remove(&(acquired.lock_expiry, first));
+                acquired.lock_expiry = until;
                 self.lock_expiries.insert((until, first));
             }
         }
@@ -120,26 +121,24 @@ impl InFlight {
     pub(in crate::share) fn extend_locks(&mut self, by: Micros) {
         for (until, first) in std::mem::take(&mut self.lock_expiries) {
             let later = until.saturating_add(by);
-            if let Some(acquired_runs) = self.acquired.get_mut(first) {
-                acquired_runs.lock_expiry = later;
+            if let Some(acquired) = self.acquired.get_mut(first) {
+                acquired.lock_expiry = later;
             }
             self.lock_expiries.insert((later, first));
         }
     }
 
     /// Returns the ranges whose acquisition locks have expired.
-    pub(in crate::share) fn expired(&self, now: Micros) -> Vec<DeliveryRange> {
+    pub(in crate::share) fn ranges_with_expired_locks(&self, now: Micros) -> Vec<DeliveryRange> {
         let due = self.lock_expiries.iter().take_while(|(until, _)| *until <= now);
         due.filter_map(|(_, first)| Some(delivery_range(*first, self.acquired.find(*first)?.1))).collect()
     }
 
-    /// Returns the first offset of each stored range within `part` that is still acquired by the delivery that `part`
+    /// Returns the first offset of each stored range within `range` that is still acquired by the delivery that `range`
     /// belongs to.
-    pub(super) fn runs_of_delivery(&self, part: DeliveryRange) -> Vec<Offset> {
-        let runs = self.acquired.within(part.first, part.last);
-        runs.filter(|(_, acquired_runs)| acquired_runs.delivery_id == part.delivery_id)
-            .map(|(first, _)| first)
-            .collect()
+    pub(super) fn first_offsets_of_delivery_runs(&self, range: DeliveryRange) -> Vec<Offset> {
+        let runs = self.acquired.runs_starting_within(range.first, range.last);
+        runs.filter(|(_, acquired)| acquired.delivery_id == range.delivery_id).map(|(first, _)| first).collect()
     }
 
     pub(super) fn split_acquired_at(&mut self, offset: Offset) {
@@ -151,6 +150,11 @@ impl InFlight {
     }
 }
 
-fn delivery_range(first: Offset, held: AcquiredRun) -> DeliveryRange {
-    DeliveryRange { first, last: held.last, len: held.last - first + 1, delivery_id: held.delivery_id }
+fn delivery_range(first: Offset, acquired_run: AcquiredOffsetRun) -> DeliveryRange {
+    DeliveryRange {
+        first,
+        last: acquired_run.last,
+        record_count: acquired_run.last - first + 1,
+        delivery_id: acquired_run.delivery_id,
+    }
 }

@@ -17,13 +17,13 @@ mod runs;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-pub(super) use self::change::{NextState, StateChange};
-use self::key_order::KeyOrder;
+pub(super) use self::change::{StateAfterDelivery, StateChange};
+use self::key_order::PerKeyOrdering;
 pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;
-use self::runs::{AcquiredRun, ArchivingRun, AvailableRun, DelayedRun, PendingChange};
-use super::run_map::{OffsetRun, RunMap};
+use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
 use crate::types::{Offset, Timestamp};
@@ -40,67 +40,68 @@ pub(super) struct ClockReading {
 
 /// The maximum number of offset ranges of records that wait for an earlier record with the same key, unless
 /// `share.partition.max.waiting.records` is larger. A range takes 16 to 64 bytes.
-const BLOCKED_RUNS_MAX: usize = 2_000_000;
+const MAX_KEY_BLOCKED_OFFSET_RUNS: usize = 2_000_000;
 
 /// The delivery state of the records of one share-partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct InFlight {
+pub(super) struct InFlightRecords {
     /// The share-partition end offset: no record at or above it has been acquired yet.
     end: Offset,
     /// The end of the log, as the caller last reported it.
     log_end: Offset,
     /// Records that were released, or whose delivery a crash interrupted. They are delivered before retries and new
     /// records.
-    available: RunMap<AvailableRun>,
-    ready: ReadyQueue,
+    available: OffsetRunMap<AvailableOffsetRun>,
+    due_retries_and_unblocked: ReadyQueue,
     /// Available records whose last delivery was interrupted by a crash that they may have caused.
-    poison_suspects: RunMap<AvailableRun>,
-    delayed: RunMap<DelayedRun>,
+    suspected_poison_records: OffsetRunMap<AvailableOffsetRun>,
+    delayed: OffsetRunMap<DelayedOffsetRun>,
     /// The due time and first offset of each offset range in `delayed`, earliest first. It may also contain stale
     /// entries for ranges that were removed.
     due_times: BinaryHeap<Reverse<(Micros, Offset)>>,
-    acquired: RunMap<AcquiredRun>,
+    acquired: OffsetRunMap<AcquiredOffsetRun>,
     /// The lock expiry time and first offset of each acquired offset range, except ranges with a state change that is
     /// being written.
     lock_expiries: BTreeSet<(Micros, Offset)>,
-    archiving: RunMap<ArchivingRun>,
-    keys: KeyOrder,
+    archiving: OffsetRunMap<ArchivingOffsetRun>,
+    key_ordering: PerKeyOrdering,
     annotations: AnnotationMap,
     /// The number of records that will be finished once the pending changes are written.
-    finishing_count: i64,
+    pending_finished_count: i64,
     last_delivery_id: u64,
 }
 
-impl InFlight {
+impl InFlightRecords {
     /// Creates a state in which all records below `start` are finished and no later record has been acquired.
     pub(super) fn new(start: Offset) -> Self {
-        InFlight { end: start, ..InFlight::default() }
+        InFlightRecords { end: start, ..InFlightRecords::default() }
     }
 
     /// Returns the share-partition start offset, which is the first unfinished offset.
     pub(super) fn start(&self) -> Offset {
         let [acquired, archiving] =
             [self.acquired.first().map(|(first, _)| first), self.archiving.first().map(|(first, _)| first)];
-        self.start_with(acquired, archiving)
+        self.start_offset_given_first_offsets(acquired, archiving)
     }
 
     /// Returns the start offset as it will be once the pending changes are written.
-    pub(super) fn pending_start(&self) -> Offset {
+    pub(super) fn start_offset_after_pending_writes(&self) -> Offset {
         let acquired = self
             .acquired
             .iter()
             .find(|(_, acquired)| acquired.pending_change != PendingChange::Finishing)
             .map(|(first, _)| first);
-        let archiving = self.archiving.iter().find(|(_, archiving)| !archiving.is_finishing).map(|(first, _)| first);
-        self.start_with(acquired, archiving)
+        let archiving =
+            self.archiving.iter().find(|(_, archiving)| !archiving.is_archive_write_pending).map(|(first, _)| first);
+        self.start_offset_given_first_offsets(acquired, archiving)
     }
 
-    fn start_with(&self, acquired: Option<Offset>, archiving: Option<Offset>) -> Offset {
-        let [available, suspect] =
-            [&self.available, &self.poison_suspects].map(|available| available.first().map(|(first, _)| first));
+    fn start_offset_given_first_offsets(&self, acquired: Option<Offset>, archiving: Option<Offset>) -> Offset {
+        let [available, suspect] = [&self.available, &self.suspected_poison_records]
+            .map(|available| available.first().map(|(first, _)| first));
         let delayed = self.delayed.first().map(|(first, _)| first);
-        let ready = self.ready.runs().first().map(|(first, _)| first);
-        let blocked = self.keys.blocked().first().map(|(first, _)| first);
+        let ready = self.due_retries_and_unblocked.runs().first().map(|(first, _)| first);
+        let blocked = self.key_ordering.blocked().first().map(|(first, _)| first);
         let all = [acquired, archiving, available, suspect, delayed, ready, blocked];
         all.into_iter().flatten().fold(self.end, Offset::min)
     }
@@ -110,17 +111,17 @@ impl InFlight {
     }
 
     /// Returns the number of finished records between the start offset and the end offset.
-    pub(super) fn done_count(&self) -> i64 {
+    pub(super) fn finished_count(&self) -> i64 {
         self.end - self.start() - self.unfinished_count()
     }
 
-    /// Returns [`done_count`](InFlight::done_count) as it will be once the pending changes are written.
-    pub(super) fn pending_done_count(&self) -> i64 {
-        self.end - self.pending_start() - (self.unfinished_count() - self.finishing_count)
+    /// Returns [`finished_count`](InFlightRecords::finished_count) as it will be once the pending changes are written.
+    pub(super) fn finished_count_after_pending_writes(&self) -> i64 {
+        self.end - self.start_offset_after_pending_writes() - (self.unfinished_count() - self.pending_finished_count)
     }
 
     fn unfinished_count(&self) -> i64 {
-        self.waiting_count() + self.acquired.len() + self.archiving.len()
+        self.awaiting_delivery_count() + self.acquired.offset_count() + self.archiving.offset_count()
     }
 
     /// Returns the number of unfinished offsets below `log_end`, in constant time.
@@ -138,111 +139,124 @@ impl InFlight {
 
     /// Records the current log end offset, which orders deliveries: a retry that becomes due from now on is delivered
     /// after the never-delivered records below this offset.
-    pub(super) fn observe_log_end(&mut self, log_end: Offset) {
+    pub(super) fn set_log_end_offset(&mut self, log_end: Offset) {
         self.log_end = log_end;
     }
 
     /// Returns whether so many records are waiting that no new records may be acquired. The limit bounds memory use.
-    pub(super) fn is_full(&self, rules: &GroupRules) -> bool {
-        let retries = usize::try_from(self.delayed.len() + self.ready.runs().len()).unwrap_or(usize::MAX);
-        rules.max_waiting_records <= retries || rules.max_waiting_records.max(BLOCKED_RUNS_MAX) <= self.keys.run_count()
+    pub(super) fn has_reached_waiting_record_limit(&self, rules: &GroupRules) -> bool {
+        let retries =
+            usize::try_from(self.delayed.offset_count() + self.due_retries_and_unblocked.runs().offset_count())
+                .unwrap_or(usize::MAX);
+        rules.max_waiting_records <= retries
+            || rules.max_waiting_records.max(MAX_KEY_BLOCKED_OFFSET_RUNS)
+                <= self.key_ordering.blocked_offset_run_count()
     }
 
     /// Returns the number of acquired records.
     pub(super) fn acquired_count(&self) -> i64 {
-        self.acquired.len()
+        self.acquired.offset_count()
     }
 
     /// Returns the number of available records whose last delivery was interrupted, so that the state log does not
     /// record its outcome.
-    pub(super) fn interrupted_count(&self) -> i64 {
+    pub(super) fn crash_interrupted_count(&self) -> i64 {
         self.available
             .iter()
-            .filter(|(_, available)| available.was_interrupted)
+            .filter(|(_, available)| available.was_interrupted_by_crash)
             .map(|(first, available)| available.last - first + 1)
             .sum()
     }
 
     /// Returns the number of delayed, key-blocked and available records below the end offset.
-    pub(super) fn waiting_count(&self) -> i64 {
-        let runnable = self.available.len() + self.poison_suspects.len() + self.ready.runs().len();
-        runnable + self.delayed.len() + self.keys.blocked().len()
+    pub(super) fn awaiting_delivery_count(&self) -> i64 {
+        let runnable = self.available.offset_count()
+            + self.suspected_poison_records.offset_count()
+            + self.due_retries_and_unblocked.runs().offset_count();
+        runnable + self.delayed.offset_count() + self.key_ordering.blocked().offset_count()
     }
 
     pub(super) fn archiving_count(&self) -> i64 {
-        self.archiving.len()
+        self.archiving.offset_count()
     }
 
     /// Returns whether the record at `offset` is finished.
-    pub(super) fn is_done(&self, offset: Offset) -> bool {
-        offset < self.end && self.unfinished_from(offset).is_none_or(|(first, _)| offset < first)
+    pub(super) fn is_finished(&self, offset: Offset) -> bool {
+        offset < self.end && self.first_unfinished_range_from(offset).is_none_or(|(first, _)| offset < first)
     }
 
     /// Returns the offset ranges of delayed, key-blocked and available records, each as first offset, last offset, due
     /// time and delivery count. The due time is 0 if the records can be delivered now, and `None` if an earlier record
     /// with their key blocks them.
-    pub(super) fn waiting_runs(&self) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
+    pub(super) fn offset_runs_awaiting_delivery(
+        &self,
+    ) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
         let available = self
             .available
             .iter()
-            .chain(self.poison_suspects.iter())
+            .chain(self.suspected_poison_records.iter())
             .map(|(first, run)| (first, run.last, run.delivery_count));
-        let ready = self.ready.runs().iter().map(|(first, run)| (first, run.last, run.delivery_count));
+        let ready =
+            self.due_retries_and_unblocked.runs().iter().map(|(first, run)| (first, run.last, run.delivery_count));
         let runnable = available.chain(ready).map(|(first, last, count)| (first, last, Some(0), count));
-        let by_time = self.delayed.iter().map(|(first, run)| (first, run.last, Some(run.until), run.delivery_count));
-        let blocked = self.keys.blocked().iter().map(|(first, run)| (first, run.last, None, run.delivery_count));
+        let by_time =
+            self.delayed.iter().map(|(first, run)| (first, run.last, Some(run.available_at), run.delivery_count));
+        let blocked =
+            self.key_ordering.blocked().iter().map(|(first, run)| (first, run.last, None, run.delivery_count));
         runnable.chain(by_time).chain(blocked)
     }
 
     /// Returns the offset ranges whose dead letters are being written, each as first offset, last offset and delivery
     /// count.
-    pub(super) fn archiving_runs(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
+    pub(super) fn archiving_offset_runs(&self) -> impl Iterator<Item = (Offset, Offset, i16)> + '_ {
         self.archiving.iter().map(|(first, archiving)| (first, archiving.last, archiving.delivery_count))
     }
 
     /// Cleans up after the records from `first` to `last` have finished: drops their failure reasons and crash
     /// exemptions, and unblocks later records with the same keys. Returns whether a record has become deliverable.
-    fn finish(&mut self, first: Offset, last: Offset) -> bool {
+    fn finish_and_unblock_keys(&mut self, first: Offset, last: Offset) -> bool {
         self.annotations.remove_range(first, last);
-        if self.keys.is_idle() {
+        if self.key_ordering.has_no_unfinished_records() {
             return false;
         }
-        let mut heads = self.keys.finish_heads_within(first, last);
+        let mut heads = self.key_ordering.finish_range_and_unblock_next(first, last);
         heads.sort_unstable();
         for (offset, count) in &heads {
-            self.ready.push_successor(*offset, *count, self.log_end);
+            self.due_retries_and_unblocked.push_unblocked_record(*offset, *count, self.log_end);
         }
         !heads.is_empty()
     }
 
     /// Marks records as finished without delivering them, even beyond the end offset. None of them may be acquired or
     /// blocked.
-    pub(super) fn mark_done(&mut self, first: Offset, last: Offset) {
+    pub(super) fn finish_without_delivery(&mut self, first: Offset, last: Offset) {
         if self.end < first {
-            self.available
-                .insert(self.end, AvailableRun { last: first - 1, delivery_count: 0, was_interrupted: false });
+            self.available.insert(
+                self.end,
+                AvailableOffsetRun { last: first - 1, delivery_count: 0, was_interrupted_by_crash: false },
+            );
         }
-        self.remove_waiting(first, last);
+        self.remove_delayed_and_available(first, last);
         self.end = self.end.max(last + 1);
     }
 
     /// Returns the delivery count of a delayed or available record.
-    fn waiting_delivery_count(&self, offset: Offset) -> Option<i16> {
+    fn delivery_count_of_waiting_record(&self, offset: Offset) -> Option<i16> {
         let available = self
             .available
             .find(offset)
-            .or_else(|| self.poison_suspects.find(offset))
+            .or_else(|| self.suspected_poison_records.find(offset))
             .map(|(_, available)| available.delivery_count);
         available
-            .or_else(|| self.ready.runs().find(offset).map(|(_, ready)| ready.delivery_count))
+            .or_else(|| self.due_retries_and_unblocked.runs().find(offset).map(|(_, ready)| ready.delivery_count))
             .or_else(|| self.delayed.find(offset).map(|(_, delayed)| delayed.delivery_count))
     }
 
     /// Removes the delayed and the available records in a range of offsets.
-    fn remove_waiting(&mut self, first: Offset, last: Offset) {
+    fn remove_delayed_and_available(&mut self, first: Offset, last: Offset) {
         self.available.remove_range(first, last);
-        self.poison_suspects.remove_range(first, last);
-        self.ready.remove_range(first, last);
+        self.suspected_poison_records.remove_range(first, last);
+        self.due_retries_and_unblocked.remove_range(first, last);
         self.split_delayed_at(first);
         self.split_delayed_at(last + 1);
         self.delayed.remove_range(first, last);
@@ -252,24 +266,28 @@ impl InFlight {
     }
 
     fn is_delayed_until(&self, first: Offset, until: Micros) -> bool {
-        self.delayed.find(first).is_some_and(|(at, delayed)| (at, delayed.until) == (first, until))
+        self.delayed.find(first).is_some_and(|(at, delayed)| (at, delayed.available_at) == (first, until))
     }
 
-    /// Ends the wait of a record that was [deferred](InFlight::defer) until `until`.
-    pub(super) fn end_deferral(&mut self, offset: Offset, until: Micros) -> bool {
+    /// Ends the wait of a record that was [deferred](InFlightRecords::defer_delivery) until `until`.
+    pub(super) fn make_deferred_record_available(&mut self, offset: Offset, until: Micros) -> bool {
         let deferred = self.is_delayed_until(offset, until).then(|| self.delayed.remove(offset)).flatten();
         deferred
             .map(|run| {
                 self.available.insert(
                     offset,
-                    AvailableRun { last: run.last, delivery_count: run.delivery_count, was_interrupted: false },
+                    AvailableOffsetRun {
+                        last: run.last,
+                        delivery_count: run.delivery_count,
+                        was_interrupted_by_crash: false,
+                    },
                 )
             })
             .is_some()
     }
 
-    fn insert_delayed(&mut self, first: Offset, delayed: DelayedRun) {
-        self.due_times.push(Reverse((delayed.until, first)));
+    fn insert_delayed(&mut self, first: Offset, delayed: DelayedOffsetRun) {
+        self.due_times.push(Reverse((delayed.available_at, first)));
         self.delayed.insert(first, delayed);
     }
 
@@ -283,7 +301,13 @@ impl InFlight {
                 && let Some(delayed) = self.delayed.remove(first)
             {
                 let since = now.wall.saturating_sub_unsigned((now.monotonic - until) / 1000);
-                self.ready.push_retry(first, delayed.last, delayed.delivery_count, since, Some(self.log_end));
+                self.due_retries_and_unblocked.push_retry(
+                    first,
+                    delayed.last,
+                    delayed.delivery_count,
+                    since,
+                    Some(self.log_end),
+                );
                 has_available = true;
             }
         }
@@ -291,18 +315,18 @@ impl InFlight {
     }
 
     /// Returns when the next retry becomes due.
-    pub(super) fn next_retry(&self) -> Option<Micros> {
+    pub(super) fn next_retry_time(&self) -> Option<Micros> {
         self.due_times.peek().map(|Reverse((until, _))| *until)
     }
 
     /// Returns whether a retry is due and waits for a worker.
     pub(super) fn has_due_retry(&self) -> bool {
-        self.ready.has_retry()
+        self.due_retries_and_unblocked.has_retry()
     }
 
     /// Returns when the next lock expires or the next retry becomes due.
-    pub(super) fn next_due(&self) -> Option<Micros> {
-        self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(self.next_retry()).min()
+    pub(super) fn next_lock_expiry_or_retry_time(&self) -> Option<Micros> {
+        self.lock_expiries.first().map(|(until, _)| *until).into_iter().chain(self.next_retry_time()).min()
     }
 
     /// Drops all records below `to`, which were deleted from the log. Returns how many of them were unfinished.
@@ -311,19 +335,20 @@ impl InFlight {
             return 0;
         }
         let lost = self.unfinished_count() + (to - self.end).max(0);
-        self.remove_waiting(0, to - 1);
+        self.remove_delayed_and_available(0, to - 1);
         self.annotations.remove_range(0, to - 1);
         self.split_acquired_at(to);
         for (first, acquired) in self.acquired.remove_range(0, to - 1) {
             self.lock_expiries.remove(&(acquired.lock_expiry, first));
-            self.finishing_count -=
+            self.pending_finished_count -=
                 if acquired.pending_change == PendingChange::Finishing { acquired.last - first + 1 } else { 0 };
         }
         for (first, archiving) in self.archiving.remove_range(0, to - 1) {
-            self.finishing_count -= if archiving.is_finishing { archiving.last - first + 1 } else { 0 };
+            self.pending_finished_count -=
+                if archiving.is_archive_write_pending { archiving.last - first + 1 } else { 0 };
         }
-        for (offset, count) in self.keys.advance_start(to) {
-            self.ready.push_successor(offset, count, self.log_end);
+        for (offset, count) in self.key_ordering.advance_start(to) {
+            self.due_retries_and_unblocked.push_unblocked_record(offset, count, self.log_end);
         }
         self.end = self.end.max(to);
         lost - self.unfinished_count()
@@ -331,18 +356,25 @@ impl InFlight {
 
     fn split_delayed_at(&mut self, offset: Offset) {
         if let Some((_, tail)) = self.delayed.split_at(offset) {
-            self.due_times.push(Reverse((tail.until, offset)));
+            self.due_times.push(Reverse((tail.available_at, offset)));
         }
     }
 
     /// Returns the first and last offset of the first range of consecutive unfinished records at or after `from`.
-    pub(super) fn unfinished_from(&self, from: Offset) -> Option<(Offset, Offset)> {
-        fn next<T: OffsetRun>(runs: &RunMap<T>, from: Offset) -> Option<(Offset, Offset)> {
-            runs.next_from(from).map(|(first, run)| (first, run.last()))
+    pub(super) fn first_unfinished_range_from(&self, from: Offset) -> Option<(Offset, Offset)> {
+        fn first_range_from<T: ConsecutiveOffsets>(runs: &OffsetRunMap<T>, from: Offset) -> Option<(Offset, Offset)> {
+            runs.first_run_at_or_after(from).map(|(first, run)| (first, run.last()))
         }
-        let runnable = [next(&self.available, from), next(&self.poison_suspects, from), next(self.ready.runs(), from)];
-        let delayed = [next(&self.delayed, from), next(self.keys.blocked(), from)];
-        let all = runnable.into_iter().chain(delayed).chain([next(&self.acquired, from), next(&self.archiving, from)]);
+        let runnable = [
+            first_range_from(&self.available, from),
+            first_range_from(&self.suspected_poison_records, from),
+            first_range_from(self.due_retries_and_unblocked.runs(), from),
+        ];
+        let delayed = [first_range_from(&self.delayed, from), first_range_from(self.key_ordering.blocked(), from)];
+        let all = runnable
+            .into_iter()
+            .chain(delayed)
+            .chain([first_range_from(&self.acquired, from), first_range_from(&self.archiving, from)]);
         let next = all.flatten().min();
         next.map(|(first, last)| (first.max(from), last))
     }
@@ -351,11 +383,14 @@ impl InFlight {
     /// unfinished, this record is blocked, unless it is already acquired or being dead-lettered.
     pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
         if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
-            self.keys.set_head_if_absent(key, offset);
+            self.key_ordering.set_first_unfinished_if_absent(key, offset);
             return;
         }
-        if self.waiting_delivery_count(offset).is_some_and(|count| !self.keys.admit_or_block(key, offset, count)) {
-            self.remove_waiting(offset, offset);
+        if self
+            .delivery_count_of_waiting_record(offset)
+            .is_some_and(|count| !self.key_ordering.admit_or_block_behind_same_key(key, offset, count))
+        {
+            self.remove_delayed_and_available(offset, offset);
         }
     }
 }

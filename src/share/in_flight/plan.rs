@@ -1,9 +1,9 @@
 //! Selection of the next records to deliver, and their acquisition.
 
 use super::ready::NextRecords;
-use super::runs::{AcquiredRun, AvailableRun, DelayedRun, PendingChange};
-use super::{DeliveryRange, InFlight, Micros, NextState, StateChange};
-use crate::share::isolation::EXEMPTIONS_BEFORE_ISOLATION;
+use super::runs::{AcquiredOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use super::{DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
+use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::settings::rules::GroupRules;
 use crate::types::{Offset, Timestamp};
 
@@ -22,11 +22,11 @@ pub(in crate::share) struct ReadPlan {
     pub(in crate::share) is_poison_suspect: bool,
     /// Whether a crash interrupted the last delivery.
     pub(in crate::share) was_interrupted: bool,
-    source: PlanSource,
+    source: ReadPlanSource,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PlanSource {
+enum ReadPlanSource {
     Available,
     PoisonSuspects,
     Retry,
@@ -36,8 +36,8 @@ enum PlanSource {
 
 impl ReadPlan {
     /// Returns whether the plan covers new records, from the end offset on.
-    pub(in crate::share) fn is_new(&self) -> bool {
-        self.source == PlanSource::New
+    pub(in crate::share) fn reads_new_records(&self) -> bool {
+        self.source == ReadPlanSource::New
     }
 }
 
@@ -51,33 +51,38 @@ pub(in crate::share) struct LockRequest {
     pub(in crate::share) has_handler: bool,
 }
 
-impl InFlight {
+impl InFlightRecords {
     /// Applies new or changed group settings to the available records, and returns the changes to write.
     ///
     /// A record whose last delivery was interrupted by a crash becomes a suspected poison record if its delivery count
     /// is high. A record that has reached the delivery limit is archived.
     pub(in crate::share) fn apply_rules(&mut self, rules: &GroupRules) -> Vec<StateChange> {
-        let interrupted: Vec<_> =
-            self.poison_suspects.iter().chain(self.available.iter().filter(|(_, free)| free.was_interrupted)).collect();
+        let interrupted: Vec<_> = self
+            .suspected_poison_records
+            .iter()
+            .chain(self.available.iter().filter(|(_, free)| free.was_interrupted_by_crash))
+            .collect();
         for (first, _) in interrupted {
             // A range can be missing because an earlier iteration of this loop merged it into the preceding range.
-            let Some(free) = self.poison_suspects.remove(first).or_else(|| self.available.remove(first)) else {
+            let Some(free) = self.suspected_poison_records.remove(first).or_else(|| self.available.remove(first))
+            else {
                 continue;
             };
-            let exemptions = self.annotations.exemption_within(first, free.last).crashes;
+            let exemptions = self.annotations.largest_exemption_within(first, free.last).exempted_delivery_count;
             let is_suspect = rules.requires_unbatched_delivery(free.delivery_count.saturating_sub(exemptions))
-                || EXEMPTIONS_BEFORE_ISOLATION <= exemptions;
-            let list = if is_suspect { &mut self.poison_suspects } else { &mut self.available };
+                || CRASHES_BEFORE_ISOLATED_DELIVERY <= exemptions;
+            let list = if is_suspect { &mut self.suspected_poison_records } else { &mut self.available };
             list.insert(first, free);
         }
-        let is_exhausted = |(first, free): &(Offset, AvailableRun)| {
-            rules.delivery_limit <= self.attempts(*first, free.last, free.delivery_count)
+        let is_exhausted = |(first, free): &(Offset, AvailableOffsetRun)| {
+            rules.delivery_limit <= self.counted_delivery_attempts(*first, free.last, free.delivery_count)
         };
-        let exhausted: Vec<_> = self.available.iter().chain(self.poison_suspects.iter()).filter(is_exhausted).collect();
+        let exhausted: Vec<_> =
+            self.available.iter().chain(self.suspected_poison_records.iter()).filter(is_exhausted).collect();
         let changes = exhausted.into_iter().map(|(first, free)| {
-            let _ = self.available.remove(first).or_else(|| self.poison_suspects.remove(first));
-            if free.was_interrupted {
-                self.annotations.set_reason(
+            let _ = self.available.remove(first).or_else(|| self.suspected_poison_records.remove(first));
+            if free.was_interrupted_by_crash {
+                self.annotations.set_failure_reason(
                     first,
                     free.last,
                     &format!("the process ended during delivery {}", free.delivery_count),
@@ -88,48 +93,49 @@ impl InFlight {
         changes.collect()
     }
 
-    /// Returns how many of `count` deliveries of a range of records count towards the delivery limit.
-    pub(in crate::share) fn attempts(&self, first: Offset, last: Offset, count: i16) -> i16 {
+    /// Returns how many of `delivery_count` deliveries of a range of records count towards the delivery limit.
+    pub(in crate::share) fn counted_delivery_attempts(&self, first: Offset, last: Offset, delivery_count: i16) -> i16 {
         // The delivery count stops at `i16::MAX`. From then on, stop subtracting the deliveries that crashes
         // interrupted, or the record might never reach the delivery limit.
-        if count == i16::MAX {
-            count
+        if delivery_count == i16::MAX {
+            delivery_count
         } else {
-            count.saturating_sub(self.annotations.exemption_within(first, last).crashes)
+            delivery_count
+                .saturating_sub(self.annotations.largest_exemption_within(first, last).exempted_delivery_count)
         }
     }
 
     /// Returns the offset ranges whose last delivery was interrupted by a crash and has not yet been exempted from the
     /// delivery limit.
-    fn new_interruptions(&self) -> impl Iterator<Item = (Offset, AvailableRun)> + '_ {
-        let interrupted = self.available.iter().filter(|(_, free)| free.was_interrupted);
+    fn unexempted_crash_interrupted_runs(&self) -> impl Iterator<Item = (Offset, AvailableOffsetRun)> + '_ {
+        let interrupted = self.available.iter().filter(|(_, free)| free.was_interrupted_by_crash);
         interrupted.filter(|(first, free)| {
-            self.annotations.exemption_within(*first, free.last).delivery != free.delivery_count
+            self.annotations.largest_exemption_within(*first, free.last).last_exempted_delivery != free.delivery_count
         })
     }
 
-    pub(in crate::share) fn has_new_interruptions(&self) -> bool {
-        self.new_interruptions().next().is_some()
+    pub(in crate::share) fn has_unexempted_crash_interruptions(&self) -> bool {
+        self.unexempted_crash_interrupted_runs().next().is_some()
     }
 
     /// Exempts the interrupted deliveries from the delivery limit. Returns whether there were any.
-    pub(in crate::share) fn exempt_interruptions(&mut self) -> bool {
-        let runs: Vec<_> = self.new_interruptions().collect();
-        for (first, free) in &runs {
-            self.annotations.exempt_delivery(*first, free.last, free.delivery_count);
+    pub(in crate::share) fn exempt_interrupted_from_delivery_limit(&mut self) -> bool {
+        let offset_runs: Vec<_> = self.unexempted_crash_interrupted_runs().collect();
+        for (first, free) in &offset_runs {
+            self.annotations.exempt_from_delivery_limit(*first, free.last, free.delivery_count);
         }
-        !runs.is_empty()
+        !offset_runs.is_empty()
     }
 
     /// Returns the due time of the next retry, if the log end offset at that time is unknown. The caller must look that
     /// offset up, because it orders the retry relative to new records.
-    pub(in crate::share) fn retry_needing_lookup(&self) -> Option<Timestamp> {
-        self.ready.retry_needing_lookup()
+    pub(in crate::share) fn retry_due_time_with_unknown_log_end(&self) -> Option<Timestamp> {
+        self.due_retries_and_unblocked.retry_due_time_with_unknown_log_end()
     }
 
-    /// Sets the log end offset at the time that [`retry_needing_lookup`](InFlight::retry_needing_lookup) returned.
-    pub(in crate::share) fn set_retry_log_end(&mut self, log_end: Offset) {
-        self.ready.set_retry_log_end(log_end);
+    /// Sets the log end offset at the time that [`retry_due_time_with_unknown_log_end`](InFlightRecords::retry_due_time_with_unknown_log_end) returned.
+    pub(in crate::share) fn set_log_end_at_retry_due_time(&mut self, log_end: Offset) {
+        self.due_retries_and_unblocked.set_log_end_at_retry_due_time(log_end);
     }
 
     /// Archives the unreadable record at `offset`. Earlier offsets of the plan hold no record and count as finished.
@@ -139,49 +145,56 @@ impl InFlight {
         offset: Offset,
         rules: &GroupRules,
     ) -> StateChange {
-        self.remove_planned(plan, offset + 1);
+        self.remove_planned_offsets(plan, offset + 1);
         self.archive(offset, offset, plan.delivery_count, rules)
     }
 
     /// Starts archiving the records from `first` to `last`, through the dead-letter topic if the group has one, and
     /// returns the change to write. The caller must have removed the records from their previous state.
-    fn archive(&mut self, first: Offset, last: Offset, count: i16, rules: &GroupRules) -> StateChange {
+    fn archive(&mut self, first: Offset, last: Offset, delivery_count: i16, rules: &GroupRules) -> StateChange {
         self.last_delivery_id += 1;
-        let part = DeliveryRange { first, last, len: last - first + 1, delivery_id: self.last_delivery_id };
-        let next = rules.rejected_state();
-        let changing = if next == NextState::Archived { PendingChange::Finishing } else { PendingChange::Updating };
-        self.finishing_count += if changing == PendingChange::Finishing { part.len } else { 0 };
-        let held = AcquiredRun {
+        let range = DeliveryRange { first, last, record_count: last - first + 1, delivery_id: self.last_delivery_id };
+        let next = rules.state_after_rejection();
+        let changing =
+            if next == StateAfterDelivery::Archived { PendingChange::Finishing } else { PendingChange::Updating };
+        self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
+        let held = AcquiredOffsetRun {
             last,
-            delivery_id: part.delivery_id,
+            delivery_id: range.delivery_id,
             acquired_at: 0,
             lock_expiry: 0, // if the write fails, the lock expires and it is retried
             member: 0,
-            delivery_count: count,
+            delivery_count,
             is_poison_suspect: false,
             has_handler: false,
             pending_change: changing,
         };
         self.acquired.insert(first, held);
-        StateChange::DeliveryEnded { part, count, next }
+        StateChange::DeliveryEnded { part: range, count: delivery_count, next }
     }
 
-    /// Chooses the next records to read. `has_new` is false if a read at the end offset has just returned nothing.
-    pub(in crate::share) fn plan(&self, rules: &GroupRules, may_take_suspect: bool, has_new: bool) -> Option<ReadPlan> {
+    /// Chooses the next records to read. `may_have_new_records` is false if a read at the end offset has just returned nothing.
+    pub(in crate::share) fn plan_next_read(
+        &self,
+        rules: &GroupRules,
+        may_deliver_poison_suspect: bool,
+        may_have_new_records: bool,
+    ) -> Option<ReadPlan> {
         let max_locks = i64::try_from(rules.max_record_locks).unwrap_or(i64::MAX);
-        if max_locks <= self.acquired.len() {
+        if max_locks <= self.acquired.offset_count() {
             return None;
         }
-        let plan_for = |(first, free): (Offset, AvailableRun), source| {
+        let plan_for = |(first, free): (Offset, AvailableOffsetRun), source| {
             let is_unbatched =
-                source == PlanSource::PoisonSuspects || rules.requires_unbatched_delivery(free.delivery_count);
-            let max_records = if is_unbatched || rules.is_ordered_by_key { 1 } else { max_locks - self.acquired.len() };
-            let is_suspect = source == PlanSource::PoisonSuspects;
-            let AvailableRun { last, delivery_count: count, was_interrupted: was_cut } = free;
+                source == ReadPlanSource::PoisonSuspects || rules.requires_unbatched_delivery(free.delivery_count);
+            let max_records =
+                if is_unbatched || rules.is_ordered_by_key { 1 } else { max_locks - self.acquired.offset_count() };
+            let is_suspect = source == ReadPlanSource::PoisonSuspects;
+            let AvailableOffsetRun { last, delivery_count, was_interrupted_by_crash: was_cut } = free;
             ReadPlan {
                 first,
                 last,
-                delivery_count: count,
+                delivery_count,
                 max_records,
                 is_unbatched,
                 is_poison_suspect: is_suspect,
@@ -189,40 +202,53 @@ impl InFlight {
                 source,
             }
         };
-        if let Some(suspect) = self.poison_suspects.first().filter(|_| may_take_suspect) {
-            return Some(plan_for(suspect, PlanSource::PoisonSuspects));
+        if let Some(suspect) = self.suspected_poison_records.first().filter(|_| may_deliver_poison_suspect) {
+            return Some(plan_for(suspect, ReadPlanSource::PoisonSuspects));
         }
         if let Some(free) = self.available.first() {
-            return Some(plan_for(free, PlanSource::Available));
+            return Some(plan_for(free, ReadPlanSource::Available));
         }
-        Some(match self.ready.choose((has_new && !self.is_full(rules)).then_some(self.end))? {
-            NextRecords::ReadyRun(first, run) => {
-                let source = if run.due_at == 0 { PlanSource::Successor } else { PlanSource::Retry };
-                plan_for(
+        Some(
+            match self.due_retries_and_unblocked.choose_next_records(
+                (may_have_new_records && !self.has_reached_waiting_record_limit(rules)).then_some(self.end),
+            )? {
+                NextRecords::DeliverableOffsetRun(first, run) => {
+                    let source = if run.due_at == 0 { ReadPlanSource::Successor } else { ReadPlanSource::Retry };
+                    plan_for(
+                        (
+                            first,
+                            AvailableOffsetRun {
+                                last: run.last,
+                                delivery_count: run.delivery_count,
+                                was_interrupted_by_crash: false,
+                            },
+                        ),
+                        source,
+                    )
+                }
+                NextRecords::NewBelow(end) => plan_for(
                     (
-                        first,
-                        AvailableRun { last: run.last, delivery_count: run.delivery_count, was_interrupted: false },
+                        self.end,
+                        AvailableOffsetRun { last: end - 1, delivery_count: 0, was_interrupted_by_crash: false },
                     ),
-                    source,
-                )
-            }
-            NextRecords::NewBelow(end) => plan_for(
-                (self.end, AvailableRun { last: end - 1, delivery_count: 0, was_interrupted: false }),
-                PlanSource::New,
-            ),
-        })
+                    ReadPlanSource::New,
+                ),
+            },
+        )
     }
 
     /// Returns whether all records of a plan are still in the state in which the plan found them.
     ///
     /// The caller reads the records without the state lock. Meanwhile the first ones may have been deleted, and a handler
-    /// whose delivery had already ended may have [accepted](InFlight::reacquire_expired) any of them.
-    pub(in crate::share) fn is_current(&self, plan: &ReadPlan) -> bool {
+    /// whose delivery had already ended may have [accepted](InFlightRecords::reacquire_expired) any of them.
+    pub(in crate::share) fn is_plan_still_valid(&self, plan: &ReadPlan) -> bool {
         let last = match plan.source {
-            PlanSource::New => return plan.first == self.end,
-            PlanSource::Available => self.available.find(plan.first).map(|(_, run)| run.last),
-            PlanSource::PoisonSuspects => self.poison_suspects.find(plan.first).map(|(_, run)| run.last),
-            PlanSource::Retry | PlanSource::Successor => self.ready.runs().find(plan.first).map(|(_, run)| run.last),
+            ReadPlanSource::New => return plan.first == self.end,
+            ReadPlanSource::Available => self.available.find(plan.first).map(|(_, run)| run.last),
+            ReadPlanSource::PoisonSuspects => self.suspected_poison_records.find(plan.first).map(|(_, run)| run.last),
+            ReadPlanSource::Retry | ReadPlanSource::Successor => {
+                self.due_retries_and_unblocked.runs().find(plan.first).map(|(_, run)| run.last)
+            }
         };
         last.is_some_and(|last| plan.last <= last)
     }
@@ -238,59 +264,64 @@ impl InFlight {
             is_unbatched,
             is_poison_suspect: is_suspect,
             was_interrupted: was_cut,
-            source: PlanSource::Available,
+            source: ReadPlanSource::Available,
         }
     }
 
     /// Returns whether a suspected poison record is acquired.
-    pub(in crate::share) fn has_poison_suspect(&self) -> bool {
+    pub(in crate::share) fn has_suspected_poison_record_in_flight(&self) -> bool {
         self.acquired.iter().any(|(_, held)| held.is_poison_suspect)
     }
 
     /// Handles offsets that `plan` covers but that hold no record, by unblocking later records with their keys. These
-    /// are the offsets below `next` that are outside `runs`, the ranges that were actually read. Returns whether other
-    /// records have become available. Call it before [`acquire`](InFlight::acquire).
-    pub(in crate::share) fn skip_missing(&mut self, plan: &ReadPlan, runs: &[(Offset, Offset)], next: Offset) -> bool {
+    /// are the offsets below `next` that are outside `offset_runs`, the ranges that were actually read. Returns whether other
+    /// records have become available. Call it before [`acquire`](InFlightRecords::acquire).
+    pub(in crate::share) fn skip_records_missing_from_log(
+        &mut self,
+        plan: &ReadPlan,
+        offset_runs: &[(Offset, Offset)],
+        next: Offset,
+    ) -> bool {
         let (mut from, mut has_available) = (plan.first, false);
-        for (first, last) in runs.iter().copied().chain([(next, next)]) {
+        for (first, last) in offset_runs.iter().copied().chain([(next, next)]) {
             if from < first {
-                has_available |= self.finish(from, first - 1);
+                has_available |= self.finish_and_unblock_keys(from, first - 1);
             }
             from = last + 1;
         }
         has_available
     }
 
-    /// Acquires the records that were read for a plan. `runs` are sorted and end before `next`. The offsets between
+    /// Acquires the records that were read for a plan. `offset_runs` are sorted and end before `next`. The offsets between
     /// them hold no record and count as finished.
     ///
-    /// Returns the acquired range and its delivery count, or `None` if `runs` is empty or an earlier record with the
+    /// Returns the acquired range and its delivery count, or `None` if `offset_runs` is empty or an earlier record with the
     /// same key blocks the record.
     pub(in crate::share) fn acquire(
         &mut self,
         plan: &ReadPlan,
-        runs: &[(Offset, Offset)],
+        offset_runs: &[(Offset, Offset)],
         next: Offset,
         key: Option<u64>,
         lock: LockRequest,
     ) -> Option<(DeliveryRange, i16)> {
-        self.remove_planned(plan, next);
-        let (&(first, _), &(_, last)) = (runs.first()?, runs.last()?);
+        self.remove_planned_offsets(plan, next);
+        let (&(first, _), &(_, last)) = (offset_runs.first()?, offset_runs.last()?);
         if let Some(key) = key
-            && !self.keys.admit_or_block(key, first, plan.delivery_count)
+            && !self.key_ordering.admit_or_block_behind_same_key(key, first, plan.delivery_count)
         {
             return None;
         }
-        if matches!(plan.source, PlanSource::New | PlanSource::Successor) {
-            self.ready.on_delivery(plan.source == PlanSource::Successor);
+        if matches!(plan.source, ReadPlanSource::New | ReadPlanSource::Successor) {
+            self.due_retries_and_unblocked.on_delivery(plan.source == ReadPlanSource::Successor);
         }
         self.last_delivery_id += 1;
-        let mut part = DeliveryRange { first, last, len: 0, delivery_id: self.last_delivery_id };
-        for (first, last) in runs {
-            part.len += last - first + 1;
-            let held = AcquiredRun {
+        let mut range = DeliveryRange { first, last, record_count: 0, delivery_id: self.last_delivery_id };
+        for (first, last) in offset_runs {
+            range.record_count += last - first + 1;
+            let held = AcquiredOffsetRun {
                 last: *last,
-                delivery_id: part.delivery_id,
+                delivery_id: range.delivery_id,
                 acquired_at: lock.since,
                 lock_expiry: lock.until,
                 member: lock.member,
@@ -301,55 +332,73 @@ impl InFlight {
             };
             self.acquired.insert(*first, held);
         }
-        Some((part, plan.delivery_count.saturating_add(1)))
+        Some((range, plan.delivery_count.saturating_add(1)))
     }
 
     /// Delays the single record read for a plan until `until`, without counting a delivery. Returns false and changes
     /// nothing if its key blocks the record anyway.
-    pub(in crate::share) fn defer(&mut self, plan: &ReadPlan, offset: Offset, key: Option<u64>, until: Micros) -> bool {
-        if key.is_some_and(|key| self.keys.head_of(key).is_some_and(|head| head != offset)) {
+    pub(in crate::share) fn defer_delivery(
+        &mut self,
+        plan: &ReadPlan,
+        offset: Offset,
+        key: Option<u64>,
+        until: Micros,
+    ) -> bool {
+        if key
+            .is_some_and(|key| self.key_ordering.first_unfinished_offset_of_key(key).is_some_and(|head| head != offset))
+        {
             return false;
         }
-        self.remove_planned(plan, offset + 1);
+        self.remove_planned_offsets(plan, offset + 1);
         if let Some(key) = key {
-            self.keys.set_head_if_absent(key, offset);
+            self.key_ordering.set_first_unfinished_if_absent(key, offset);
         }
-        self.insert_delayed(offset, DelayedRun { last: offset, until, delivery_count: plan.delivery_count });
+        self.insert_delayed(
+            offset,
+            DelayedOffsetRun { last: offset, available_at: until, delivery_count: plan.delivery_count },
+        );
         true
     }
 
     /// Acquires a record again on behalf of a delivery whose lock has expired, so that the delivery can still be
-    /// acknowledged. `count` is that delivery's delivery count. Returns false if the record has been redelivered or
+    /// acknowledged. `delivery_count` is that delivery's delivery count. Returns false if the record has been redelivered or
     /// archived since.
-    pub(in crate::share) fn reacquire_expired(&mut self, part: DeliveryRange, count: i16, now: Micros) -> bool {
-        if self.waiting_delivery_count(part.first) != Some(count) {
+    pub(in crate::share) fn reacquire_expired(
+        &mut self,
+        range: DeliveryRange,
+        delivery_count: i16,
+        now: Micros,
+    ) -> bool {
+        if self.delivery_count_of_waiting_record(range.first) != Some(delivery_count) {
             return false;
         }
-        self.remove_waiting(part.first, part.first);
-        let held = AcquiredRun {
-            last: part.first,
-            delivery_id: part.delivery_id,
+        self.remove_delayed_and_available(range.first, range.first);
+        let held = AcquiredOffsetRun {
+            last: range.first,
+            delivery_id: range.delivery_id,
             acquired_at: now,
             lock_expiry: now,
             member: 0,
-            delivery_count: count,
+            delivery_count,
             is_poison_suspect: false,
             has_handler: false,
             pending_change: PendingChange::Nothing,
         };
-        self.acquired.insert(part.first, held);
-        self.lock_expiries.insert((now, part.first));
+        self.acquired.insert(range.first, held);
+        self.lock_expiries.insert((now, range.first));
         true
     }
 
     /// Removes the offsets of `plan` below `next` from the collection that they were waiting in, such as the available
     /// records or the due retries.
-    fn remove_planned(&mut self, plan: &ReadPlan, next: Offset) {
+    fn remove_planned_offsets(&mut self, plan: &ReadPlan, next: Offset) {
         match plan.source {
-            PlanSource::New => self.end = self.end.max(next),
-            PlanSource::Available => _ = self.available.remove_range(plan.first, next - 1),
-            PlanSource::PoisonSuspects => _ = self.poison_suspects.remove_range(plan.first, next - 1),
-            PlanSource::Retry | PlanSource::Successor => self.ready.remove_range(plan.first, next - 1),
+            ReadPlanSource::New => self.end = self.end.max(next),
+            ReadPlanSource::Available => _ = self.available.remove_range(plan.first, next - 1),
+            ReadPlanSource::PoisonSuspects => _ = self.suspected_poison_records.remove_range(plan.first, next - 1),
+            ReadPlanSource::Retry | ReadPlanSource::Successor => {
+                self.due_retries_and_unblocked.remove_range(plan.first, next - 1)
+            }
         }
     }
 }

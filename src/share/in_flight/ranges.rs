@@ -3,48 +3,55 @@
 use std::cmp::Reverse;
 
 use super::ready::ReadyQueue;
-use super::runs::{ArchivingRun, AvailableRun, DelayedRun};
-use super::{ClockReading, DeliveryRange, InFlight, Micros, NextState, StateChange};
-use crate::share::run_map::RunMap;
+use super::runs::{ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun};
+use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, StateAfterDelivery, StateChange};
+use crate::share::run_map::OffsetRunMap;
 use crate::share::state::annotations::Annotation;
 use crate::share::state::record::{RecordState, StateRange};
 use crate::types::Offset;
 
-impl InFlight {
+impl InFlightRecords {
     /// Builds the state from the stored `ranges`, which must be sorted. Offsets between the ranges are available.
-    /// `wait_max` caps the remaining delay of any record.
-    pub(in crate::share) fn load(
-        start: Offset,
-        snapshot_ranges: &[StateRange],
-        now: ClockReading,
-        wait_max: Micros,
-    ) -> Self {
+    /// `max_delay` caps the remaining delay of any record.
+    pub(in crate::share) fn load(start: Offset, ranges: &[StateRange], now: ClockReading, max_delay: Micros) -> Self {
         let (mut free, mut due, mut waiting, mut dead) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let mut end = start;
-        for range in snapshot_ranges.iter().filter(|range| start <= range.last) {
+        for range in ranges.iter().filter(|range| start <= range.last) {
             let (first, last, count) = (range.first.max(start), range.last, range.delivery_count);
             if end < first {
-                free.push((end, AvailableRun { last: first - 1, delivery_count: 0, was_interrupted: false }));
+                free.push((
+                    end,
+                    AvailableOffsetRun { last: first - 1, delivery_count: 0, was_interrupted_by_crash: false },
+                ));
             }
-            match (range.state, range.not_before) {
+            match (range.state, range.deliver_not_before) {
                 (RecordState::Acknowledged | RecordState::Archived, _) => {}
                 (RecordState::Archiving, _) => dead.push((
                     first,
-                    ArchivingRun { last, delivery_count: count, is_dead_letter_written: false, is_finishing: false },
+                    ArchivingOffsetRun {
+                        last,
+                        delivery_count: count,
+                        is_dead_letter_written: false,
+                        is_archive_write_pending: false,
+                    },
                 )),
-                (_, None) => {
-                    free.push((first, AvailableRun { last, delivery_count: count, was_interrupted: 0 < count }))
-                }
-                (_, Some(..=0)) => {
-                    free.push((first, AvailableRun { last, delivery_count: count, was_interrupted: false }))
-                }
+                (_, None) => free.push((
+                    first,
+                    AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: 0 < count },
+                )),
+                (_, Some(..=0)) => free
+                    .push((first, AvailableOffsetRun { last, delivery_count: count, was_interrupted_by_crash: false })),
                 (_, Some(time)) if time <= now.wall => due.push((time, first, last, count)),
                 (_, Some(time)) => {
                     let wait =
-                        u64::try_from(time.saturating_sub(now.wall)).unwrap_or(0).saturating_mul(1000).min(wait_max);
+                        u64::try_from(time.saturating_sub(now.wall)).unwrap_or(0).saturating_mul(1000).min(max_delay);
                     waiting.push((
                         first,
-                        DelayedRun { last, until: now.monotonic.saturating_add(wait), delivery_count: count },
+                        DelayedOffsetRun {
+                            last,
+                            available_at: now.monotonic.saturating_add(wait),
+                            delivery_count: count,
+                        },
                     ));
                 }
             }
@@ -55,21 +62,23 @@ impl InFlight {
         for (time, first, last, count) in due {
             ready.push_retry(first, last, count, time, None);
         }
-        InFlight {
+        InFlightRecords {
             end,
-            ready,
-            available: RunMap::from_sorted(free.into_iter()),
-            due_times: waiting.iter().map(|(first, waiting)| Reverse((waiting.until, *first))).collect(),
-            delayed: RunMap::from_sorted(waiting.into_iter()),
-            archiving: RunMap::from_sorted(dead.into_iter()),
-            ..InFlight::default()
+            due_retries_and_unblocked: ready,
+            available: OffsetRunMap::from_sorted(free.into_iter()),
+            due_times: waiting.iter().map(|(first, waiting)| Reverse((waiting.available_at, *first))).collect(),
+            delayed: OffsetRunMap::from_sorted(waiting.into_iter()),
+            archiving: OffsetRunMap::from_sorted(dead.into_iter()),
+            ..InFlightRecords::default()
         }
     }
 
     /// Restores the stored failure reasons and crash exemptions, for the records that are still unfinished.
-    pub(in crate::share) fn load_annotations(&mut self, notes: Vec<Annotation>) {
-        for note in notes {
-            if let Some((first, _)) = self.unfinished_from(note.first).filter(|(first, _)| *first <= note.last) {
+    pub(in crate::share) fn load_annotations(&mut self, annotations: Vec<Annotation>) {
+        for note in annotations {
+            if let Some((first, _)) =
+                self.first_unfinished_range_from(note.first).filter(|(first, _)| *first <= note.last)
+            {
                 self.annotations.apply(Annotation { first, last: note.last.min(self.end - 1), ..note });
             }
         }
@@ -77,10 +86,10 @@ impl InFlight {
 
     /// Returns the ranges that record `changes` in the state log. Ranges that lie entirely below `start` are left out.
     pub(in crate::share) fn ranges_of_changes(changes: &[StateChange], start: Offset) -> Vec<StateRange> {
-        let mut snapshot_ranges: Vec<_> =
+        let mut ranges: Vec<_> =
             changes.iter().map(StateChange::to_state_range).filter(|range| start <= range.last).collect();
-        snapshot_ranges.sort_unstable_by_key(|range| range.first);
-        merge_adjacent(snapshot_ranges)
+        ranges.sort_unstable_by_key(|range| range.first);
+        merge_adjacent(ranges)
     }
 
     /// Returns the ranges of a full snapshot.
@@ -90,23 +99,26 @@ impl InFlight {
             last,
             state: RecordState::Available,
             delivery_count: count,
-            not_before,
+            deliver_not_before: not_before,
         };
-        let free = self.available.iter().chain(self.poison_suspects.iter());
+        let free = self.available.iter().chain(self.suspected_poison_records.iter());
         let free = free.map(|(first, free)| {
-            available(first, free.last, free.delivery_count, (!free.was_interrupted).then_some(0))
+            available(first, free.last, free.delivery_count, (!free.was_interrupted_by_crash).then_some(0))
         });
         let waiting = self.delayed.iter().map(|(first, run)| {
-            let wait = i64::try_from(run.until.saturating_sub(now.monotonic) / 1000).unwrap_or(i64::MAX);
+            let wait = i64::try_from(run.available_at.saturating_sub(now.monotonic) / 1000).unwrap_or(i64::MAX);
             available(first, run.last, run.delivery_count, Some(now.wall.saturating_add(wait).max(0)))
         });
         let ready = self
-            .ready
+            .due_retries_and_unblocked
             .runs()
             .iter()
             .map(|(first, run)| available(first, run.last, run.delivery_count, Some(run.due_at)));
-        let blocked =
-            self.keys.blocked().iter().map(|(first, run)| available(first, run.last, run.delivery_count, Some(0)));
+        let blocked = self
+            .key_ordering
+            .blocked()
+            .iter()
+            .map(|(first, run)| available(first, run.last, run.delivery_count, Some(0)));
         let held = self.acquired.iter().map(|(first, held)| available(first, held.last, held.delivery_count, None));
         let dead = self.archiving.iter().map(|(first, dead)| StateRange {
             state: RecordState::Archiving,
@@ -114,22 +126,22 @@ impl InFlight {
         });
         let mut unfinished: Vec<_> = free.chain(waiting).chain(ready).chain(blocked).chain(held).chain(dead).collect();
         unfinished.sort_unstable_by_key(|range| range.first);
-        let (mut snapshot_ranges, mut next) = (Vec::with_capacity(unfinished.len()), self.start());
+        let (mut ranges, mut next) = (Vec::with_capacity(unfinished.len()), self.start());
         let done = |first, last| StateRange { state: RecordState::Acknowledged, ..available(first, last, 0, None) };
         for range in unfinished {
             if next < range.first {
-                snapshot_ranges.push(done(next, range.first - 1));
+                ranges.push(done(next, range.first - 1));
             }
             next = range.last + 1;
             // Records that were never delivered need no entry.
-            if (range.delivery_count, range.state, range.not_before) != (0, RecordState::Available, Some(0)) {
-                snapshot_ranges.push(range);
+            if (range.delivery_count, range.state, range.deliver_not_before) != (0, RecordState::Available, Some(0)) {
+                ranges.push(range);
             }
         }
         if next < self.end {
-            snapshot_ranges.push(done(next, self.end - 1));
+            ranges.push(done(next, self.end - 1));
         }
-        merge_adjacent(snapshot_ranges)
+        merge_adjacent(ranges)
     }
 }
 
@@ -140,19 +152,19 @@ impl StateChange {
             last: part.last,
             state: RecordState::Available,
             delivery_count: count,
-            not_before,
+            deliver_not_before: not_before,
         };
         match self {
             StateChange::Acquired { part, count, .. } => available(part, *count, None),
             StateChange::DeliveryEnded { part, count, next } => {
                 let done = |state| StateRange { state, ..available(part, *count, None) };
                 match next {
-                    NextState::Accepted => done(RecordState::Acknowledged),
-                    NextState::Archived => done(RecordState::Archived),
-                    NextState::Archiving => done(RecordState::Archiving),
-                    NextState::Available => available(part, *count, Some(0)),
-                    NextState::AvailableUncounted => available(part, count - 1, Some(0)),
-                    NextState::Delayed { not_before, counts_as_attempt: counts, .. } => {
+                    StateAfterDelivery::Accepted => done(RecordState::Acknowledged),
+                    StateAfterDelivery::Archived => done(RecordState::Archived),
+                    StateAfterDelivery::Archiving => done(RecordState::Archiving),
+                    StateAfterDelivery::Available => available(part, *count, Some(0)),
+                    StateAfterDelivery::AvailableUncounted => available(part, count - 1, Some(0)),
+                    StateAfterDelivery::Delayed { not_before, counts_as_attempt: counts, .. } => {
                         available(part, count - i16::from(!counts), Some(*not_before))
                     }
                 }
@@ -162,7 +174,7 @@ impl StateChange {
                 last: *last,
                 state: RecordState::Archived,
                 delivery_count: *count,
-                not_before: None,
+                deliver_not_before: None,
             },
         }
     }

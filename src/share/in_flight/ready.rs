@@ -10,12 +10,12 @@
 
 use std::collections::VecDeque;
 
-use crate::share::run_map::{OffsetRun, RunMap};
+use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::types::{Offset, Timestamp};
 
 /// Consecutive records that became deliverable together, because their retry is due or their key was unblocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ReadyRun {
+pub(super) struct DeliverableOffsetRun {
     pub(super) last: Offset,
     /// The delivery count so far.
     pub(super) delivery_count: i16,
@@ -25,13 +25,13 @@ pub(super) struct ReadyRun {
     sequence: u64,
 }
 
-impl OffsetRun for ReadyRun {
+impl ConsecutiveOffsets for DeliverableOffsetRun {
     fn last(&self) -> Offset {
         self.last
     }
 
     fn with_last(self, last: Offset) -> Self {
-        ReadyRun { last, ..self }
+        DeliverableOffsetRun { last, ..self }
     }
 
     fn can_merge(&self, _: &Self) -> bool {
@@ -41,37 +41,37 @@ impl OffsetRun for ReadyRun {
 
 /// The position of a range of deliverable records in the delivery order.
 #[derive(Clone, Copy, Debug)]
-struct ReadyEntry {
+struct DeliveryOrderEntry {
     first: Offset,
     last: Offset,
     sequence: u64,
     /// The log end offset when these records became deliverable. `None` for a retry that became due while the broker
     /// was closed, until the offset is looked up by timestamp.
-    log_end: Option<Offset>,
+    log_end_when_ready: Option<Offset>,
 }
 
 /// Due retries and records whose key was unblocked, in delivery order. The deques may hold stale entries, but never at
 /// their front.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
-    runs: RunMap<ReadyRun>,
-    retries: VecDeque<ReadyEntry>,
-    successors: VecDeque<ReadyEntry>,
+    runs: OffsetRunMap<DeliverableOffsetRun>,
+    retries: VecDeque<DeliveryOrderEntry>,
+    unblocked_by_key: VecDeque<DeliveryOrderEntry>,
     last_sequence: u64,
     /// Whether a successor (a record whose key was unblocked) was delivered since the last new record.
-    yields_to_new: bool,
+    should_deliver_new_record_next: bool,
 }
 
 /// The records to deliver next.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NextRecords {
-    ReadyRun(Offset, ReadyRun),
+    DeliverableOffsetRun(Offset, DeliverableOffsetRun),
     /// New records below this offset.
     NewBelow(Offset),
 }
 
 impl ReadyQueue {
-    pub(super) fn runs(&self) -> &RunMap<ReadyRun> {
+    pub(super) fn runs(&self) -> &OffsetRunMap<DeliverableOffsetRun> {
         &self.runs
     }
 
@@ -83,60 +83,69 @@ impl ReadyQueue {
         &mut self,
         first: Offset,
         last: Offset,
-        count: i16,
-        since: Timestamp,
+        delivery_count: i16,
+        due_at: Timestamp,
         log_end: Option<Offset>,
     ) {
-        let entry = self.insert(first, last, count, since.max(1), log_end);
+        let entry = self.insert(first, last, delivery_count, due_at.max(1), log_end);
         self.retries.push_back(entry);
     }
 
-    pub(super) fn push_successor(&mut self, offset: Offset, count: i16, log_end: Offset) {
-        let entry = self.insert(offset, offset, count, 0, Some(log_end));
-        self.successors.push_back(entry);
+    pub(super) fn push_unblocked_record(&mut self, offset: Offset, delivery_count: i16, log_end: Offset) {
+        let entry = self.insert(offset, offset, delivery_count, 0, Some(log_end));
+        self.unblocked_by_key.push_back(entry);
     }
 
-    fn insert(&mut self, first: Offset, last: Offset, count: i16, since: i64, log_end: Option<Offset>) -> ReadyEntry {
+    fn insert(
+        &mut self,
+        first: Offset,
+        last: Offset,
+        delivery_count: i16,
+        due_at: i64,
+        log_end: Option<Offset>,
+    ) -> DeliveryOrderEntry {
         self.last_sequence += 1;
-        self.runs.insert(first, ReadyRun { last, delivery_count: count, due_at: since, sequence: self.last_sequence });
-        ReadyEntry { first, last, sequence: self.last_sequence, log_end }
+        self.runs.insert(first, DeliverableOffsetRun { last, delivery_count, due_at, sequence: self.last_sequence });
+        DeliveryOrderEntry { first, last, sequence: self.last_sequence, log_end_when_ready: log_end }
     }
 
     /// Decides whether to deliver a queued record (a due retry, or one whose key was unblocked) or never-delivered
-    /// records next. `next_new` is the first never-delivered offset, or `None` if no such record may be acquired.
-    pub(super) fn choose(&self, next_new: Option<Offset>) -> Option<NextRecords> {
-        let older_new = |entry: &ReadyEntry| entry.log_end.filter(|end| next_new.is_some_and(|next| next < *end));
+    /// records next. `next_new_offset` is the first never-delivered offset, or `None` if no such record may be acquired.
+    pub(super) fn choose_next_records(&self, next_new_offset: Option<Offset>) -> Option<NextRecords> {
+        let older_new = |entry: &DeliveryOrderEntry| {
+            entry.log_end_when_ready.filter(|end| next_new_offset.is_some_and(|next| next < *end))
+        };
         let retry = self.retries.front().filter(|retry| older_new(retry).is_none());
-        let entry = match (retry, self.successors.front()) {
+        let entry = match (retry, self.unblocked_by_key.front()) {
             (Some(retry), Some(successor)) if retry.sequence < successor.sequence => retry,
             (Some(retry), None) => retry,
-            (_, Some(successor)) => match older_new(successor).filter(|_| self.yields_to_new) {
+            (_, Some(successor)) => match older_new(successor).filter(|_| self.should_deliver_new_record_next) {
                 Some(end) => return Some(NextRecords::NewBelow(end)),
                 None => successor,
             },
             (None, None) => {
                 let end = self.retries.front().and_then(older_new).unwrap_or(Offset::MAX);
-                return next_new.map(|_| NextRecords::NewBelow(end));
+                return next_new_offset.map(|_| NextRecords::NewBelow(end));
             }
         };
-        first_run(&self.runs, entry).map(|(first, run)| NextRecords::ReadyRun(first, run))
+        first_offset_run_of_entry(&self.runs, entry).map(|(first, run)| NextRecords::DeliverableOffsetRun(first, run))
     }
 
     /// Records whether the latest delivery was a successor (an unblocked record) or a new record.
-    pub(super) fn on_delivery(&mut self, is_successor: bool) {
-        self.yields_to_new = is_successor;
+    pub(super) fn on_delivery(&mut self, was_unblocked_record: bool) {
+        self.should_deliver_new_record_next = was_unblocked_record;
     }
 
     /// Returns the due time of the first retry, if the end of the log at that time is unknown.
-    pub(super) fn retry_needing_lookup(&self) -> Option<Timestamp> {
-        let entry = self.retries.front().filter(|entry| entry.log_end.is_none())?;
-        first_run(&self.runs, entry).map(|(_, run)| run.due_at)
+    pub(super) fn retry_due_time_with_unknown_log_end(&self) -> Option<Timestamp> {
+        let entry = self.retries.front().filter(|entry| entry.log_end_when_ready.is_none())?;
+        first_offset_run_of_entry(&self.runs, entry).map(|(_, run)| run.due_at)
     }
 
-    /// Sets the log end offset at the time that [`retry_needing_lookup`](ReadyQueue::retry_needing_lookup) returned.
-    pub(super) fn set_retry_log_end(&mut self, log_end: Offset) {
+    /// Sets the log end offset at the time that [`retry_due_time_with_unknown_log_end`](ReadyQueue::retry_due_time_with_unknown_log_end) returned.
+    pub(super) fn set_log_end_at_retry_due_time(&mut self, log_end: Offset) {
         if let Some(entry) = self.retries.front_mut() {
-            entry.log_end.get_or_insert(log_end);
+            entry.log_end_when_ready.get_or_insert(log_end);
         }
     }
 
@@ -145,14 +154,17 @@ impl ReadyQueue {
         if self.runs.remove_range(first, last).is_empty() {
             return;
         }
-        for entries in [&mut self.retries, &mut self.successors] {
-            while entries.front().is_some_and(|entry| first_run(&self.runs, entry).is_none()) {
+        for entries in [&mut self.retries, &mut self.unblocked_by_key] {
+            while entries.front().is_some_and(|entry| first_offset_run_of_entry(&self.runs, entry).is_none()) {
                 entries.pop_front();
             }
         }
     }
 }
 
-fn first_run(runs: &RunMap<ReadyRun>, entry: &ReadyEntry) -> Option<(Offset, ReadyRun)> {
-    runs.within(entry.first, entry.last).find(|(_, run)| run.sequence == entry.sequence)
+fn first_offset_run_of_entry(
+    runs: &OffsetRunMap<DeliverableOffsetRun>,
+    entry: &DeliveryOrderEntry,
+) -> Option<(Offset, DeliverableOffsetRun)> {
+    runs.runs_starting_within(entry.first, entry.last).find(|(_, run)| run.sequence == entry.sequence)
 }

@@ -1,29 +1,29 @@
 //! The states of unfinished records. Each value describes a run of consecutive records in the same state.
 
 use super::Micros;
-use crate::share::run_map::OffsetRun;
+use crate::share::run_map::ConsecutiveOffsets;
 use crate::types::Offset;
 
 /// A range of consecutive records that any member may acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct AvailableRun {
+pub(super) struct AvailableOffsetRun {
     pub(super) last: Offset,
     pub(super) delivery_count: i16,
     /// Whether a crash interrupted the last delivery.
-    pub(super) was_interrupted: bool,
+    pub(super) was_interrupted_by_crash: bool,
 }
 
 /// A range of consecutive records that become available at a later time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DelayedRun {
+pub(super) struct DelayedOffsetRun {
     pub(super) last: Offset,
-    pub(super) until: Micros,
+    pub(super) available_at: Micros,
     pub(super) delivery_count: i16,
 }
 
 /// A range of consecutive records that a member has acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::share) struct AcquiredRun {
+pub(in crate::share) struct AcquiredOffsetRun {
     pub(in crate::share) last: Offset,
     pub(in crate::share) delivery_id: u64,
     pub(in crate::share) acquired_at: Micros,
@@ -48,36 +48,36 @@ pub(super) enum PendingChange {
 
 /// A range of consecutive records that wait to be written to the dead-letter topic and archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ArchivingRun {
+pub(super) struct ArchivingOffsetRun {
     pub(super) last: Offset,
     pub(super) delivery_count: i16,
     /// Whether the dead letters are durable, although the state log does not record that yet.
     pub(super) is_dead_letter_written: bool,
     /// Whether the change that archives the records is being written.
-    pub(super) is_finishing: bool,
+    pub(super) is_archive_write_pending: bool,
 }
 
-impl OffsetRun for AvailableRun {
+impl ConsecutiveOffsets for AvailableOffsetRun {
     fn last(&self) -> Offset {
         self.last
     }
 
     fn with_last(self, last: Offset) -> Self {
-        AvailableRun { last, ..self }
+        AvailableOffsetRun { last, ..self }
     }
 
     fn can_merge(&self, other: &Self) -> bool {
-        (self.delivery_count, self.was_interrupted) == (other.delivery_count, other.was_interrupted)
+        (self.delivery_count, self.was_interrupted_by_crash) == (other.delivery_count, other.was_interrupted_by_crash)
     }
 }
 
-impl OffsetRun for DelayedRun {
+impl ConsecutiveOffsets for DelayedOffsetRun {
     fn last(&self) -> Offset {
         self.last
     }
 
     fn with_last(self, last: Offset) -> Self {
-        DelayedRun { last, ..self }
+        DelayedOffsetRun { last, ..self }
     }
 
     fn can_merge(&self, _: &Self) -> bool {
@@ -85,13 +85,13 @@ impl OffsetRun for DelayedRun {
     }
 }
 
-impl OffsetRun for AcquiredRun {
+impl ConsecutiveOffsets for AcquiredOffsetRun {
     fn last(&self) -> Offset {
         self.last
     }
 
     fn with_last(self, last: Offset) -> Self {
-        AcquiredRun { last, ..self }
+        AcquiredOffsetRun { last, ..self }
     }
 
     fn can_merge(&self, _: &Self) -> bool {
@@ -99,17 +99,17 @@ impl OffsetRun for AcquiredRun {
     }
 }
 
-impl OffsetRun for ArchivingRun {
+impl ConsecutiveOffsets for ArchivingOffsetRun {
     fn last(&self) -> Offset {
         self.last
     }
 
     fn with_last(self, last: Offset) -> Self {
-        ArchivingRun { last, ..self }
+        ArchivingOffsetRun { last, ..self }
     }
 
     fn can_merge(&self, other: &Self) -> bool {
-        (self.delivery_count, self.is_dead_letter_written, self.is_finishing)
-            == (other.delivery_count, other.is_dead_letter_written, other.is_finishing)
+        (self.delivery_count, self.is_dead_letter_written, self.is_archive_write_pending)
+            == (other.delivery_count, other.is_dead_letter_written, other.is_archive_write_pending)
     }
 }

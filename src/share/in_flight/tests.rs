@@ -1,4 +1,4 @@
-//! A model test that applies random operations to [`InFlight`] and to a map from each offset to its state, and compares
+//! A model test that applies random operations to [`InFlightRecords`] and to a map from each offset to its state, and compares
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ const WAIT_MAX: Micros = 24 * 3600 * 1_000_000;
 struct Simulation {
     random: Random,
     rules: GroupRules,
-    actual: InFlight,
+    actual: InFlightRecords,
     records: ModelRecords,
     end: Offset,
     now: Micros,
@@ -77,7 +77,7 @@ fn key(offset: Offset) -> Option<u64> {
 }
 
 /// Expands the state machine's runs into one entry for each offset.
-fn observe(state: &InFlight) -> ModelRecords {
+fn observe(state: &InFlightRecords) -> ModelRecords {
     let mut records = ModelRecords::new();
     let mut add = |first, last, model_state, count| {
         for offset in first..=last {
@@ -87,30 +87,30 @@ fn observe(state: &InFlight) -> ModelRecords {
             );
         }
     };
-    for (is_suspect, list) in [(false, &state.available), (true, &state.poison_suspects)] {
+    for (is_suspect, list) in [(false, &state.available), (true, &state.suspected_poison_records)] {
         list.iter().for_each(|(first, free)| {
             add(
                 first,
                 free.last,
-                ModelState::Available { is_suspect, was_cut: free.was_interrupted },
+                ModelState::Available { is_suspect, was_cut: free.was_interrupted_by_crash },
                 free.delivery_count,
             );
         });
     }
-    for (first, run) in state.ready.runs().iter() {
+    for (first, run) in state.due_retries_and_unblocked.runs().iter() {
         add(first, run.last, ModelState::Ready { is_retry: 0 < run.due_at }, run.delivery_count);
     }
-    for (offset, count) in state.keys.iter() {
+    for (offset, count) in state.key_ordering.iter() {
         add(offset, offset, ModelState::KeyBlocked, count);
     }
     for (first, run) in state.delayed.iter() {
-        add(first, run.last, ModelState::Delayed(run.until), run.delivery_count);
+        add(first, run.last, ModelState::Delayed(run.available_at), run.delivery_count);
     }
     for (first, dead) in state.archiving.iter() {
-        add(first, dead.last, ModelState::Archiving { goes: dead.is_finishing }, dead.delivery_count);
+        add(first, dead.last, ModelState::Archiving { goes: dead.is_archive_write_pending }, dead.delivery_count);
     }
     for (first, held) in state.acquired.iter() {
-        let AcquiredRun {
+        let AcquiredOffsetRun {
             delivery_id: delivery,
             lock_expiry: until,
             member,
@@ -149,7 +149,7 @@ impl Simulation {
         Simulation {
             random,
             rules: GroupRules::new(&config),
-            actual: InFlight::new(start),
+            actual: InFlightRecords::new(start),
             records: ModelRecords::new(),
             end: start,
             now: 0,
@@ -172,7 +172,7 @@ impl Simulation {
     }
 
     fn step(&mut self) {
-        self.actual.observe_log_end(self.log_end);
+        self.actual.set_log_end_offset(self.log_end);
         match self.random.below(20) {
             0..2 => self.log_end += self.random.below(12) as Offset,
             2..7 => self.acquire(),
@@ -199,24 +199,24 @@ impl Simulation {
             records.values().filter(|(model_state, _)| counts(*model_state)).count() as i64
         };
         assert_eq!((actual.start(), actual.end()), (start(&|_| true), self.end));
-        assert_eq!(actual.done_count(), self.end - actual.start() - len(&|_| true));
-        assert_eq!(actual.pending_start(), start(&|model_state| !is_finishing(model_state)));
+        assert_eq!(actual.finished_count(), self.end - actual.start() - len(&|_| true));
+        assert_eq!(actual.start_offset_after_pending_writes(), start(&|model_state| !is_finishing(model_state)));
         assert_eq!(
-            actual.pending_done_count(),
-            self.end - actual.pending_start() - len(&|model_state| !is_finishing(model_state))
+            actual.finished_count_after_pending_writes(),
+            self.end - actual.start_offset_after_pending_writes() - len(&|model_state| !is_finishing(model_state))
         );
         assert_eq!(actual.acquired_count(), len(&|model_state| matches!(model_state, ModelState::Acquired { .. })));
         assert_eq!(
-            actual.waiting_count(),
+            actual.awaiting_delivery_count(),
             len(&|model_state| !matches!(model_state, ModelState::Acquired { .. } | ModelState::Archiving { .. }))
         );
         assert_eq!(actual.backlog(self.log_end), self.log_end - self.end + len(&|_| true));
-        assert!((0..self.end).all(|offset| actual.is_done(offset) != records.contains_key(&offset)));
+        assert!((0..self.end).all(|offset| actual.is_finished(offset) != records.contains_key(&offset)));
         assert_eq!(actual.archiving_count(), len(&|model_state| matches!(model_state, ModelState::Archiving { .. })));
         let held = actual.acquired.iter().filter(|(_, held)| held.pending_change == PendingChange::Nothing);
         assert!(held.map(|(first, held)| (held.lock_expiry, first)).collect::<BTreeSet<_>>() == actual.lock_expiries);
-        let has_time = |(first, waiting): (Offset, DelayedRun)| {
-            actual.due_times.iter().any(|Reverse(time)| *time == (waiting.until, first))
+        let has_time = |(first, waiting): (Offset, DelayedOffsetRun)| {
+            actual.due_times.iter().any(|Reverse(time)| *time == (waiting.available_at, first))
         };
         assert!(actual.delayed.iter().all(has_time), "a delayed run has no due time and would never be delivered");
         let out = |model_state: &ModelState| match model_state {
@@ -226,7 +226,7 @@ impl Simulation {
             _ => None,
         };
         if let Some(due) = records.values().filter_map(|(model_state, _)| out(model_state)).min() {
-            assert!(actual.next_due().is_some_and(|next| next <= due));
+            assert!(actual.next_lock_expiry_or_retry_time().is_some_and(|next| next <= due));
         }
     }
 
@@ -264,13 +264,13 @@ impl Simulation {
 
     fn acquire(&mut self) {
         let (held_max, may_take_suspect) = (self.rules.max_record_locks as i64, self.random.percent(70));
-        if self.actual.retry_needing_lookup().is_some() {
+        if self.actual.retry_due_time_with_unknown_log_end().is_some() {
             let is_retry = |offset| self.records[offset].0 == ModelState::Ready { is_retry: true };
             let first = self.ready.iter().find(|(offset, _)| is_retry(offset)).unwrap();
-            self.actual.set_retry_log_end(first.1);
+            self.actual.set_log_end_at_retry_due_time(first.1);
         }
         let has_new = self.end < self.log_end;
-        let plan = self.actual.plan(&self.rules, may_take_suspect, has_new);
+        let plan = self.actual.plan_next_read(&self.rules, may_take_suspect, has_new);
         let find = |suspects: bool| {
             let matches_kind =
                 |model_state| matches!(model_state, ModelState::Available { is_suspect, .. } if is_suspect == suspects);
@@ -333,7 +333,7 @@ impl Simulation {
                     Some(ModelState::Ready { is_retry: false }) => self.yields_to_new = true,
                     Some(_) => {}
                 }
-                assert_eq!((part.len, count), (found.len() as i64, plan.delivery_count + 1));
+                assert_eq!((part.record_count, count), (found.len() as i64, plan.delivery_count + 1));
                 let (until, changing) = (hold.until, PendingChange::Updating);
                 let is_suspect = plan.is_poison_suspect;
                 let model_state = ModelState::Acquired {
@@ -359,7 +359,8 @@ impl Simulation {
             let offsets: Vec<_> = (part.first..=part.last).filter(|offset| exists(*offset)).collect();
             let from = self.random.below(offsets.len() as u64) as usize;
             let to = from + self.random.below((offsets.len() - from) as u64) as usize;
-            part = DeliveryRange { first: offsets[from], last: offsets[to], len: (to - from) as i64 + 1, ..part };
+            part =
+                DeliveryRange { first: offsets[from], last: offsets[to], record_count: (to - from) as i64 + 1, ..part };
         }
         Some(part)
     }
@@ -369,7 +370,7 @@ impl Simulation {
         let is_own = |model_state| matches!(model_state, ModelState::Acquired { delivery, changing: PendingChange::Nothing, .. } if delivery == part.delivery_id);
         let own = self.records.range(part.first..=part.last).filter(|(_, (model_state, _))| is_own(*model_state));
         let own: Vec<_> = own.map(|(offset, _)| *offset).collect();
-        (own.len() as i64 == part.len).then_some(own)
+        (own.len() as i64 == part.record_count).then_some(own)
     }
 
     fn end(&mut self) {
@@ -381,16 +382,17 @@ impl Simulation {
     fn end_with(&mut self, part: DeliveryRange, choice: u64) {
         let own = self.acquired_offsets(part);
         assert_eq!(self.actual.is_acquired(part), own.is_some());
-        let (archived, limit, wait) = (self.rules.rejected_state(), self.rules.delivery_limit, self.random.below(9000));
+        let (archived, limit, wait) =
+            (self.rules.state_after_rejection(), self.rules.delivery_limit, self.random.below(9000));
         let (until, not_before) = (self.now + wait * 1000, self.wall_clock() + wait as Timestamp);
         let change = self.actual.end_delivery(part, |held| match choice {
-            0 | 1 => NextState::Accepted,
+            0 | 1 => StateAfterDelivery::Accepted,
             2 => archived,
-            3 => NextState::AvailableUncounted,
-            4 => NextState::Delayed { until, not_before, counts_as_attempt: false },
+            3 => StateAfterDelivery::AvailableUncounted,
+            4 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: false },
             _ if limit <= held.delivery_count => archived,
-            5 => NextState::Delayed { until, not_before, counts_as_attempt: true },
-            _ => NextState::Available,
+            5 => StateAfterDelivery::Delayed { until, not_before, counts_as_attempt: true },
+            _ => StateAfterDelivery::Available,
         });
         assert_eq!(change.is_some(), own.is_some());
         let (Some(change), Some(own)) = (change, own) else { return };
@@ -401,7 +403,7 @@ impl Simulation {
         self.pending.push(change);
     }
 
-    fn mark(&mut self, offset: Offset, next: NextState) {
+    fn mark(&mut self, offset: Offset, next: StateAfterDelivery) {
         if let Some((ModelState::Acquired { changing, .. }, _)) = self.records.get_mut(&offset) {
             *changing = if next.is_finished() { PendingChange::Finishing } else { PendingChange::Updating };
         }
@@ -410,7 +412,7 @@ impl Simulation {
     fn renew(&mut self) {
         let Some(part) = self.random_range() else { return };
         let (own, later) = (self.acquired_offsets(part), self.now + 7_000_000);
-        assert_eq!(self.actual.renew(part, later), own.is_some());
+        assert_eq!(self.actual.renew_lock(part, later), own.is_some());
         for offset in own.unwrap_or_default() {
             if let Some((ModelState::Acquired { until, .. }, _)) = self.records.get_mut(&offset) {
                 *until = later;
@@ -421,8 +423,8 @@ impl Simulation {
     /// Starts a write of the pending changes, or completes the write in progress, which may fail.
     fn write(&mut self) {
         let Some((changes, start, ranges)) = self.writing.take() else {
-            let (changes, start) = (std::mem::take(&mut self.pending), self.actual.pending_start());
-            let ranges = InFlight::ranges_of_changes(&changes, start);
+            let (changes, start) = (std::mem::take(&mut self.pending), self.actual.start_offset_after_pending_writes());
+            let ranges = InFlightRecords::ranges_of_changes(&changes, start);
             self.writing = Some((changes, start, ranges));
             return;
         };
@@ -445,7 +447,7 @@ impl Simulation {
 
     fn complete_write(&mut self, changes: &[StateChange], is_written: bool) {
         for change in changes {
-            self.actual.complete_change(change, is_written);
+            self.actual.apply_or_roll_back_change(change, is_written);
             let (first, last) = match change {
                 StateChange::Acquired { part, .. } | StateChange::DeliveryEnded { part, .. } => (part.first, part.last),
                 StateChange::DeadLettered { first, last, .. } => (*first, *last),
@@ -463,11 +465,11 @@ impl Simulation {
                         if delivery == part.delivery_id && is_written =>
                     {
                         match *next {
-                            NextState::Accepted | NextState::Archived => None,
-                            NextState::Archiving => Some((ModelState::Archiving { goes: false }, count)),
-                            NextState::Available => Some((FREE, count)),
-                            NextState::AvailableUncounted => Some((FREE, count - 1)),
-                            NextState::Delayed { until, counts_as_attempt: counts, .. } => {
+                            StateAfterDelivery::Accepted | StateAfterDelivery::Archived => None,
+                            StateAfterDelivery::Archiving => Some((ModelState::Archiving { goes: false }, count)),
+                            StateAfterDelivery::Available => Some((FREE, count)),
+                            StateAfterDelivery::AvailableUncounted => Some((FREE, count - 1)),
+                            StateAfterDelivery::Delayed { until, counts_as_attempt: counts, .. } => {
                                 Some((ModelState::Delayed(until), count - i16::from(!counts)))
                             }
                         }
@@ -510,7 +512,7 @@ impl Simulation {
         let late = |model_state| matches!(model_state, ModelState::Acquired { until, changing: PendingChange::Nothing, .. } if until <= self.now);
         let late: Vec<_> =
             self.records.iter().filter(|(_, (model_state, _))| late(*model_state)).map(|(offset, _)| *offset).collect();
-        let expired = self.actual.expired(self.now);
+        let expired = self.actual.ranges_with_expired_locks(self.now);
         let mut found: Vec<_> = expired.iter().flat_map(|part| part.first..=part.last).collect();
         found.sort_unstable();
         assert_eq!(found, late);
@@ -529,7 +531,7 @@ impl Simulation {
     }
 
     fn write_dead_letters(&mut self) {
-        let found = self.actual.next_archiving_run(1 + self.random.below(4) as i64);
+        let found = self.actual.next_offsets_to_archive(1 + self.random.below(4) as i64);
         let found = found.map(|(first, last, count, _)| (first, last, count));
         let expected =
             self.records.iter().find(|(_, (model_state, _))| *model_state == ModelState::Archiving { goes: false });
@@ -579,7 +581,7 @@ impl Simulation {
         self.complete_write(&pending, false);
         let start = self.actual.start();
         let ranges: Vec<_> = self.stored.1.values().copied().collect();
-        self.actual = InFlight::load(self.stored.0, &ranges, self.clock_reading(), WAIT_MAX);
+        self.actual = InFlightRecords::load(self.stored.0, &ranges, self.clock_reading(), WAIT_MAX);
         self.actual.advance_start(start.min(self.log_end));
         let by_key = self.rules.is_ordered_by_key;
         let expected = |(model_state, count): (ModelState, i16)| match model_state {
@@ -605,8 +607,8 @@ impl Simulation {
             assert_eq!(is, was, "offset {offset}");
         }
         (self.records, self.end) = (found, self.actual.end());
-        let due = self.actual.ready.runs().iter().flat_map(|(first, run)| first..=run.last);
-        let mut due: Vec<_> = due.map(|offset| (self.stored.1[&offset].not_before, offset)).collect();
+        let due = self.actual.due_retries_and_unblocked.runs().iter().flat_map(|(first, run)| first..=run.last);
+        let mut due: Vec<_> = due.map(|offset| (self.stored.1[&offset].deliver_not_before, offset)).collect();
         due.sort_unstable();
         self.ready = due.into_iter().map(|(_, offset)| (offset, self.log_end)).collect();
         self.yields_to_new = false;
@@ -678,20 +680,24 @@ fn accepting_a_record_after_lock_expiry_invalidates_a_read_plan_that_includes_it
     let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
     let lock = LockRequest { member: 1, since: 0, until: 1000, has_handler: false };
     for accepted in 0..3 {
-        let mut state = InFlight::new(0);
-        let plan = state.plan(&rules, true, true).unwrap();
+        let mut state = InFlightRecords::new(0);
+        let plan = state.plan_next_read(&rules, true, true).unwrap();
         let (part, count) = state.acquire(&plan, &[(0, 2)], 3, None, lock).unwrap();
-        state.complete_change(&StateChange::Acquired { part, count, was_interrupted: false }, true);
-        let release = state.end_delivery(part, |_| NextState::Available).unwrap();
-        state.complete_change(&release, true);
+        state.apply_or_roll_back_change(&StateChange::Acquired { part, count, was_interrupted: false }, true);
+        let release = state.end_delivery(part, |_| StateAfterDelivery::Available).unwrap();
+        state.apply_or_roll_back_change(&release, true);
 
-        let plan = state.plan(&rules, true, false).unwrap();
+        let plan = state.plan_next_read(&rules, true, false).unwrap();
         assert_eq!((plan.first, plan.last), (0, 2));
-        assert!(state.is_current(&plan));
-        assert!(state.reacquire_expired(DeliveryRange { first: accepted, last: accepted, len: 1, ..part }, count, 0));
-        assert!(!state.is_current(&plan), "offset {accepted} would be acquired twice");
+        assert!(state.is_plan_still_valid(&plan));
+        assert!(state.reacquire_expired(
+            DeliveryRange { first: accepted, last: accepted, record_count: 1, ..part },
+            count,
+            0
+        ));
+        assert!(!state.is_plan_still_valid(&plan), "offset {accepted} would be acquired twice");
 
-        let plan = state.plan(&rules, true, false).unwrap();
-        assert!(state.is_current(&plan) && !(plan.first..=plan.last).contains(&accepted));
+        let plan = state.plan_next_read(&rules, true, false).unwrap();
+        assert!(state.is_plan_still_valid(&plan) && !(plan.first..=plan.last).contains(&accepted));
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::{SharePartition, SharePartitionState, WriteRound, micros};
+use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
-use crate::share::in_flight::{ClockReading, DeliveryRange, Micros, NextState, StateChange};
+use crate::share::in_flight::{ClockReading, DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
 use crate::types::Timestamp;
@@ -26,38 +26,42 @@ pub(crate) enum AckAction {
 }
 
 impl SharePartition {
-    /// Marks acknowledgements as pending, either all or none. The caller must [write](SharePartition::write) the
+    /// Marks acknowledgements as pending, either all or none. The caller must [write](SharePartition::write_state_changes) the
     /// returned round.
     ///
     /// # Errors
     ///
     /// `InvalidRecordState` if a record is no longer acquired by its delivery, `UnknownTopicOrPartition`, `Closed`.
-    pub(crate) fn end_deliveries(&self, actions: Vec<(DeliveryRange, AckAction)>) -> Result<Option<Arc<WriteRound>>> {
-        self.end_deliveries_locked(&mut *self.lock_open_state()?, actions)
+    pub(crate) fn end_deliveries(
+        &self,
+        actions: Vec<(DeliveryRange, AckAction)>,
+    ) -> Result<Option<Arc<BatchedStateWrite>>> {
+        self.end_deliveries_locked(&mut *self.lock_state_if_open()?, actions)
     }
 
-    /// Ends delivery number `count` of a single record, like [`end_deliveries`](SharePartition::end_deliveries).
+    /// Ends delivery number `delivery_count` of a single record, like [`end_deliveries`](SharePartition::end_deliveries).
     ///
     /// If the lock has expired, a handler's `Accept` still finishes the record, unless it has been redelivered or
     /// archived since.
     pub(crate) fn end_single_delivery(
         &self,
-        part: DeliveryRange,
-        count: i16,
+        range: DeliveryRange,
+        delivery_count: i16,
         action: AckAction,
-    ) -> Result<Option<Arc<WriteRound>>> {
-        let mut state = self.lock_open_state()?;
-        if !state.in_flight.is_acquired(part) {
+    ) -> Result<Option<Arc<BatchedStateWrite>>> {
+        let mut state = self.lock_state_if_open()?;
+        if !state.in_flight.is_acquired(range) {
             drop(state);
-            let _ = self.write_pending(); // the lock expiry may still be a pending change
-            state = self.lock_open_state()?;
-            if matches!(action, AckAction::Accept) && state.overruns.contains(part.delivery_id) {
-                state.in_flight.reacquire_expired(part, count, self.now());
+            let _ = self.write_pending_changes(); // the lock expiry may still be a pending change
+            state = self.lock_state_if_open()?;
+            if matches!(action, AckAction::Accept) && state.handlers_outliving_delivery.contains(range.delivery_id) {
+                state.in_flight.reacquire_expired(range, delivery_count, self.now());
             }
         }
-        let deferred = state.overruns.remove(part.delivery_id);
-        let needs_wake = deferred.is_some_and(|(offset, until)| state.in_flight.end_deferral(offset, until));
-        let outcome = self.end_deliveries_locked(&mut state, vec![(part, action)]);
+        let deferred = state.handlers_outliving_delivery.remove(range.delivery_id);
+        let needs_wake =
+            deferred.is_some_and(|(offset, until)| state.in_flight.make_deferred_record_available(offset, until));
+        let outcome = self.end_deliveries_locked(&mut state, vec![(range, action)]);
         drop(state);
         if needs_wake {
             self.group.notify_available();
@@ -69,91 +73,94 @@ impl SharePartition {
         &self,
         state: &mut SharePartitionState,
         actions: Vec<(DeliveryRange, AckAction)>,
-    ) -> Result<Option<Arc<WriteRound>>> {
+    ) -> Result<Option<Arc<BatchedStateWrite>>> {
         let rules = self.group.rules();
         let start = state.in_flight.start();
-        let actions = actions.into_iter().filter(|(part, _)| start <= part.last);
-        let actions: Vec<_> = actions.map(|(part, action)| (state.in_flight.trim_to_start(part), action)).collect();
-        if let Some((part, _)) = actions.iter().find(|(part, _)| !state.in_flight.is_acquired(*part)) {
-            return Err(self.not_acquired_error(part.first));
+        let actions = actions.into_iter().filter(|(range, _)| start <= range.last);
+        let actions: Vec<_> =
+            actions.map(|(range, action)| (state.in_flight.trim_to_start_offset(range), action)).collect();
+        if let Some((range, _)) = actions.iter().find(|(range, _)| !state.in_flight.is_acquired(*range)) {
+            return Err(self.not_acquired_error(range.first));
         }
         if actions.is_empty() {
             return Ok(None);
         }
         let now = self.group.context.read_clocks();
         state.last_activity = now.monotonic;
-        for (part, action) in actions {
-            self.mark_delivery_ended(state, part, action, rules.as_deref(), now);
+        for (range, action) in actions {
+            self.mark_delivery_ended(state, range, action, rules.as_deref(), now);
         }
-        Ok(Some(Arc::clone(&state.round)))
+        Ok(Some(Arc::clone(&state.next_write)))
     }
 
     fn mark_delivery_ended(
         &self,
         state: &mut SharePartitionState,
-        part: DeliveryRange,
+        range: DeliveryRange,
         action: AckAction,
         rules: Option<&GroupRules>,
         now: ClockReading,
     ) {
-        let len = u64::try_from(part.len).unwrap_or(0);
-        let rejected_state = rules.map_or(NextState::Archived, GroupRules::rejected_state);
-        let since = state.in_flight.acquired_at(part.first).unwrap_or(now.monotonic);
+        let len = u64::try_from(range.record_count).unwrap_or(0);
+        let rejected_state = rules.map_or(StateAfterDelivery::Archived, GroupRules::state_after_rejection);
+        let since = state.in_flight.acquired_at(range.first).unwrap_or(now.monotonic);
         state.counters.processing_time =
             state.counters.processing_time.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
-        let attempts = state.in_flight.attempts_of_acquired(part);
+        let attempts = state.in_flight.counted_delivery_attempts_of(range);
         let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
         let change = match action {
             AckAction::Accept => {
                 state.counters.accepted += len;
-                state.in_flight.end_delivery(part, |_| NextState::Accepted)
+                state.in_flight.end_delivery(range, |_| StateAfterDelivery::Accepted)
             }
             AckAction::Release => {
                 state.counters.released += len;
                 reason = Some("the consumer released it".to_owned());
-                state.in_flight.end_delivery(part, |_| if is_exhausted { rejected_state } else { NextState::Available })
+                state
+                    .in_flight
+                    .end_delivery(range, |_| if is_exhausted { rejected_state } else { StateAfterDelivery::Available })
             }
             AckAction::Fail(message) => {
                 state.counters.released += len;
                 reason = Some(message);
-                state.in_flight.end_delivery(part, |_| {
-                    let seed = part.first.cast_unsigned() ^ part.delivery_id.rotate_left(32);
+                state.in_flight.end_delivery(range, |_| {
+                    let seed = range.first.cast_unsigned() ^ range.delivery_id.rotate_left(32);
                     let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
-                    if is_exhausted { rejected_state } else { delayed_state(wait, true, now) }
+                    if is_exhausted { rejected_state } else { delayed_retry_state(wait, true, now) }
                 })
             }
             AckAction::Postpone(delay) => {
                 state.counters.released += len;
-                state.in_flight.end_delivery(part, |_| delayed_state(delay, false, now))
+                state.in_flight.end_delivery(range, |_| delayed_retry_state(delay, false, now))
             }
             AckAction::ReleaseUncounted => {
                 state.counters.released += len;
-                state.in_flight.end_delivery(part, |_| NextState::AvailableUncounted)
+                state.in_flight.end_delivery(range, |_| StateAfterDelivery::AvailableUncounted)
             }
             AckAction::Reject(message) => {
                 state.counters.rejected += len;
                 reason = Some(message);
-                state.in_flight.end_delivery(part, |_| rejected_state)
+                state.in_flight.end_delivery(range, |_| rejected_state)
             }
         };
         let is_finished = matches!(change, Some(StateChange::DeliveryEnded { next, .. }) if next.is_finished());
         if let Some(reason) = reason.filter(|_| !is_finished) {
-            state.in_flight.annotations_mut().set_reason(part.first, part.last, &reason);
+            state.in_flight.annotations_mut().set_failure_reason(range.first, range.last, &reason);
         }
-        state.changes.extend(change);
+        state.unwritten_changes.extend(change);
     }
 
-    /// Renews the acquisition locks of `part`, so that they expire `lock` from now.
-    pub(crate) fn renew(&self, part: DeliveryRange, lock: Duration) -> Result<()> {
+    /// Renews the acquisition locks of `range`, so that they expire `lock_duration` from now.
+    pub(crate) fn renew_lock(&self, range: DeliveryRange, lock_duration: Duration) -> Result<()> {
         if self.group.rules().is_some_and(|rules| !rules.allows_renewal) {
-            return Err(self.not_acquired_error(part.first));
+            return Err(self.not_acquired_error(range.first));
         }
-        let mut state = self.lock_open_state()?;
+        let mut state = self.lock_state_if_open()?;
         state.last_activity = self.now();
-        let until = state.last_activity.saturating_add(micros(lock));
-        if !state.in_flight.renew(part, until) && self.partition.log_start()? <= part.last {
-            return Err(self.not_acquired_error(part.first)); // also if another delivery has finished it
+        let until = state.last_activity.saturating_add(micros(lock_duration));
+        if !state.in_flight.renew_lock(range, until) && self.partition.log_start()? <= range.last {
+            return Err(self.not_acquired_error(range.first)); // also if another delivery has finished it
         }
         self.schedule_timer(&state); // the new lock may expire earlier than the old one
         Ok(())
@@ -162,63 +169,62 @@ impl SharePartition {
     /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
     /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
-        let _ = self.write_pending(); // complete the acquisitions that are still pending
+        let _ = self.write_pending_changes(); // complete the acquisitions that are still pending
         let (round, len) = {
-            let mut state = self.lock_open_state()?;
-            let held = state.in_flight.acquired_by(member);
+            let mut state = self.lock_state_if_open()?;
+            let held = state.in_flight.ranges_acquired_by(member);
             if held.is_empty() {
                 return Ok(0);
             }
             let now = self.group.context.read_clocks();
             let rules = self.group.rules();
-            let len = held.iter().map(|part| u64::try_from(part.len).unwrap_or(0)).sum();
-            for part in held {
-                if let Some((_, key)) = state.in_flight.running_handler(part.first) {
-                    state.overruns.add(part.delivery_id, part.first, key);
+            let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
+            for range in held {
+                if let Some((_, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                    state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
                 }
                 let action = if counts_as_attempt { AckAction::Release } else { AckAction::ReleaseUncounted };
-                self.mark_delivery_ended(&mut state, part, action, rules.as_deref(), now);
+                self.mark_delivery_ended(&mut state, range, action, rules.as_deref(), now);
             }
-            (Arc::clone(&state.round), len)
+            (Arc::clone(&state.next_write), len)
         };
-        self.write(&round).map(|_| len)
+        self.write_state_changes(&round).map(|_| len)
     }
 
     pub(super) fn expire_locks(&self, now: Micros) -> Result<()> {
         let mut overrunning = Vec::new();
         let round = {
             let mut state = self.state.lock();
-            let expired = state.in_flight.expired(now);
+            let expired = state.in_flight.ranges_with_expired_locks(now);
             if expired.is_empty() {
                 return Ok(());
             }
             let (rules, wall) = (self.group.rules(), self.group.context.clock.now());
-            for part in expired {
-                if let Some((held, key)) = state.in_flight.running_handler(part.first) {
-                    overrunning.push(part.first);
+            for range in expired {
+                if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
+                    overrunning.push(range.first);
                     // On the last allowed attempt, a running handler keeps its acquisition lock. Expiring the lock
                     // would dead-letter the record, which could not be undone if the handler then succeeded.
-                    if rules
-                        .as_ref()
-                        .is_some_and(|rules| rules.delivery_limit <= state.in_flight.attempts_of_acquired(part))
-                    {
+                    if rules.as_ref().is_some_and(|rules| {
+                        rules.delivery_limit <= state.in_flight.counted_delivery_attempts_of(range)
+                    }) {
                         let elapsed = now.saturating_sub(held.acquired_at).max(1);
-                        state.in_flight.renew(part, now.saturating_add(elapsed));
+                        state.in_flight.renew_lock(range, now.saturating_add(elapsed));
                         continue;
                     }
-                    state.overruns.add(part.delivery_id, part.first, key);
+                    state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
                 }
-                state.counters.expired += u64::try_from(part.len).unwrap_or(0);
+                state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
                 self.mark_delivery_ended(
                     &mut state,
-                    part,
+                    range,
                     AckAction::Fail(reason),
                     rules.as_deref(),
                     ClockReading { monotonic: now, wall },
                 );
             }
-            Arc::clone(&state.round)
+            Arc::clone(&state.next_write)
         };
         for offset in overrunning {
             tracing::warn!(
@@ -229,13 +235,13 @@ impl SharePartition {
                  the same key is delivered again"
             );
         }
-        self.write(&round).map(drop)
+        self.write_state_changes(&round).map(drop)
     }
 }
 
-fn delayed_state(wait: Duration, counts_as_attempt: bool, now: ClockReading) -> NextState {
+fn delayed_retry_state(wait: Duration, counts_as_attempt: bool, now: ClockReading) -> StateAfterDelivery {
     let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
-    NextState::Delayed {
+    StateAfterDelivery::Delayed {
         until: now.monotonic.saturating_add(micros(wait)),
         not_before: now.wall.saturating_add(millis),
         counts_as_attempt,

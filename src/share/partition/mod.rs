@@ -21,10 +21,10 @@ use std::time::Duration;
 
 pub(crate) use self::acknowledge::AckAction;
 pub(crate) use self::acquire::{AcquireRequest, AcquiredRecords};
-use self::overruns::OverrunningHandlers;
-use self::reader::PlanReader;
+use self::overruns::HandlersOutlivingDelivery;
+use self::reader::BufferedRecordReader;
 use super::group::ShareGroup;
-use super::in_flight::{ClockReading, InFlight, Micros, StateChange};
+use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
 use super::settings::rules::GroupRules;
 use super::state::log::{SnapshotContent, StateWriter};
 use super::state::record::Update;
@@ -38,7 +38,7 @@ pub(crate) struct SharePartition {
     pub(super) group: Arc<ShareGroup>,
     pub(super) partition: Arc<Partition>,
     /// Locked while records are acquired. It is locked before `state`.
-    reader: Mutex<PlanReader>,
+    reader: Mutex<BufferedRecordReader>,
     /// Locked while the state log is written. It is locked before `state`.
     pub(super) writer: Mutex<StateWriter>,
     pub(super) state: Mutex<SharePartitionState>,
@@ -61,16 +61,16 @@ impl fmt::Debug for SharePartition {
 
 #[derive(Debug, Default)]
 pub(super) struct SharePartitionState {
-    pub(super) in_flight: InFlight,
+    pub(super) in_flight: InFlightRecords,
     /// The pending changes for the next append. `round` receives the result of that append.
-    changes: Vec<StateChange>,
-    round: Arc<WriteRound>,
-    overruns: OverrunningHandlers,
-    /// When the current pause for an [isolated delivery](super::isolation) ends. Set if a suspected poison record of
+    unwritten_changes: Vec<StateChange>,
+    next_write: Arc<BatchedStateWrite>,
+    handlers_outliving_delivery: HandlersOutlivingDelivery,
+    /// When the current pause for an [isolated delivery](super::poison_record_isolation) ends. Set if a suspected poison record of
     /// this partition has paused the other groups, or is waiting for the pause of another group to end.
-    isolated_until: Option<Micros>,
+    other_groups_paused_until: Option<Micros>,
     /// The number of records that were deleted before they were finished.
-    pub(super) lost: u64,
+    pub(super) deleted_unfinished_count: u64,
     /// The error of the last failed dead-letter write, and the time of the next attempt.
     pub(super) dead_letter_failure: Option<(Error, Micros)>,
     /// The thread that is writing dead letters. Only one may do so, or dead letters would be duplicated.
@@ -78,14 +78,14 @@ pub(super) struct SharePartitionState {
     /// Whether the broker is closing, so that no more dead letters are written.
     pub(super) is_closing: bool,
     /// Whether the timer must wake the members because records have become available.
-    needs_wake: bool,
+    must_wake_members: bool,
     /// The earliest time at which the timer runs again after a failed write.
-    retry_at: Micros,
+    write_retry_at: Micros,
     /// The time of the last activity. If the process was suspended, locks are extended by the time since then.
     last_activity: Micros,
     /// Whether this partition has claimed the right to deliver a suspected poison record, which only one partition of
     /// the group can hold at a time.
-    holds_poison_slot: bool,
+    holds_poison_delivery_permit: bool,
     /// The error that all operations return once the share-partition is closed or deleted.
     pub(super) terminal_error: Option<Error>,
     pub(super) counters: DeliveryCounters,
@@ -106,7 +106,7 @@ pub(crate) struct DeliveryCounters {
 
 /// The result of one append to the state log, shared by all changes that the append contains.
 #[derive(Debug, Default)]
-pub(crate) struct WriteRound(OnceLock<Result<PendingWrite>>);
+pub(crate) struct BatchedStateWrite(OnceLock<Result<PendingWrite>>);
 
 /// The delay before a failed write to the state log is retried.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -116,7 +116,7 @@ impl SharePartition {
         group: &Arc<ShareGroup>,
         partition: Arc<Partition>,
         writer: StateWriter,
-        in_flight: InFlight,
+        in_flight: InFlightRecords,
     ) -> Arc<Self> {
         let share = Arc::new(SharePartition {
             group: Arc::clone(group),
@@ -140,7 +140,7 @@ impl SharePartition {
 
     /// Returns the monotonic time that locks and delays are measured in.
     pub(super) fn now(&self) -> Micros {
-        self.group.context.to_micros(self.group.context.clock.instant())
+        self.group.context.micros_since_open(self.group.context.clock.instant())
     }
 
     pub(super) fn is_initialized(&self) -> bool {
@@ -158,25 +158,25 @@ impl SharePartition {
     }
 
     /// Applies new or changed group settings. If that changes the state of any record, returns the pending state log
-    /// write, which the caller must pass to [`write`](SharePartition::write).
-    pub(super) fn apply_rules(&self, rules: &GroupRules) -> Option<Arc<WriteRound>> {
+    /// write, which the caller must pass to [`write_state_changes`](SharePartition::write_state_changes).
+    pub(super) fn apply_rules(&self, rules: &GroupRules) -> Option<Arc<BatchedStateWrite>> {
         let _reader = self.reader.lock(); // no acquisition may be reading the records that this changes
         let mut state = self.state.lock();
         let changes = state.in_flight.apply_rules(rules);
         self.schedule_timer(&state);
         let has_changes = !changes.is_empty();
-        state.changes.extend(changes);
-        has_changes.then(|| Arc::clone(&state.round))
+        state.unwritten_changes.extend(changes);
+        has_changes.then(|| Arc::clone(&state.next_write))
     }
 
     /// Appends the pending changes of `round`, unless another thread already has, and returns the result. The caller
     /// must not hold `reader`, `writer` or `state`, and should hold no other lock, because this runs wakers.
-    pub(crate) fn write(&self, round: &Arc<WriteRound>) -> Result<PendingWrite> {
+    pub(crate) fn write_state_changes(&self, round: &Arc<BatchedStateWrite>) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();
         }
         let shared = &self.group.context;
-        let (outcome, needs_wake) = {
+        let (outcome, must_wake_members) = {
             let mut writer = self.writer.lock();
             if let Some(outcome) = round.0.get() {
                 return outcome.clone();
@@ -186,40 +186,47 @@ impl SharePartition {
             // collecting changes.
             let (changes, update, ended) = {
                 let mut state = self.state.lock();
-                state.round = Arc::default();
-                let changes = std::mem::take(&mut state.changes);
-                let start = state.in_flight.pending_start();
-                let done_count = Some(i32::try_from(state.in_flight.pending_done_count()).unwrap_or(i32::MAX));
-                let ranges = InFlight::ranges_of_changes(&changes, start);
+                state.next_write = Arc::default();
+                let changes = std::mem::take(&mut state.unwritten_changes);
+                let start = state.in_flight.start_offset_after_pending_writes();
+                let done_count =
+                    Some(i32::try_from(state.in_flight.finished_count_after_pending_writes()).unwrap_or(i32::MAX));
+                let ranges = InFlightRecords::ranges_of_changes(&changes, start);
                 let start = Some(start);
                 let notes = state.in_flight.annotations_mut().take_unwritten();
                 (
                     changes,
-                    Update { start, ranges, done_count, annotations: notes, ..Update::default() },
+                    Update {
+                        start,
+                        ranges,
+                        delivery_complete_count: done_count,
+                        annotations: notes,
+                        ..Update::default()
+                    },
                     state.terminal_error.clone(),
                 )
             };
             // No update may follow the tombstone that deletes the state.
             let outcome = ended.map_or(Ok(()), Err).and_then(|()| self.check_exists());
-            let outcome = outcome.and_then(|()| writer.update(update, now));
-            let needs_wake = {
+            let outcome = outcome.and_then(|()| writer.append_update(update, now));
+            let must_wake_members = {
                 let mut state = self.state.lock();
                 let was_at_capacity = self.is_at_capacity(&state);
-                let mut needs_wake = false;
-                self.observe_log_end(&mut state);
+                let mut must_wake_members = false;
+                self.refresh_log_end_offset(&mut state);
                 for change in &changes {
-                    needs_wake |= state.in_flight.complete_change(change, outcome.is_ok());
+                    must_wake_members |= state.in_flight.apply_or_roll_back_change(change, outcome.is_ok());
                 }
-                needs_wake |= self.queue_due_retries(&mut state);
-                if shared.isolation.is_active() && state.in_flight.acquired_count() == 0 {
-                    shared.isolation.request_wake(); // an isolated record may be waiting for this
-                    needs_wake = true;
+                must_wake_members |= self.queue_due_retries(&mut state);
+                if shared.poison_record_isolation.is_active() && state.in_flight.acquired_count() == 0 {
+                    shared.poison_record_isolation.request_wake_of_all_groups(); // an isolated record may be waiting for this
+                    must_wake_members = true;
                 }
-                needs_wake |=
-                    self.release_idle_poison_slot(&mut state) || was_at_capacity && !self.is_at_capacity(&state);
-                state.retry_at = if outcome.is_ok() { 0 } else { self.now() + micros(WRITE_RETRY_DELAY) };
+                must_wake_members |=
+                    self.release_poison_permit_if_unused(&mut state) || was_at_capacity && !self.is_at_capacity(&state);
+                state.write_retry_at = if outcome.is_ok() { 0 } else { self.now() + micros(WRITE_RETRY_DELAY) };
                 self.schedule_timer(&state);
-                needs_wake
+                must_wake_members
             };
             if outcome.is_ok() && writer.needs_snapshot() {
                 // A failed snapshot is retried with the next change.
@@ -229,48 +236,50 @@ impl SharePartition {
                 |end| PendingWrite::with_durability(Arc::clone(&writer.log), end, shared.state_log.durability);
             let outcome = outcome.map(written).map_err(|error| error.in_partition(self.partition.name()));
             let _ = round.0.set(outcome.clone());
-            (outcome, needs_wake)
+            (outcome, must_wake_members)
         };
         if let Ok(written) = &outcome {
             written.partition().wake_waiters();
         }
-        if needs_wake {
+        if must_wake_members {
             self.group.notify_available();
         }
-        shared.after_write();
+        shared.prune_state_if_disk_full();
         outcome
     }
 
     /// Returns whether so many records are acquired or waiting that no new records may be acquired.
     pub(super) fn is_at_capacity(&self, state: &SharePartitionState) -> bool {
         let held = usize::try_from(state.in_flight.acquired_count()).unwrap_or(usize::MAX);
-        self.group.rules().is_some_and(|rules| rules.max_record_locks <= held || state.in_flight.is_full(&rules))
+        self.group.rules().is_some_and(|rules| {
+            rules.max_record_locks <= held || state.in_flight.has_reached_waiting_record_limit(&rules)
+        })
     }
 
-    fn observe_log_end(&self, state: &mut SharePartitionState) {
+    fn refresh_log_end_offset(&self, state: &mut SharePartitionState) {
         if let Ok(end) = self.partition.high_watermark() {
-            state.in_flight.observe_log_end(end);
+            state.in_flight.set_log_end_offset(end);
         }
     }
 
     /// Makes the due retries runnable. Returns whether there were any.
     fn queue_due_retries(&self, state: &mut SharePartitionState) -> bool {
-        let Some(due) = state.in_flight.next_retry() else { return false };
+        let Some(due) = state.in_flight.next_retry_time() else { return false };
         let now = self.now();
         if now < due {
             return false;
         }
-        self.observe_log_end(state);
+        self.refresh_log_end_offset(state);
         state.in_flight.queue_due_retries(ClockReading { monotonic: now, wall: self.group.context.clock.now() })
     }
 
     /// Exempts the deliveries that a crash has interrupted from the delivery limit, and appends that to the state log.
-    pub(super) fn exempt_interruptions(&self) -> Result<()> {
+    pub(super) fn exempt_interrupted_from_delivery_limit(&self) -> Result<()> {
         let round = {
             let mut state = self.state.lock();
-            state.in_flight.exempt_interruptions().then(|| Arc::clone(&state.round))
+            state.in_flight.exempt_interrupted_from_delivery_limit().then(|| Arc::clone(&state.next_write))
         };
-        round.map(|round| self.write(&round)).transpose().map(drop)
+        round.map(|round| self.write_state_changes(&round)).transpose().map(drop)
     }
 
     /// Returns the number of unfinished offsets, in constant time.
@@ -284,16 +293,16 @@ impl SharePartition {
     pub(super) fn write_snapshot(&self, writer: &mut StateWriter, is_reset: bool) -> Result<Offset> {
         let now = self.group.context.read_clocks();
         let content = SnapshotContent::capture(&self.state.lock().in_flight, now);
-        writer.snapshot(content, is_reset, now.wall)
+        writer.append_snapshot(content, is_reset, now.wall)
     }
 
     /// Releases this partition's claim to deliver a suspected poison record, if that delivery has ended, so that the
     /// group can deliver another. Returns whether the claim was released.
-    fn release_idle_poison_slot(&self, state: &mut SharePartitionState) -> bool {
-        let is_over = state.holds_poison_slot && !state.in_flight.has_poison_suspect();
+    fn release_poison_permit_if_unused(&self, state: &mut SharePartitionState) -> bool {
+        let is_over = state.holds_poison_delivery_permit && !state.in_flight.has_suspected_poison_record_in_flight();
         if is_over {
-            state.holds_poison_slot = false;
-            self.group.release_poison_slot();
+            state.holds_poison_delivery_permit = false;
+            self.group.release_poison_delivery_permit();
         }
         is_over
     }
@@ -304,19 +313,19 @@ impl SharePartition {
         if state.in_flight.start() < log_start {
             let lost = state.in_flight.advance_start(log_start);
             if 0 < lost {
-                state.lost += lost.unsigned_abs();
+                state.deleted_unfinished_count += lost.unsigned_abs();
                 let (group, partition) = (&*self.group.name, self.partition.name());
                 tracing::warn!(group, %partition, lost, "records were deleted before the share group was done with them");
             }
-            self.release_idle_poison_slot(state);
-            state.needs_wake = true; // records may have waited for their keys or for the poison slot
+            self.release_poison_permit_if_unused(state);
+            state.must_wake_members = true; // records may have waited for their keys or for the poison slot
             self.schedule_timer(state);
         }
         Ok(())
     }
 
     /// Locks the state. Fails if the share-partition is closed or its topic was deleted.
-    pub(super) fn lock_open_state(&self) -> Result<MutexGuard<'_, SharePartitionState>> {
+    pub(super) fn lock_state_if_open(&self) -> Result<MutexGuard<'_, SharePartitionState>> {
         self.check_exists()?;
         let state = self.state.lock();
         match &state.terminal_error {
@@ -326,18 +335,18 @@ impl SharePartition {
     }
 
     fn check_exists(&self) -> Result<()> {
-        self.partition.check_process()?;
+        self.partition.check_not_forked()?;
         self.partition.check_exists()
     }
 
     /// Writes the pending changes of all threads, and waits for a write in progress.
-    fn write_pending(&self) -> Result<()> {
+    fn write_pending_changes(&self) -> Result<()> {
         let round = {
             let state = self.state.lock();
-            (!state.changes.is_empty()).then(|| Arc::clone(&state.round))
+            (!state.unwritten_changes.is_empty()).then(|| Arc::clone(&state.next_write))
         };
         match round {
-            Some(round) => self.write(&round).map(drop),
+            Some(round) => self.write_state_changes(&round).map(drop),
             None => {
                 drop(self.writer.lock());
                 Ok(())
@@ -356,10 +365,10 @@ impl SharePartition {
 
     /// Discards the in-flight state and restarts at `start`. The caller must hold the `writer` lock.
     pub(super) fn reset_to(&self, start: Offset) -> Result<()> {
-        let mut state = self.lock_open_state()?;
-        state.in_flight = InFlight::new(start);
-        state.changes.clear(); // they refer to the discarded state
-        self.release_idle_poison_slot(&mut state);
+        let mut state = self.lock_state_if_open()?;
+        state.in_flight = InFlightRecords::new(start);
+        state.unwritten_changes.clear(); // they refer to the discarded state
+        self.release_poison_permit_if_unused(&mut state);
         Ok(())
     }
 
@@ -368,14 +377,14 @@ impl SharePartition {
         let (held_poison_slot, was_isolated) = {
             let mut state = self.state.lock();
             state.terminal_error.get_or_insert(error);
-            (std::mem::take(&mut state.holds_poison_slot), state.isolated_until.take().is_some())
+            (std::mem::take(&mut state.holds_poison_delivery_permit), state.other_groups_paused_until.take().is_some())
         };
         self.reader.lock().close();
         if was_isolated {
-            self.group.context.isolation.cancel(&self.group); // its timer will not end the pause
+            self.group.context.poison_record_isolation.cancel_pause(&self.group); // its timer will not end the pause
         }
         if held_poison_slot {
-            self.group.release_poison_slot();
+            self.group.release_poison_delivery_permit();
         }
         if held_poison_slot || was_isolated {
             self.group.notify_available();
@@ -389,7 +398,7 @@ impl SharePartition {
 
     /// Returns the most recent failure reason of the record at `offset`.
     pub(super) fn failure_reason(state: &SharePartitionState, offset: Offset) -> Option<String> {
-        state.in_flight.annotations().reason(offset).map(|failure_reason| failure_reason.to_string())
+        state.in_flight.annotations().failure_reason(offset).map(|failure_reason| failure_reason.to_string())
     }
 
     /// Archives records whose dead letters are durable, and appends that change to the state log.
@@ -398,10 +407,10 @@ impl SharePartition {
             let mut state = self.state.lock();
             let change = state.in_flight.mark_dead_lettered(first, last);
             state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
-            state.changes.extend(change);
-            Arc::clone(&state.round)
+            state.unwritten_changes.extend(change);
+            Arc::clone(&state.next_write)
         };
-        self.write(&round).map(drop)
+        self.write_state_changes(&round).map(drop)
     }
 }
 
@@ -425,7 +434,7 @@ mod tests {
         queue.push_all(["0", "1", "2"]).unwrap().wait().unwrap();
         let jobs = [(); 3].map(|()| queue.take(Duration::from_secs(10)).unwrap().unwrap());
         let [rejected, failed, _held] = jobs;
-        let share = broker.engine().shares.find("mails").unwrap().share_partitions().remove(0);
+        let share = broker.engine().share_groups.find("mails").unwrap().share_partitions().remove(0);
         let count = || share.state.lock().in_flight.annotations().all().len();
         rejected.reject("no such address").wait().unwrap();
         assert_eq!(count(), 0, "the reason of an archived record is not kept");

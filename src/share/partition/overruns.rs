@@ -8,43 +8,51 @@ use crate::types::Offset;
 
 /// The handlers that are still running after their delivery ended. There is at most one for each worker thread.
 #[derive(Debug, Default)]
-pub(super) struct OverrunningHandlers(Vec<HandlerOverrun>);
+pub(super) struct HandlersOutlivingDelivery(Vec<HandlerOutlivingDelivery>);
 
 #[derive(Debug)]
-struct HandlerOverrun {
-    delivery: u64,
+struct HandlerOutlivingDelivery {
+    delivery_id: u64,
     offset: Offset,
-    key: Option<u64>,
+    key_hash: Option<u64>,
     /// The offset of the last record that was delayed because this handler is still running, and the time at which that
     /// delay ends.
-    deferred: Option<(Offset, Micros)>,
+    deferred_offset_and_deadline: Option<(Offset, Micros)>,
 }
 
-impl OverrunningHandlers {
-    pub(super) fn add(&mut self, delivery: u64, offset: Offset, key: Option<u64>) {
-        self.0.push(HandlerOverrun { delivery, offset, key, deferred: None });
+impl HandlersOutlivingDelivery {
+    pub(super) fn add(&mut self, delivery_id: u64, offset: Offset, key: Option<u64>) {
+        self.0.push(HandlerOutlivingDelivery {
+            delivery_id,
+            offset,
+            key_hash: key,
+            deferred_offset_and_deadline: None,
+        });
     }
 
     /// Calls `defer` if a handler is still processing the record at `offset`, or another record with the same key.
     /// Returns whether the record was delayed until `until`.
-    pub(super) fn defer(
+    pub(super) fn defer_if_handler_conflicts(
         &mut self,
         offset: Offset,
         key: Option<u64>,
         until: Micros,
         defer: impl FnOnce() -> bool,
     ) -> bool {
-        let conflict = self.0.iter_mut().find(|other| other.offset == offset || key.is_some() && other.key == key);
-        conflict.filter(|_| defer()).map(|overrun| overrun.deferred = Some((offset, until))).is_some()
+        let conflict = self.0.iter_mut().find(|other| other.offset == offset || key.is_some() && other.key_hash == key);
+        conflict
+            .filter(|_| defer())
+            .map(|overrun| overrun.deferred_offset_and_deadline = Some((offset, until)))
+            .is_some()
     }
 
-    pub(super) fn contains(&self, delivery: u64) -> bool {
-        self.0.iter().any(|overrun| overrun.delivery == delivery)
+    pub(super) fn contains(&self, delivery_id: u64) -> bool {
+        self.0.iter().any(|overrun| overrun.delivery_id == delivery_id)
     }
 
-    /// Removes the handler of `delivery`, and returns the record that was deferred for it.
-    pub(super) fn remove(&mut self, delivery: u64) -> Option<(Offset, Micros)> {
-        let index = self.0.iter().position(|overrun| overrun.delivery == delivery)?;
-        self.0.swap_remove(index).deferred
+    /// Removes the handler of `delivery_id`, and returns the record that was deferred for it.
+    pub(super) fn remove(&mut self, delivery_id: u64) -> Option<(Offset, Micros)> {
+        let index = self.0.iter().position(|overrun| overrun.delivery_id == delivery_id)?;
+        self.0.swap_remove(index).deferred_offset_and_deadline
     }
 }

@@ -11,7 +11,7 @@ use crate::types::Offset;
 
 /// Reads the records of a partition, and buffers those that were fetched but not yet delivered.
 #[derive(Debug, Default)]
-pub(in crate::share) struct PlanReader {
+pub(in crate::share) struct BufferedRecordReader {
     /// The offset of the first buffered record.
     next_offset: Offset,
     queue: Option<CompletedFetch>,
@@ -21,7 +21,7 @@ pub(in crate::share) struct PlanReader {
     is_closed: bool,
 }
 
-impl PlanReader {
+impl BufferedRecordReader {
     /// Reads up to `count` records of a plan. With `whole_batches`, it continues to the end of the last record's batch.
     /// The result covers all planned offsets below its [`next_offset`](Records::next_offset).
     pub(in crate::share) fn read(
@@ -37,7 +37,7 @@ impl PlanReader {
             Some(queue) => queue,
             None => CompletedFetch::new(partition.fetch(plan.first, options)?, true),
         };
-        let mut records = if whole_batches { queue.take_batches(count)? } else { queue.take(count)? };
+        let mut records = if whole_batches { queue.take_to_batch_end(count)? } else { queue.take(count)? };
         if plan.last < records.next_offset() - 1 {
             let within = records.iter().take_while(|record| record.offset() <= plan.last).count();
             records = match within {
@@ -52,7 +52,7 @@ impl PlanReader {
     }
 
     /// Sets the isolation level of later reads, and discards records that were buffered at another level.
-    pub(in crate::share) fn set_level(&mut self, level: IsolationLevel) {
+    pub(in crate::share) fn set_isolation_level(&mut self, level: IsolationLevel) {
         if self.level.replace(level) != Some(level) {
             self.discard_buffer();
         }
@@ -74,7 +74,7 @@ impl PlanReader {
 }
 
 /// Returns the first and last offset of each run of consecutive offsets in `records`.
-pub(in crate::share) fn runs(records: &Records) -> Vec<(Offset, Offset)> {
+pub(in crate::share) fn consecutive_offset_runs(records: &Records) -> Vec<(Offset, Offset)> {
     let Some(first) = records.iter().next().map(|record| record.offset()) else { return Vec::new() };
     let len = Offset::try_from(records.len()).unwrap_or(Offset::MAX);
     if records.next_offset() - first == len {

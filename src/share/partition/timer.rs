@@ -9,59 +9,60 @@ use crate::wait::TimerTask;
 
 /// If the timer fires at least this late, the process is assumed to have been suspended, and acquisition locks are
 /// extended.
-const SUSPENSION_THRESHOLD: Micros = 1_000_000;
+const PROCESS_SUSPEND_THRESHOLD_MICROS: Micros = 1_000_000;
 
 /// The timer is never set further ahead than this, so that no delay overflows an `Instant`.
-const SLEEP_MAX: Micros = 365 * 86_400 * 1_000_000;
+const MAX_TIMER_DELAY_MICROS: Micros = 365 * 86_400 * 1_000_000;
 
 impl SharePartition {
     /// Schedules the timer for the next due event, unless it is already scheduled earlier.
     pub(in crate::share) fn schedule_timer(&self, state: &SharePartitionState) {
-        let Some(due) = self.next_due(state) else { return };
+        let Some(due) = self.next_timer_deadline(state) else { return };
         if due < self.timer_deadline.load(Ordering::Relaxed) {
-            let due = self.clamp_due(due);
+            let due = self.clamp_timer_deadline(due);
             self.timer_deadline.store(due, Ordering::Relaxed);
             self.group.context.timer.wake_at(self, self.group.context.to_instant(due));
         }
     }
 
-    fn clamp_due(&self, due: Micros) -> Micros {
+    fn clamp_timer_deadline(&self, due: Micros) -> Micros {
         let now = self.now();
-        due.clamp(now, now.saturating_add(SLEEP_MAX))
+        due.clamp(now, now.saturating_add(MAX_TIMER_DELAY_MICROS))
     }
 
-    fn next_due(&self, state: &SharePartitionState) -> Option<Micros> {
+    fn next_timer_deadline(&self, state: &SharePartitionState) -> Option<Micros> {
         let may_write_dead_letters = state.dead_letter_thread.is_none() && !state.is_closing;
-        let has_dead_letters =
-            may_write_dead_letters && state.in_flight.next_archiving_run(1).is_some() && self.group.rules().is_some();
+        let has_dead_letters = may_write_dead_letters
+            && state.in_flight.next_offsets_to_archive(1).is_some()
+            && self.group.rules().is_some();
         let dead = has_dead_letters.then(|| state.dead_letter_failure.as_ref().map_or(0, |(_, at)| *at));
         state
             .in_flight
-            .next_due()
+            .next_lock_expiry_or_retry_time()
             .into_iter()
             .chain(dead)
-            .chain(state.isolated_until)
-            .chain(state.needs_wake.then_some(0))
+            .chain(state.other_groups_paused_until)
+            .chain(state.must_wake_members.then_some(0))
             .min()
-            .map(|due| due.max(state.retry_at))
+            .map(|due| due.max(state.write_retry_at))
     }
 }
 
 impl TimerTask for SharePartition {
     fn run(&self, instant: Instant) -> Option<Instant> {
-        let now = self.group.context.to_micros(instant);
+        let now = self.group.context.micros_since_open(instant);
         let needs_wake = {
-            let Ok(mut state) = self.lock_open_state() else { return None };
+            let Ok(mut state) = self.lock_state_if_open() else { return None };
             let late = now.saturating_sub(self.timer_deadline.swap(Micros::MAX, Ordering::Relaxed));
             let idle_time = now.saturating_sub(std::mem::replace(&mut state.last_activity, now));
-            if SUSPENSION_THRESHOLD <= late {
+            if PROCESS_SUSPEND_THRESHOLD_MICROS <= late {
                 state.in_flight.extend_locks(idle_time);
             }
-            let has_pause_ended = state.isolated_until.take_if(|until| *until <= now).is_some();
+            let has_pause_ended = state.other_groups_paused_until.take_if(|until| *until <= now).is_some();
             if has_pause_ended {
-                self.group.context.isolation.request_wake();
+                self.group.context.poison_record_isolation.request_wake_of_all_groups();
             }
-            self.queue_due_retries(&mut state) | std::mem::take(&mut state.needs_wake) | has_pause_ended
+            self.queue_due_retries(&mut state) | std::mem::take(&mut state.must_wake_members) | has_pause_ended
         };
         if needs_wake {
             self.group.notify_available();
@@ -69,7 +70,7 @@ impl TimerTask for SharePartition {
         // A failed write sets a retry time, which delays the next run.
         let _ = self.expire_locks(now).and_then(|()| self.write_dead_letters());
         let state = self.state.lock();
-        let next = self.clamp_due(self.next_due(&state)?);
+        let next = self.clamp_timer_deadline(self.next_timer_deadline(&state)?);
         self.timer_deadline.store(next, Ordering::Relaxed);
         Some(self.group.context.to_instant(next))
     }

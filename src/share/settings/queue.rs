@@ -1,6 +1,6 @@
 //! The stored settings of a queue, and joining its group with them.
 //!
-//! Queue settings are the keys with the prefix [`PREFIX`] in the group's [stored settings](super::stored).
+//! Queue settings are the keys with the prefix [`QUEUE_SETTING_KEY_PREFIX`] in the group's [stored settings](super::stored).
 //! Only values that differ from the defaults are stored, along with a marker key. Without the marker the settings are
 //! unknown, because the queue was created by a release that did not store them.
 
@@ -14,12 +14,12 @@ use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, GROUP_CONFIGS_TOPIC};
 use crate::types::TopicPartition;
 
-pub(in crate::share) const PREFIX: &str = "queue:";
+pub(in crate::share) const QUEUE_SETTING_KEY_PREFIX: &str = "queue:";
 
 /// The key prefix under which the settings of a group's in-process members are stored when a remote member joins.
-pub(in crate::share) const LOCAL_PREFIX: &str = "local:";
+pub(in crate::share) const IN_PROCESS_SETTING_KEY_PREFIX: &str = "local:";
 
-const MARKER: &str = "queue:stored";
+const QUEUE_SETTINGS_STORED_KEY: &str = "queue:stored";
 
 impl ShareGroups {
     /// Joins the group of the queue `name`. With `settings`, they replace the queue's settings for all its handles.
@@ -76,19 +76,25 @@ impl ShareGroups {
             stored => stored?,
         };
         let new = encode(config);
-        if settings.iter().filter(|(key, _)| key.starts_with(PREFIX)).eq(&new) {
+        if settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new) {
             return Ok(());
         }
-        settings.retain(|key, _| !key.starts_with(PREFIX) && !key.starts_with(LOCAL_PREFIX));
+        settings.retain(|key, _| {
+            !key.starts_with(QUEUE_SETTING_KEY_PREFIX) && !key.starts_with(IN_PROCESS_SETTING_KEY_PREFIX)
+        });
         settings.extend(new);
         self.context.settings.store(&self.context, name, &settings)
     }
 
     /// Returns whether this data directory has ever had a queue or share group called `name`. If not, dead letters that
     /// name it must have been copied from another directory.
-    pub(crate) fn was_queue(&self, name: &str) -> bool {
-        let has_settings =
-            || self.context.settings.for_group(&self.context, name).is_ok_and(|stored| stored.contains_key(MARKER));
+    pub(crate) fn has_ever_had_queue(&self, name: &str) -> bool {
+        let has_settings = || {
+            self.context
+                .settings
+                .for_group(&self.context, name)
+                .is_ok_and(|stored| stored.contains_key(QUEUE_SETTINGS_STORED_KEY))
+        };
         self.context.coordinator.is_share_group(name) || has_settings()
     }
 
@@ -110,19 +116,20 @@ pub(crate) fn read_dead_letter_topic(layout: &DirectoryLayout, name: &str) -> Re
 }
 
 fn encode(config: &ShareConsumerConfig) -> SettingsMap {
-    let defaults = ShareConsumerConfig::new().queue_properties();
-    let changed = config.queue_properties().into_iter().filter(|setting| !defaults.contains(setting));
-    let changed = changed.map(|(key, value)| (format!("{PREFIX}{key}"), value));
-    changed.chain([(MARKER.to_owned(), "true".to_owned())]).collect()
+    let defaults = ShareConsumerConfig::new().properties_stored_with_job_queue();
+    let changed = config.properties_stored_with_job_queue().into_iter().filter(|setting| !defaults.contains(setting));
+    let changed = changed.map(|(key, value)| (format!("{QUEUE_SETTING_KEY_PREFIX}{key}"), value));
+    changed.chain([(QUEUE_SETTINGS_STORED_KEY.to_owned(), "true".to_owned())]).collect()
 }
 
 /// Returns the queue's settings, or `None` if none are stored.
 pub(in crate::share) fn decode(name: &str, stored: &SettingsMap) -> Result<Option<ShareConsumerConfig>> {
-    if !stored.contains_key(MARKER) {
+    if !stored.contains_key(QUEUE_SETTINGS_STORED_KEY) {
         return Ok(None);
     }
-    let queue_keys = stored.iter().filter(|(key, _)| *key != MARKER);
-    let queue_keys = queue_keys.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.as_str())));
+    let queue_keys = stored.iter().filter(|(key, _)| *key != QUEUE_SETTINGS_STORED_KEY);
+    let queue_keys =
+        queue_keys.filter_map(|(key, value)| Some((key.strip_prefix(QUEUE_SETTING_KEY_PREFIX)?, value.as_str())));
     Ok(Some(ShareConsumerConfig::from_properties(queue_keys)?.group_id(name)))
 }
 
@@ -156,7 +163,7 @@ mod tests {
         let broker = Broker::open(dir.path()).unwrap();
         let queue = broker.queue("mails").unwrap();
         for config in [None, Some(QueueConfig::new().max_attempts(9))] {
-            let groups = Arc::clone(&broker.engine().shares);
+            let groups = Arc::clone(&broker.engine().share_groups);
             let probe = Arc::new(LockProbe { groups, was_locked: Mutex::default() });
             let waker = Waker::from(Arc::clone(&probe));
             let mut take = pin!(queue.take_async());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
-use crate::share::in_flight::NextState;
+use crate::share::in_flight::StateAfterDelivery;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
@@ -19,14 +19,14 @@ pub(crate) struct GroupRules {
     pub(in crate::share) allows_renewal: bool,
     /// The dead-letter topic, or `None` if dead letters are disabled.
     pub(in crate::share) dead_letter_topic: Option<String>,
-    pub(in crate::share) copies_dead_letter_records: bool,
+    pub(in crate::share) copies_record_into_dead_letter: bool,
     /// The acquisition lock duration for remote members.
     #[cfg(feature = "server")]
     pub(in crate::share) lock_duration: Duration,
     backoff: Duration,
     backoff_max: Duration,
     /// All group settings as key and value, for comparing the settings of two members.
-    pub(in crate::share) settings: Vec<(&'static str, String)>,
+    pub(in crate::share) settings_as_key_values: Vec<(&'static str, String)>,
 }
 
 impl GroupRules {
@@ -40,21 +40,21 @@ impl GroupRules {
             auto_offset_reset: config.get_share_auto_offset_reset(),
             allows_renewal: config.get_share_renew_acknowledge_enable(),
             dead_letter_topic: config.get_dead_letter_topic(),
-            copies_dead_letter_records: config.get_errors_deadletterqueue_copy_record_enable(),
+            copies_record_into_dead_letter: config.get_errors_deadletterqueue_copy_record_enable(),
             #[cfg(feature = "server")]
             lock_duration: config.get_share_record_lock_duration(),
             backoff: config.get_share_retry_backoff(),
             backoff_max: config.get_share_retry_backoff_max(),
-            settings: config.group_properties(),
+            settings_as_key_values: config.group_properties(),
         }
     }
 
     /// Checks that a joining member's settings, `joining`, equal these settings.
-    pub(in crate::share) fn check_same(&self, group: &str, joining: &GroupRules) -> Result<()> {
+    pub(in crate::share) fn check_joining_member_matches(&self, group: &str, joining: &GroupRules) -> Result<()> {
         let differs = |((key, own), (_, other)): (&(&'static str, String), &(&'static str, String))| {
             (own != other).then(|| (*key, own.clone(), other.clone()))
         };
-        let keys_of = |rules: &GroupRules| rules.settings.iter().map(|(key, _)| *key).collect::<Vec<_>>();
+        let keys_of = |rules: &GroupRules| rules.settings_as_key_values.iter().map(|(key, _)| *key).collect::<Vec<_>>();
         let (own, other) = (keys_of(self), keys_of(joining));
         if own != other {
             let key = own.iter().find(|key| !other.contains(key)).or(other.iter().find(|key| !own.contains(key)));
@@ -64,7 +64,7 @@ impl GroupRules {
                  use the same value"
             )));
         }
-        match self.settings.iter().zip(&joining.settings).find_map(differs) {
+        match self.settings_as_key_values.iter().zip(&joining.settings_as_key_values).find_map(differs) {
             None => Ok(()),
             Some((key, own, other)) => Err(Error::illegal_state(format!(
                 "cannot join group {group}: its members have {key} {own}, and this one has {other}; all members \
@@ -75,21 +75,22 @@ impl GroupRules {
 
     /// Returns whether a record with this delivery count is delivered on its own, because it may be the record that
     /// makes its batch fail.
-    pub(in crate::share) fn requires_unbatched_delivery(&self, count: i16) -> bool {
-        0 < count && self.delivery_limit <= count.saturating_mul(2)
+    pub(in crate::share) fn requires_unbatched_delivery(&self, delivery_count: i16) -> bool {
+        0 < delivery_count && self.delivery_limit <= delivery_count.saturating_mul(2)
     }
 
     /// Returns the state that a rejected or exhausted record enters.
-    pub(in crate::share) fn rejected_state(&self) -> NextState {
-        if self.dead_letter_topic.is_some() { NextState::Archiving } else { NextState::Archived }
+    pub(in crate::share) fn state_after_rejection(&self) -> StateAfterDelivery {
+        if self.dead_letter_topic.is_some() { StateAfterDelivery::Archiving } else { StateAfterDelivery::Archived }
     }
 
-    /// Returns the retry backoff after `count` deliveries. `seed` selects the jitter, which spreads out records that
+    /// Returns the retry backoff after `delivery_count` deliveries. `seed` selects the jitter, which spreads out records that
     /// failed together.
-    pub(in crate::share) fn retry_backoff(&self, count: i16, seed: u64) -> Duration {
-        let count = u32::from(count.unsigned_abs());
-        let wait = self.backoff.saturating_mul(count.saturating_pow(4)).min(self.backoff_max);
-        let jitter = u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(count) % 201).unwrap_or(0);
+    pub(in crate::share) fn retry_backoff(&self, delivery_count: i16, seed: u64) -> Duration {
+        let delivery_count = u32::from(delivery_count.unsigned_abs());
+        let wait = self.backoff.saturating_mul(delivery_count.saturating_pow(4)).min(self.backoff_max);
+        let jitter =
+            u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(delivery_count) % 201).unwrap_or(0);
         (wait / 1000).saturating_mul(900 + jitter)
     }
 }
@@ -101,15 +102,17 @@ mod tests {
     #[test]
     fn retry_backoff_grows_with_jitter_up_to_the_maximum() {
         let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
-        let seconds = |count| {
-            let waits: Vec<_> = (0..1000).map(|seed| rules.retry_backoff(count, seed).as_secs_f64()).collect();
+        let seconds = |delivery_count| {
+            let waits: Vec<_> = (0..1000).map(|seed| rules.retry_backoff(delivery_count, seed).as_secs_f64()).collect();
             let [least, most] = [f64::min, f64::max].map(|choose| waits.iter().copied().reduce(choose).unwrap());
-            assert!(least < most || count == i16::MAX, "the backoff has no jitter");
+            assert!(least < most || delivery_count == i16::MAX, "the backoff has no jitter");
             (least, most)
         };
-        for (count, expected) in [(1, 1.0), (2, 16.0), (3, 81.0), (4, 256.0), (19, 86_400.0), (i16::MAX, 86_400.0)] {
-            let (least, most) = seconds(count);
-            assert!(0.9 * expected <= least && most <= 1.1 * expected, "{count}: {least} to {most}");
+        for (delivery_count, expected) in
+            [(1, 1.0), (2, 16.0), (3, 81.0), (4, 256.0), (19, 86_400.0), (i16::MAX, 86_400.0)]
+        {
+            let (least, most) = seconds(delivery_count);
+            assert!(0.9 * expected <= least && most <= 1.1 * expected, "{delivery_count}: {least} to {most}");
         }
         let no_backoff = GroupRules::new(&ShareConsumerConfig::new().share_retry_backoff(Duration::ZERO));
         assert_eq!(no_backoff.retry_backoff(4, 1), Duration::ZERO);
@@ -117,23 +120,28 @@ mod tests {
 
     #[test]
     fn record_is_delivered_alone_after_using_half_of_its_delivery_limit() {
-        let is_unbatched = |limit, count| {
+        let is_unbatched = |limit, delivery_count| {
             GroupRules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit))
-                .requires_unbatched_delivery(count)
+                .requires_unbatched_delivery(delivery_count)
         };
-        assert_eq!([0, 1, 2, 3, 4].map(|count| is_unbatched(5, count)), [false, false, false, true, true]);
-        assert_eq!([0, 1].map(|count| is_unbatched(2, count)), [false, true]);
+        assert_eq!(
+            [0, 1, 2, 3, 4].map(|delivery_count| is_unbatched(5, delivery_count)),
+            [false, false, false, true, true]
+        );
+        assert_eq!([0, 1].map(|delivery_count| is_unbatched(2, delivery_count)), [false, true]);
     }
 
     #[test]
     fn settings_mismatch_error_names_the_setting() {
         let rules = |config: ShareConsumerConfig| GroupRules::new(&config.group_id("g"));
         let own = rules(ShareConsumerConfig::new());
-        own.check_same("g", &rules(ShareConsumerConfig::new().max_poll_records(7))).unwrap();
-        let error = own.check_same("g", &rules(ShareConsumerConfig::new().share_delivery_count_limit(7))).unwrap_err();
+        own.check_joining_member_matches("g", &rules(ShareConsumerConfig::new().max_poll_records(7))).unwrap();
+        let error = own
+            .check_joining_member_matches("g", &rules(ShareConsumerConfig::new().share_delivery_count_limit(7)))
+            .unwrap_err();
         assert!(error.to_string().contains("share.delivery.count.limit 5, and this one has 7"), "{error}");
         let named = rules(ShareConsumerConfig::new().errors_deadletterqueue_topic_name("dead"));
-        let error = named.check_same("g", &own).unwrap_err();
+        let error = named.check_joining_member_matches("g", &own).unwrap_err();
         assert!(error.to_string().contains("errors.deadletterqueue.topic.name"), "{error}");
     }
 }

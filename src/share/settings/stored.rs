@@ -36,7 +36,7 @@ impl StoredSettings {
     /// Reads the settings topic up to its end, and returns the locked cache.
     pub(in crate::share) fn read(&self, context: &ShareContext) -> Result<MutexGuard<'_, SettingsCache>> {
         let mut cache = self.cache.lock();
-        if let Some(topic) = settings_topic(context).existing()? {
+        if let Some(topic) = settings_topic(context).get_if_exists()? {
             cache.read_to_end(topic.partition(0)?)?;
         }
         Ok(cache)
@@ -54,9 +54,9 @@ impl StoredSettings {
         let value = (!text.is_empty()).then_some(text.as_bytes());
         batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
-        let end = partition.append(batch, Durability::Fsync, true)?.end;
+        let end = partition.append(batch, Durability::Fsync, true)?.end_offset;
         // The caller holds `alter_lock`, so wakers must not run on this thread.
-        partition.sync_to_then(end, Partition::after_sync_under_lock)
+        partition.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)
     }
 }
 
@@ -66,7 +66,7 @@ pub(in crate::share) fn to_text(settings: &SettingsMap) -> String {
 
 fn settings_topic(context: &ShareContext) -> InternalTopic {
     let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(1 << 20);
-    InternalTopic::single(&context.topics, GROUP_CONFIGS_TOPIC, config)
+    InternalTopic::with_single_partition(&context.topics, GROUP_CONFIGS_TOPIC, config)
 }
 
 impl Replay for SettingsCache {

@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationMap};
-use super::record::{SNAPSHOT, Snapshot, StateKey, StateRange, StateRecord, UPDATE, Update};
+use super::record::{SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update};
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
-use crate::group::{GroupCoordinator, SharedTopic};
+use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::share::groups::ShareGroups;
-use crate::share::in_flight::{ClockReading, InFlight};
-use crate::share::run_map::{OffsetRun, RunMap};
+use crate::share::in_flight::{ClockReading, InFlightRecords};
+use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
 use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -29,10 +29,10 @@ const MIN_BYTES_BETWEEN_SNAPSHOTS: usize = 64 << 10;
 
 /// The maximum number of ranges in one state record. Further ranges continue in the next record. A range takes at most
 /// 30 bytes.
-const RANGES_MAX: usize = (512 << 10) / 30;
+const MAX_RANGES_PER_STATE_RECORD: usize = (512 << 10) / 30;
 
 /// The maximum number of annotations in one state record. An annotation takes at most 4.2 KiB.
-const ANNOTATIONS_MAX: usize = 100;
+const MAX_ANNOTATIONS_PER_STATE_RECORD: usize = 100;
 
 /// The topic `__share_group_state`, with what the replay found out about corrupt and lost states.
 #[derive(Debug)]
@@ -43,13 +43,13 @@ pub(in crate::share) struct StateLog {
     corrupt: Mutex<HashMap<i32, CorruptStatePartition>>,
     /// States that Kafka has initialized without a start offset or ranges. The group's reset policy decides where they
     /// start.
-    unused: HashMap<StateKey, StateProgress>,
+    unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
     /// The states that `__consumer_offsets` lists but corruption has destroyed, with the names of their topics. `None`
     /// if both internal topics are corrupt, so that any state may be lost.
-    lost: Mutex<Option<BTreeMap<StateKey, String>>>,
+    lost_states: Mutex<Option<BTreeMap<StateKey, String>>>,
     /// The states of topics whose metadata files cannot be read. They are preserved for use after a repair.
     orphans: Mutex<Vec<(StateKey, StoredState)>>,
-    owner: OnceLock<Weak<ShareGroups>>,
+    share_groups: OnceLock<Weak<ShareGroups>>,
 }
 
 /// A partition of the state topic that could not be read completely.
@@ -64,7 +64,7 @@ struct CorruptStatePartition {
 #[derive(Clone, Debug, Default)]
 pub(in crate::share) struct StoredState {
     pub(in crate::share) start: Option<Offset>,
-    ranges: RunMap<StateRange>,
+    ranges: OffsetRunMap<StateRange>,
     /// Sorted ranges that follow all of `ranges`. A snapshot can have millions, so they are inserted into `ranges` in
     /// bulk.
     tail: Vec<StateRange>,
@@ -72,7 +72,7 @@ pub(in crate::share) struct StoredState {
     /// The longest redelivery delay that any range had when it was written, in milliseconds. After a restart, remaining
     /// delays are capped at this value, because the wall clock may have been changed meanwhile.
     pub(in crate::share) max_delay_ms: Timestamp,
-    pub(in crate::share) progress: StateProgress,
+    pub(in crate::share) progress: SnapshotEpochsAndSizes,
     /// A newer snapshot that spans several records and has not been read completely, with the number of records that
     /// are still missing.
     incomplete_snapshot: Option<(Box<StoredState>, i32)>,
@@ -80,7 +80,7 @@ pub(in crate::share) struct StoredState {
 
 /// The epochs and sizes that a writer needs to continue the state of one share-partition.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::share) struct StateProgress {
+pub(in crate::share) struct SnapshotEpochsAndSizes {
     snapshot_epoch: i32,
     state_epoch: i32,
     created: Timestamp,
@@ -89,9 +89,9 @@ pub(in crate::share) struct StateProgress {
     update_bytes: usize,
 }
 
-impl StateProgress {
+impl SnapshotEpochsAndSizes {
     /// Returns the size of the live state: the latest snapshot plus the updates after it.
-    pub(in crate::share) fn live_bytes(&self) -> u64 {
+    pub(in crate::share) fn snapshot_and_update_bytes(&self) -> u64 {
         (self.snapshot_len + self.update_bytes) as u64
     }
 
@@ -101,7 +101,7 @@ impl StateProgress {
     }
 }
 
-impl OffsetRun for StateRange {
+impl ConsecutiveOffsets for StateRange {
     fn last(&self) -> Offset {
         self.last
     }
@@ -111,7 +111,8 @@ impl OffsetRun for StateRange {
     }
 
     fn can_merge(&self, other: &Self) -> bool {
-        (self.state, self.delivery_count, self.not_before) == (other.state, other.delivery_count, other.not_before)
+        (self.state, self.delivery_count, self.deliver_not_before)
+            == (other.state, other.delivery_count, other.deliver_not_before)
     }
 }
 
@@ -123,7 +124,12 @@ impl StoredState {
 
     /// Builds the in-memory state, truncated to the offsets below `end`. Without a stored start offset, it starts at
     /// the first record of the partition.
-    pub(in crate::share) fn in_flight(&self, partition: &Partition, end: Offset, now: ClockReading) -> InFlight {
+    pub(in crate::share) fn to_in_flight_records(
+        &self,
+        partition: &Partition,
+        end: Offset,
+        now: ClockReading,
+    ) -> InFlightRecords {
         let start = self.start.unwrap_or_else(|| partition.log_start().unwrap_or(0));
         let mut ranges = self.ranges();
         ranges.retain(|range| range.first < end);
@@ -131,40 +137,40 @@ impl StoredState {
             range.last = range.last.min(end - 1);
         }
         let max_delay_ms = u64::try_from(self.max_delay_ms).unwrap_or(0).saturating_mul(1000);
-        let mut in_flight = InFlight::load(start.min(end), &ranges, now, max_delay_ms);
+        let mut in_flight = InFlightRecords::load(start.min(end), &ranges, now, max_delay_ms);
         in_flight.load_annotations(self.annotations.all());
         in_flight
     }
 
-    pub(in crate::share) fn is_unused(&self) -> bool {
-        self.start.is_none() && self.ranges.len() == 0 && self.tail.is_empty()
+    pub(in crate::share) fn has_no_start_offset_or_ranges(&self) -> bool {
+        self.start.is_none() && self.ranges.offset_count() == 0 && self.tail.is_empty()
     }
 
-    fn apply_update(&mut self, update: Update, written: Timestamp) {
-        self.apply(&update.ranges, update.start, written);
+    fn apply_update(&mut self, update: Update, written_at: Timestamp) {
+        self.apply(&update.ranges, update.start, written_at);
         for note in update.annotations {
             self.annotations.apply(note);
         }
     }
 
-    /// Applies the ranges and the start offset of a state record whose timestamp is `written`.
-    fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written: Timestamp) {
-        let waits = ranges.iter().filter_map(|range| Some(range.not_before?.saturating_sub(written)));
+    /// Applies the ranges and the start offset of a state record whose timestamp is `written_at`.
+    fn apply(&mut self, ranges: &[StateRange], start: Option<Offset>, written_at: Timestamp) {
+        let waits = ranges.iter().filter_map(|range| Some(range.deliver_not_before?.saturating_sub(written_at)));
         self.max_delay_ms = waits.fold(self.max_delay_ms, Timestamp::max);
         let end = self.tail.last().map(|range| range.last).or_else(|| self.ranges.last().map(|(_, range)| range.last));
         let follows_existing = ranges.first().is_none_or(|first| end.is_none_or(|end| end < first.first));
         if follows_existing && ranges.is_sorted_by(|range, next| range.last < next.first) {
             self.tail.extend_from_slice(ranges);
         } else {
-            self.flush_tail();
+            self.merge_buffered_ranges();
             for range in ranges {
-                self.set(*range);
+                self.set_range(*range);
             }
         }
         if let Some(start) = start {
             self.start = Some(start);
             if self.tail.first().is_some_and(|range| range.first < start) {
-                self.flush_tail();
+                self.merge_buffered_ranges();
             }
             if 0 < start {
                 self.ranges.remove_range(0, start - 1);
@@ -173,18 +179,18 @@ impl StoredState {
     }
 
     /// Moves the buffered ranges from `tail` into `ranges`.
-    fn flush_tail(&mut self) {
+    fn merge_buffered_ranges(&mut self) {
         let tail = std::mem::take(&mut self.tail);
-        if self.ranges.len() == 0 {
-            self.ranges = RunMap::from_sorted(tail.into_iter().map(|range| (range.first, range)));
+        if self.ranges.offset_count() == 0 {
+            self.ranges = OffsetRunMap::from_sorted(tail.into_iter().map(|range| (range.first, range)));
         } else {
             for range in tail {
-                self.set(range);
+                self.set_range(range);
             }
         }
     }
 
-    fn set(&mut self, range: StateRange) {
+    fn set_range(&mut self, range: StateRange) {
         self.ranges.remove_range(range.first, range.last);
         self.ranges.insert(range.first, range);
     }
@@ -202,13 +208,13 @@ impl StateLog {
             .durability(durability.min(Durability::Interval));
         let partitions = settings.get_share_coordinator_state_topic_num_partitions();
         StateLog {
-            topic: InternalTopic::on_demand(topics, SHARE_STATE_TOPIC, partitions, config),
+            topic: InternalTopic::with_on_demand_partitions(topics, SHARE_STATE_TOPIC, partitions, config),
             durability,
             corrupt: Mutex::default(),
             unused: HashMap::new(),
-            lost: Mutex::new(Some(BTreeMap::new())),
+            lost_states: Mutex::new(Some(BTreeMap::new())),
             orphans: Mutex::default(),
-            owner: OnceLock::new(),
+            share_groups: OnceLock::new(),
         }
     }
 
@@ -219,8 +225,8 @@ impl StateLog {
     /// Fails on a read error that may be transient. The broker must not accept appends until an open succeeds.
     pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, StoredState>> {
         let mut states = BTreeMap::new();
-        let Some(topic) = self.topic.existing_for_replay()? else { return Ok(states) };
-        for partition in topic.partitions().iter().filter(|partition| partition.is_materialized()) {
+        let Some(topic) = self.topic.get_for_replay_if_readable()? else { return Ok(states) };
+        for partition in topic.partitions().iter().filter(|partition| partition.has_directory()) {
             let (found, error) = match replay(partition) {
                 Err(error) if partition.log().is_ok() => return Err(error),
                 Err(error) => (BTreeMap::new(), Some(error)),
@@ -234,31 +240,32 @@ impl StateLog {
             }
             states.extend(found);
         }
-        let (unused, used): (BTreeMap<_, _>, _) = states.into_iter().partition(|(_, stored)| stored.is_unused());
+        let (unused, used): (BTreeMap<_, _>, _) =
+            states.into_iter().partition(|(_, stored)| stored.has_no_start_offset_or_ranges());
         self.unused = unused.into_iter().map(|(key, stored)| (key, stored.progress)).collect();
         Ok(used)
     }
 
     /// Returns the initial epochs for a new share-partition. If Kafka has already initialized an empty state for it,
     /// the epochs continue from that state, because Kafka rejects lower epochs.
-    pub(in crate::share) fn initial_progress(&self, key: &StateKey) -> StateProgress {
+    pub(in crate::share) fn initial_epochs(&self, key: &StateKey) -> SnapshotEpochsAndSizes {
         self.unused.get(key).copied().unwrap_or_default()
     }
 
     /// Allows the state of `key` to be overwritten, even if its partition of the state topic is corrupt.
-    pub(in crate::share) fn allow_overwrite(&self, key: &StateKey) {
+    pub(in crate::share) fn allow_overwrite_despite_corruption(&self, key: &StateKey) {
         for corrupt in self.corrupt.lock().values_mut() {
             corrupt.intact_states.insert(key.clone());
         }
     }
 
     /// Returns whether a partition of the state topic was read completely, so that all of its live states are known.
-    pub(in crate::share) fn is_intact(&self, number: i32) -> bool {
+    pub(in crate::share) fn is_state_partition_intact(&self, number: i32) -> bool {
         !self.corrupt.lock().contains_key(&number)
     }
 
     /// Returns each corrupt partition of the state topic with its error.
-    pub(in crate::share) fn corruption(&self) -> Vec<(TopicPartition, Error)> {
+    pub(in crate::share) fn corrupt_state_partitions(&self) -> Vec<(TopicPartition, Error)> {
         let named = |(number, corrupt): (&i32, &CorruptStatePartition)| {
             (TopicPartition::new(SHARE_STATE_TOPIC, *number), corrupt.error.clone())
         };
@@ -273,7 +280,7 @@ impl StateLog {
     }
 
     /// Returns the corruption that has destroyed the state of `key`, assuming that it had a state.
-    fn corruption_of(&self, key: &StateKey) -> Option<Error> {
+    fn corruption_affecting(&self, key: &StateKey) -> Option<Error> {
         let number = match self.partition_number_of(key) {
             Ok(number) => number?,
             Err(error) => return Some(error),
@@ -286,32 +293,36 @@ impl StateLog {
     }
 
     /// Determines which states the corruption has destroyed. Called once, after the replay.
-    pub(in crate::share) fn find_lost(&self, coordinator: &GroupCoordinator, may_exist: impl Fn(&Uuid) -> bool) {
+    pub(in crate::share) fn find_states_lost_to_corruption(
+        &self,
+        coordinator: &GroupCoordinator,
+        may_exist: impl Fn(&Uuid) -> bool,
+    ) {
         if self.corrupt.lock().is_empty() && self.existing_topic().is_ok() {
             return;
         }
         let mut lost = BTreeMap::new();
-        for (group, topics) in coordinator.all_shared_topics() {
-            for SharedTopic { topic_id, name, partitions } in
+        for (group, topics) in coordinator.topics_with_share_state_by_group() {
+            for TopicWithShareState { topic_id, name, partitions } in
                 topics.into_iter().filter(|topic| may_exist(&topic.topic_id))
             {
                 let keys =
                     partitions.into_iter().map(|partition| StateKey { group: group.clone(), topic_id, partition });
-                lost.extend(keys.filter(|key| self.corruption_of(key).is_some()).map(|key| (key, name.clone())));
+                lost.extend(keys.filter(|key| self.corruption_affecting(key).is_some()).map(|key| (key, name.clone())));
             }
         }
-        *self.lost.lock() = coordinator.are_all_groups_loaded().then_some(lost);
+        *self.lost_states.lock() = coordinator.are_all_groups_loaded().then_some(lost);
     }
 
     /// Returns the lost states with the names of their topics, or `None` if any state may be lost.
-    pub(in crate::share) fn lost(&self) -> Option<BTreeMap<StateKey, String>> {
-        self.lost.lock().clone()
+    pub(in crate::share) fn lost_states(&self) -> Option<BTreeMap<StateKey, String>> {
+        self.lost_states.lock().clone()
     }
 
     /// Removes the share-partitions that match `is_cleared` from the list of states lost to corruption, because they
     /// were reset or deleted. Returns whether any were removed.
-    pub(in crate::share) fn clear_lost(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) -> bool {
-        let mut lost = self.lost.lock();
+    pub(in crate::share) fn clear_lost_states(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) -> bool {
+        let mut lost = self.lost_states.lock();
         let Some(lost) = lost.as_mut() else { return false };
         let count = lost.len();
         lost.retain(|key, topic| !is_cleared(key, topic));
@@ -319,12 +330,14 @@ impl StateLog {
     }
 
     /// Adds the partitions for which a group has lost its state to `topics`, so that the next open detects the loss again.
-    pub(in crate::share) fn add_lost_topics(&self, group: &str, topics: &mut Vec<SharedTopic>) {
-        for (key, name) in self.lost().into_iter().flatten().filter(|(key, _)| key.group == group) {
+    pub(in crate::share) fn add_topics_with_lost_state(&self, group: &str, topics: &mut Vec<TopicWithShareState>) {
+        for (key, name) in self.lost_states().into_iter().flatten().filter(|(key, _)| key.group == group) {
             match topics.iter_mut().find(|topic| topic.topic_id == key.topic_id) {
                 Some(topic) if topic.partitions.contains(&key.partition) => {}
                 Some(topic) => topic.partitions.push(key.partition),
-                None => topics.push(SharedTopic { topic_id: key.topic_id, name, partitions: vec![key.partition] }),
+                None => {
+                    topics.push(TopicWithShareState { topic_id: key.topic_id, name, partitions: vec![key.partition] })
+                }
             }
         }
     }
@@ -334,28 +347,32 @@ impl StateLog {
     /// # Errors
     ///
     /// The corruption that has destroyed the state.
-    pub(in crate::share) fn check(&self, key: &StateKey) -> Result<()> {
-        let may_be_lost = self.lost.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
-        if may_be_lost { self.corruption_of(key).map_or(Ok(()), Err) } else { Ok(()) }
+    pub(in crate::share) fn check_state_not_lost(&self, key: &StateKey) -> Result<()> {
+        let may_be_lost = self.lost_states.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
+        if may_be_lost { self.corruption_affecting(key).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
     /// Preserves the state of a topic whose metadata file cannot be read.
-    pub(in crate::share) fn keep_orphan(&self, key: StateKey, stored: StoredState) {
+    pub(in crate::share) fn preserve_state_of_unreadable_topic(&self, key: StateKey, stored: StoredState) {
         self.orphans.lock().push((key, stored));
     }
 
     /// Returns the size in bytes of the states in state topic partition `number` that are preserved for topics whose
     /// metadata files cannot be read.
-    pub(in crate::share) fn orphan_bytes(&self, number: i32) -> u64 {
+    pub(in crate::share) fn unreadable_topic_state_bytes(&self, number: i32) -> u64 {
         let orphans = self.orphans.lock();
         let here =
             orphans.iter().filter(|(key, _)| self.partition_number_of(key).is_ok_and(|found| found == Some(number)));
-        here.map(|(_, stored)| stored.progress.live_bytes()).sum()
+        here.map(|(_, stored)| stored.progress.snapshot_and_update_bytes()).sum()
     }
 
     /// Appends new snapshots of the states in `log` that are preserved for topics whose metadata files cannot be read,
     /// so that all earlier records can be deleted.
-    pub(in crate::share) fn rewrite_orphans(&self, log: &Arc<Partition>, now: Timestamp) -> Result<()> {
+    pub(in crate::share) fn rewrite_states_of_unreadable_topics(
+        &self,
+        log: &Arc<Partition>,
+        now: Timestamp,
+    ) -> Result<()> {
         for (key, stored) in self.orphans.lock().iter_mut() {
             if self.partition_number_of(key)? == Some(log.name().partition()) {
                 let mut writer = StateWriter::new(key.clone(), Arc::clone(log), stored.progress);
@@ -365,7 +382,7 @@ impl StateLog {
                     done_count: 0,
                     annotations: stored.annotations.all(),
                 };
-                writer.snapshot(content, false, now)?;
+                writer.append_snapshot(content, false, now)?;
                 stored.progress = writer.progress;
             }
         }
@@ -373,18 +390,18 @@ impl StateLog {
     }
 
     /// Sets the back-reference to the group registry that owns this log.
-    pub(in crate::share) fn set_owner(&self, groups: &Arc<ShareGroups>) {
-        let _ = self.owner.set(Arc::downgrade(groups));
+    pub(in crate::share) fn set_share_groups(&self, groups: &Arc<ShareGroups>) {
+        let _ = self.share_groups.set(Arc::downgrade(groups));
     }
 
     /// Returns the group registry that owns this log, unless it was dropped.
-    pub(in crate::share) fn owner(&self) -> Option<Arc<ShareGroups>> {
-        self.owner.get()?.upgrade()
+    pub(in crate::share) fn share_groups(&self) -> Option<Arc<ShareGroups>> {
+        self.share_groups.get()?.upgrade()
     }
 
     /// Applies this broker's settings to the state topic, which Kafka may have created with different ones.
     pub(in crate::share) fn apply_topic_config(&self) {
-        self.topic.apply_config();
+        self.topic.apply_own_config();
     }
 
     /// Returns the partition of the state topic that stores the state of `key`, and creates it if necessary.
@@ -393,12 +410,12 @@ impl StateLog {
     ///
     /// Fails if the state of `key` was lost to corruption, or if the partition cannot be created.
     pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
-        self.check(key)?;
+        self.check_state_not_lost(key)?;
         self.topic.partition_for(&key.partitioning_key())
     }
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
-        self.topic.existing()
+        self.topic.get_if_exists()
     }
 }
 
@@ -419,11 +436,11 @@ impl SnapshotContent {
     }
 
     /// Captures the current state of `in_flight`.
-    pub(in crate::share) fn capture(in_flight: &InFlight, now: ClockReading) -> Self {
+    pub(in crate::share) fn capture(in_flight: &InFlightRecords, now: ClockReading) -> Self {
         SnapshotContent {
             start: Some(in_flight.start()),
             ranges: in_flight.snapshot_ranges(now),
-            done_count: in_flight.done_count(),
+            done_count: in_flight.finished_count(),
             annotations: in_flight.annotations().all(),
         }
     }
@@ -434,22 +451,22 @@ impl SnapshotContent {
 pub(in crate::share) struct StateWriter {
     key: StateKey,
     pub(in crate::share) log: Arc<Partition>,
-    pub(in crate::share) progress: StateProgress,
+    pub(in crate::share) progress: SnapshotEpochsAndSizes,
     batch: BatchBuilder,
     buffers: (Vec<u8>, Vec<u8>),
 }
 
 impl StateWriter {
-    pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, progress: StateProgress) -> Self {
+    pub(in crate::share) fn new(key: StateKey, log: Arc<Partition>, progress: SnapshotEpochsAndSizes) -> Self {
         StateWriter { key, log, progress, batch: BatchBuilder::new(), buffers: Default::default() }
     }
 
     /// Appends an update, and returns the end offset of the log after it.
-    pub(in crate::share) fn update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
+    pub(in crate::share) fn append_update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
         let mut end = 0;
         for mut part in split_update(update) {
             part.snapshot_epoch = self.progress.snapshot_epoch;
-            self.encode_record(UPDATE, now, |value| part.encode(value))?;
+            self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
             end = self.append()?;
             self.progress.update_bytes += self.buffers.1.len();
         }
@@ -463,14 +480,14 @@ impl StateWriter {
 
     /// Appends a snapshot, and returns the end offset of the log after it. `is_reset` increments the state epoch,
     /// because the new state does not continue the previous one.
-    pub(in crate::share) fn snapshot(
+    pub(in crate::share) fn append_snapshot(
         &mut self,
         content: SnapshotContent,
         is_reset: bool,
         now: Timestamp,
     ) -> Result<Offset> {
         let SnapshotContent { start, ranges, done_count, annotations } = content;
-        let mut chunks = ranges.chunks(RANGES_MAX).map(<[StateRange]>::to_vec);
+        let mut chunks = ranges.chunks(MAX_RANGES_PER_STATE_RECORD).map(<[StateRange]>::to_vec);
         let ranges = chunks.next().unwrap_or_default();
         let parts: Vec<_> = chunks
             .map(|ranges| Update { ranges, ..Update::default() })
@@ -484,22 +501,22 @@ impl StateWriter {
             state_epoch,
             leader_epoch: 0,
             start,
-            created,
-            written: now,
+            created_at: created,
+            written_at: now,
             ranges,
-            done_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
-            continuation_count: i32::try_from(parts.len()).unwrap_or(i32::MAX),
+            delivery_complete_count: Some(i32::try_from(done_count).unwrap_or(i32::MAX)),
+            continuation_update_count: i32::try_from(parts.len()).unwrap_or(i32::MAX),
         };
-        self.encode_record(SNAPSHOT, now, |value| snapshot.encode(value))?;
+        self.encode_record(SNAPSHOT_RECORD_TYPE, now, |value| snapshot.encode(value))?;
         let mut end = self.append()?;
         let mut snapshot_len = self.buffers.1.len();
         for part in parts {
             let part = Update { snapshot_epoch, ..part };
-            self.encode_record(UPDATE, now, |value| part.encode(value))?;
+            self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
             end = self.append()?;
             snapshot_len += self.buffers.1.len();
         }
-        self.progress = StateProgress { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 };
+        self.progress = SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 };
         Ok(end)
     }
 
@@ -507,7 +524,7 @@ impl StateWriter {
     pub(in crate::share) fn write_tombstone(&mut self, now: Timestamp) -> Result<Offset> {
         self.batch.clear();
         self.buffers.0.clear();
-        self.key.encode(SNAPSHOT, &mut self.buffers.0).map_err(too_long_error)?;
+        self.key.encode(SNAPSHOT_RECORD_TYPE, &mut self.buffers.0).map_err(too_long_error)?;
         self.batch.push(now, Some(&self.buffers.0), None, std::iter::empty());
         self.append()
     }
@@ -528,11 +545,11 @@ impl StateWriter {
     }
 
     fn append(&mut self) -> Result<Offset> {
-        self.log.log()?.check_failure()?;
+        self.log.log()?.check_not_failed()?;
         let batch = self.batch.finish(Compression::None, None).map_err(|malformed| {
             Error::illegal_argument(format!("the state of the share group does not fit into a batch: {malformed}"))
         })?;
-        Ok(self.log.append(batch, Durability::Os, false)?.end)
+        Ok(self.log.append(batch, Durability::Os, false)?.end_offset)
     }
 }
 
@@ -540,19 +557,24 @@ impl StateWriter {
 /// discards the ranges below it, and a later part may fail to be written.
 fn split_update(mut update: Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
-    let notes = update.annotations.drain(..update.annotations.len().saturating_sub(ANNOTATIONS_MAX));
-    let mut parts: Vec<_> = annotation_updates(notes.as_slice()).collect();
-    drop(notes);
-    let ranges = update.ranges.drain(..update.ranges.len().saturating_sub(1) / RANGES_MAX * RANGES_MAX);
-    let chunks = ranges.as_slice().chunks(RANGES_MAX);
+    let annotations =
+        update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD));
+    let mut parts: Vec<_> = annotation_updates(annotations.as_slice()).collect();
+    drop(annotations);
+    let ranges = update
+        .ranges
+        .drain(..update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD * MAX_RANGES_PER_STATE_RECORD);
+    let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD);
     parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
     drop(ranges);
     parts.push(update);
     parts
 }
 
-fn annotation_updates(notes: &[Annotation]) -> impl Iterator<Item = Update> + '_ {
-    notes.chunks(ANNOTATIONS_MAX).map(|notes| Update { annotations: notes.to_vec(), ..Update::default() })
+fn annotation_updates(annotations: &[Annotation]) -> impl Iterator<Item = Update> + '_ {
+    annotations
+        .chunks(MAX_ANNOTATIONS_PER_STATE_RECORD)
+        .map(|annotations| Update { annotations: annotations.to_vec(), ..Update::default() })
 }
 
 fn too_long_error(cause: crate::primitive::TooLong) -> Error {
@@ -566,11 +588,11 @@ fn too_long_error(cause: crate::primitive::TooLong) -> Error {
 pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateKey, StoredState>, Option<Error>)> {
     let mut replayed = ReplayedStates::default();
     match topic::replay(partition, &mut 0, &mut replayed) {
-        Err(error) if replayed.skipped < SKIPPED_CORRUPT_MAX => return Err(error),
+        Err(error) if replayed.skipped_corrupt_offsets < MAX_SKIPPED_CORRUPT_OFFSETS => return Err(error),
         _ => {}
     }
     let ReplayedStates { mut states, mut corruption, .. } = replayed;
-    if let Err(error) = partition.log()?.check_end() {
+    if let Err(error) = partition.log()?.check_log_end_intact() {
         states.clear();
         corruption.get_or_insert(error);
     }
@@ -578,7 +600,7 @@ pub(in crate::share) fn replay(partition: &Partition) -> Result<(BTreeMap<StateK
 }
 
 /// The maximum number of corrupt offsets that a replay skips while it searches for readable records.
-const SKIPPED_CORRUPT_MAX: usize = 100_000;
+const MAX_SKIPPED_CORRUPT_OFFSETS: usize = 100_000;
 
 /// The states that the replay of one partition has found so far.
 #[derive(Default)]
@@ -587,7 +609,7 @@ struct ReplayedStates {
     /// The first corruption that the replay met.
     corruption: Option<Error>,
     /// The number of corrupt offsets that were skipped.
-    skipped: usize,
+    skipped_corrupt_offsets: usize,
 }
 
 impl Replay for ReplayedStates {
@@ -604,9 +626,9 @@ impl Replay for ReplayedStates {
     /// Discards all states, because the corrupt record may have changed any of them.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
         self.states.clear();
-        self.skipped += 1;
+        self.skipped_corrupt_offsets += 1;
         let first = self.corruption.get_or_insert(error);
-        if self.skipped < SKIPPED_CORRUPT_MAX { Ok(()) } else { Err(first.clone()) }
+        if self.skipped_corrupt_offsets < MAX_SKIPPED_CORRUPT_OFFSETS { Ok(()) } else { Err(first.clone()) }
     }
 
     /// Restarts the replay after concurrent pruning has deleted the log's start. That is safe, because records are
@@ -616,23 +638,23 @@ impl Replay for ReplayedStates {
     }
 }
 
-fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len: usize, written: Timestamp) {
+fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len: usize, written_at: Timestamp) {
     match record {
         StateRecord::Skipped => {}
         StateRecord::Snapshot(key, None) => _ = states.remove(&key),
         StateRecord::Snapshot(key, Some(snapshot)) => {
             let mut stored = StoredState::default();
-            stored.apply(&snapshot.ranges, snapshot.start, written);
-            stored.progress = StateProgress {
+            stored.apply(&snapshot.ranges, snapshot.start, written_at);
+            stored.progress = SnapshotEpochsAndSizes {
                 snapshot_epoch: snapshot.snapshot_epoch,
                 state_epoch: snapshot.state_epoch,
-                created: snapshot.created,
+                created: snapshot.created_at,
                 snapshot_len: len,
                 update_bytes: 0,
             };
             match states.get_mut(&key) {
-                Some(previous) if 0 < snapshot.continuation_count => {
-                    previous.incomplete_snapshot = Some((Box::new(stored), snapshot.continuation_count));
+                Some(previous) if 0 < snapshot.continuation_update_count => {
+                    previous.incomplete_snapshot = Some((Box::new(stored), snapshot.continuation_update_count));
                 }
                 // Without a previous state, even an incomplete snapshot is better than nothing.
                 _ => _ = states.insert(key, stored),
@@ -643,7 +665,7 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
             if let Some((next, parts)) = &mut state.incomplete_snapshot
                 && next.progress.snapshot_epoch == update.snapshot_epoch
             {
-                next.apply_update(update, written);
+                next.apply_update(update, written_at);
                 next.progress.snapshot_len += len;
                 *parts -= 1;
                 if *parts == 0
@@ -653,7 +675,7 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
                 }
                 return;
             }
-            state.apply_update(update, written);
+            state.apply_update(update, written_at);
             state.progress.update_bytes += len;
         }
     }

@@ -9,20 +9,27 @@ use crate::types::TopicPartition;
 
 #[test]
 fn partly_written_update_does_not_advance_the_start_offset() {
-    let range = |first, state| StateRange { first, last: first, state, delivery_count: 1, not_before: None };
+    let range = |first, state| StateRange { first, last: first, state, delivery_count: 1, deliver_not_before: None };
     let done: Vec<_> = (1..100_000).step_by(2).map(|first| range(first, RecordState::Acknowledged)).collect();
     let mut stored = StoredState::default();
     stored.apply(&done, Some(0), 0);
     let others = (0..100_000).step_by(2).map(|first| range(first, RecordState::Archived)).collect();
-    let parts = split_update(Update { start: Some(100_000), ranges: others, done_count: Some(0), ..Update::default() });
+    let parts = split_update(Update {
+        start: Some(100_000),
+        ranges: others,
+        delivery_complete_count: Some(0),
+        ..Update::default()
+    });
     let (last, parts) = parts.split_last().unwrap();
-    assert!(parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= RANGES_MAX));
+    assert!(
+        parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD)
+    );
     for part in parts {
         stored.apply(&part.ranges, part.start, 0);
     }
     assert!(done.iter().all(|range| stored.ranges.find(range.first) == Some((range.first, *range))));
     stored.apply(&last.ranges, last.start, 0);
-    assert_eq!((stored.start, stored.ranges.len()), (Some(100_000), 0));
+    assert_eq!((stored.start, stored.ranges.offset_count()), (Some(100_000), 0));
     assert_eq!(split_update(Update::default()), [Update::default()]);
 }
 
@@ -37,7 +44,7 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
             last: first,
             state: RecordState::Archived,
             delivery_count: 1,
-            not_before: None,
+            deliver_not_before: None,
         };
         firsts.map(range).collect::<Vec<_>>()
     };
@@ -48,11 +55,11 @@ fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
     let broker = Broker::open_with(dir.path(), settings.clone()).unwrap();
     let log = StateLog::new(&broker.engine().topics, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
-    let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), StateProgress::default());
-    writer.snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
-    writer.update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
+    let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), SnapshotEpochsAndSizes::default());
+    writer.append_snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
+    writer.append_update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();
-    writer.snapshot(SnapshotContent { ranges: ranges(2), ..SnapshotContent::starting_at(9) }, false, 0).unwrap();
+    writer.append_snapshot(SnapshotContent { ranges: ranges(2), ..SnapshotContent::starting_at(9) }, false, 0).unwrap();
     let new = writer.log.size().unwrap();
 
     // Copy the directory and truncate the log, as a crash during the snapshot would leave it.

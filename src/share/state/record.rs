@@ -18,7 +18,7 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use super::annotations::{Annotation, AnnotationKind, CrashExemption};
+use super::annotations::{Annotation, AnnotationKind, DeliveryLimitExemption};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::types::{Offset, Timestamp};
 
@@ -51,7 +51,7 @@ pub(crate) struct StateRange {
     pub(crate) delivery_count: i16,
     /// The earliest time of the next delivery, or 0 for immediately. For an available record, `None` means that its
     /// last delivery has no recorded end.
-    pub(crate) not_before: Option<Timestamp>,
+    pub(crate) deliver_not_before: Option<Timestamp>,
 }
 
 /// The complete state of a share-partition (Kafka's `ShareSnapshotValue`).
@@ -61,13 +61,13 @@ pub(crate) struct Snapshot {
     pub(crate) state_epoch: i32,
     pub(crate) leader_epoch: i32,
     pub(crate) start: Option<Offset>,
-    pub(crate) created: Timestamp,
-    pub(crate) written: Timestamp,
+    pub(crate) created_at: Timestamp,
+    pub(crate) written_at: Timestamp,
     pub(crate) ranges: Vec<StateRange>,
     /// The number of finished records above the start offset, or `None` if the writer did not store it.
-    pub(crate) done_count: Option<i32>,
+    pub(crate) delivery_complete_count: Option<i32>,
     /// The number of following updates that continue this snapshot. The snapshot is incomplete without them.
-    pub(crate) continuation_count: i32,
+    pub(crate) continuation_update_count: i32,
 }
 
 /// An incremental change to the state of a share-partition (Kafka's `ShareUpdateValue`).
@@ -77,7 +77,7 @@ pub(crate) struct Update {
     pub(crate) leader_epoch: i32,
     pub(crate) start: Option<Offset>,
     pub(crate) ranges: Vec<StateRange>,
-    pub(crate) done_count: Option<i32>,
+    pub(crate) delivery_complete_count: Option<i32>,
     pub(crate) annotations: Vec<Annotation>,
 }
 
@@ -166,14 +166,14 @@ impl StateRecord {
     pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, MalformedState> {
         let mut reader = Reader::new(key);
         let record_type = reader.i16()?;
-        if ![SNAPSHOT, UPDATE].contains(&record_type) {
+        if ![SNAPSHOT_RECORD_TYPE, UPDATE_RECORD_TYPE].contains(&record_type) {
             return Ok(StateRecord::Skipped);
         }
         let key = StateKey { group: reader.string()?.to_owned(), topic_id: reader.uuid()?, partition: reader.i32()? };
-        reader.end()?;
+        reader.expect_end()?;
         match (record_type, value) {
-            (SNAPSHOT, None) => Ok(StateRecord::Snapshot(key, None)),
-            (SNAPSHOT, Some(value)) => Ok(StateRecord::Snapshot(key, Some(Snapshot::decode(value)?))),
+            (SNAPSHOT_RECORD_TYPE, None) => Ok(StateRecord::Snapshot(key, None)),
+            (SNAPSHOT_RECORD_TYPE, Some(value)) => Ok(StateRecord::Snapshot(key, Some(Snapshot::decode(value)?))),
             (_, None) => Err(MalformedState::NoValue),
             (_, Some(value)) => Ok(StateRecord::Update(key, Update::decode(value)?)),
         }
@@ -188,12 +188,13 @@ impl Snapshot {
         writer.i32(self.state_epoch);
         writer.i32(self.leader_epoch);
         writer.optional_i64(self.start);
-        writer.i64(self.created);
-        writer.i64(self.written);
+        writer.i64(self.created_at);
+        writer.i64(self.written_at);
         encode_ranges(&self.ranges, &mut writer)?;
-        let (done, parts) = (self.done_count.unwrap_or(-1).to_be_bytes(), self.continuation_count.to_be_bytes());
-        let tags: [(u32, &[u8]); 2] = [(DONE_COUNT_TAG, &done), (EXTENSION_TAG, &parts)];
-        let has = [self.done_count.is_some(), self.continuation_count != 0];
+        let (done, parts) =
+            (self.delivery_complete_count.unwrap_or(-1).to_be_bytes(), self.continuation_update_count.to_be_bytes());
+        let tags: [(u32, &[u8]); 2] = [(DELIVERY_COMPLETE_COUNT_TAG, &done), (NON_KAFKA_FIELDS_TAG, &parts)];
+        let has = [self.delivery_complete_count.is_some(), self.continuation_update_count != 0];
         let tags: Vec<_> = tags.into_iter().zip(has).filter(|(_, has)| *has).map(|(tag, _)| tag).collect();
         writer.end_of_struct(&tags)
     }
@@ -205,21 +206,23 @@ impl Snapshot {
             state_epoch: reader.i32()?,
             leader_epoch: reader.i32()?,
             start: start(reader.i64()?),
-            created: reader.i64()?,
-            written: reader.i64()?,
+            created_at: reader.i64()?,
+            written_at: reader.i64()?,
             ranges: decode_ranges(&mut reader)?,
-            done_count: None,
-            continuation_count: 0,
+            delivery_complete_count: None,
+            continuation_update_count: 0,
         };
         reader.end_of_struct(|tag, bytes| {
             match tag {
-                DONE_COUNT_TAG => snapshot.done_count = Reader::tagged(bytes).optional_i32()?,
-                EXTENSION_TAG => snapshot.continuation_count = Reader::tagged(bytes).i32()?,
+                DELIVERY_COMPLETE_COUNT_TAG => {
+                    snapshot.delivery_complete_count = Reader::for_tagged_field(bytes).optional_i32()?
+                }
+                NON_KAFKA_FIELDS_TAG => snapshot.continuation_update_count = Reader::for_tagged_field(bytes).i32()?,
                 _ => {}
             }
             Ok(())
         })?;
-        reader.end()?;
+        reader.expect_end()?;
         Ok(snapshot)
     }
 }
@@ -232,8 +235,8 @@ impl Update {
         writer.i32(self.leader_epoch);
         writer.optional_i64(self.start);
         encode_ranges(&self.ranges, &mut writer)?;
-        let done = self.done_count.map(i32::to_be_bytes);
-        let done = done.as_ref().map(|count| (DONE_COUNT_TAG, count.as_slice()));
+        let done = self.delivery_complete_count.map(i32::to_be_bytes);
+        let done = done.as_ref().map(|count| (DELIVERY_COMPLETE_COUNT_TAG, count.as_slice()));
         if self.annotations.is_empty() {
             return writer.end_of_struct(done.as_slice());
         }
@@ -248,19 +251,21 @@ impl Update {
             leader_epoch: reader.i32()?,
             start: start(reader.i64()?),
             ranges: decode_ranges(&mut reader)?,
-            done_count: None,
+            delivery_complete_count: None,
             annotations: Vec::new(),
         };
         let mut annotations = None;
         reader.end_of_struct(|tag, bytes| {
             match tag {
-                DONE_COUNT_TAG => update.done_count = Reader::tagged(bytes).optional_i32()?,
+                DELIVERY_COMPLETE_COUNT_TAG => {
+                    update.delivery_complete_count = Reader::for_tagged_field(bytes).optional_i32()?
+                }
                 ANNOTATIONS_TAG => annotations = Some(bytes),
                 _ => {}
             }
             Ok(())
         })?;
-        reader.end()?;
+        reader.expect_end()?;
         update.annotations = annotations.map(decode_annotations).transpose()?.unwrap_or_default();
         Ok(update)
     }
@@ -287,8 +292,8 @@ fn encode_ranges(ranges: &[StateRange], writer: &mut Writer<'_>) -> Result<(), T
         writer.i64(range.last);
         writer.i8(range.state.id());
         writer.i16(range.delivery_count);
-        match range.not_before {
-            Some(time) => writer.end_of_struct(&[(EXTENSION_TAG, &time.to_be_bytes())])?,
+        match range.deliver_not_before {
+            Some(time) => writer.end_of_struct(&[(NON_KAFKA_FIELDS_TAG, &time.to_be_bytes())])?,
             None => writer.end_of_struct(&[])?,
         }
     }
@@ -302,35 +307,35 @@ fn decode_ranges(reader: &mut Reader<'_>) -> Result<Vec<StateRange>, MalformedSt
         let (state, count) = (RecordState::from_id(reader.i8()?)?, reader.i16()?);
         let mut not_before = None;
         reader.end_of_struct(|tag, bytes| {
-            if tag == EXTENSION_TAG {
-                not_before = Some(Reader::tagged(bytes).i64()?);
+            if tag == NON_KAFKA_FIELDS_TAG {
+                not_before = Some(Reader::for_tagged_field(bytes).i64()?);
             }
             Ok(())
         })?;
         if first < 0 || last < first || last == Offset::MAX || count < 0 {
             return Err(MalformedState::BadRange(first));
         }
-        ranges.push(StateRange { first, last, state, delivery_count: count, not_before });
+        ranges.push(StateRange { first, last, state, delivery_count: count, deliver_not_before: not_before });
     }
     Ok(ranges)
 }
 
-fn encode_annotations(notes: &[Annotation]) -> Result<Vec<u8>, TooLong> {
+fn encode_annotations(annotations: &[Annotation]) -> Result<Vec<u8>, TooLong> {
     let mut bytes = Vec::new();
     let mut writer = Writer::new(&mut bytes, Encoding::Flexible);
-    writer.array_count(notes.len())?;
-    for note in notes {
+    writer.array_count(annotations.len())?;
+    for note in annotations {
         writer.i64(note.first);
         writer.i64(note.last);
         match &note.kind {
             AnnotationKind::Reason(reason) => {
-                writer.i8(KIND_REASON);
+                writer.i8(FAILURE_REASON_ANNOTATION_KIND);
                 writer.string(reason)?;
             }
-            AnnotationKind::CrashExemption(excuse) => {
-                writer.i8(KIND_EXEMPTION);
-                writer.i16(excuse.crashes);
-                writer.i16(excuse.delivery);
+            AnnotationKind::DeliveryLimitExemption(excuse) => {
+                writer.i8(CRASH_EXEMPTION_ANNOTATION_KIND);
+                writer.i16(excuse.exempted_delivery_count);
+                writer.i16(excuse.last_exempted_delivery);
             }
         }
     }
@@ -338,35 +343,35 @@ fn encode_annotations(notes: &[Annotation]) -> Result<Vec<u8>, TooLong> {
 }
 
 fn decode_annotations(bytes: &[u8]) -> Result<Vec<Annotation>, MalformedState> {
-    let (mut reader, mut notes) = (Reader::tagged(bytes), Vec::new());
+    let (mut reader, mut annotations) = (Reader::for_tagged_field(bytes), Vec::new());
     for _ in 0..reader.array_count()? {
         let (first, last) = (reader.i64()?, reader.i64()?);
         let fact = match reader.i8()? {
-            KIND_REASON => AnnotationKind::Reason(reader.string()?.into()),
-            KIND_EXEMPTION => AnnotationKind::CrashExemption(CrashExemption {
-                crashes: reader.i16()?.max(0),
-                delivery: reader.i16()?,
+            FAILURE_REASON_ANNOTATION_KIND => AnnotationKind::Reason(reader.string()?.into()),
+            CRASH_EXEMPTION_ANNOTATION_KIND => AnnotationKind::DeliveryLimitExemption(DeliveryLimitExemption {
+                exempted_delivery_count: reader.i16()?.max(0),
+                last_exempted_delivery: reader.i16()?,
             }),
             kind => return Err(MalformedState::UnknownState(kind)),
         };
         if first < 0 || last < first || last == Offset::MAX {
             return Err(MalformedState::BadRange(first));
         }
-        notes.push(Annotation { first, last, kind: fact });
+        annotations.push(Annotation { first, last, kind: fact });
     }
-    Ok(notes)
+    Ok(annotations)
 }
 
-pub(in crate::share) const SNAPSHOT: i16 = 0;
-pub(in crate::share) const UPDATE: i16 = 1;
+pub(in crate::share) const SNAPSHOT_RECORD_TYPE: i16 = 0;
+pub(in crate::share) const UPDATE_RECORD_TYPE: i16 = 1;
 const VERSION: i16 = 0;
-const DONE_COUNT_TAG: u32 = 0;
+const DELIVERY_COMPLETE_COUNT_TAG: u32 = 0;
 /// The tag of this crate's extension fields, which Kafka ignores.
-const EXTENSION_TAG: u32 = 100;
+const NON_KAFKA_FIELDS_TAG: u32 = 100;
 const ANNOTATIONS_TAG: u32 = 101;
 /// The kinds of annotations.
-const KIND_REASON: i8 = 0;
-const KIND_EXEMPTION: i8 = 1;
+const FAILURE_REASON_ANNOTATION_KIND: i8 = 0;
+const CRASH_EXEMPTION_ANNOTATION_KIND: i8 = 1;
 
 #[cfg(test)]
 #[path = "record_tests.rs"]
@@ -392,15 +397,15 @@ mod tests {
         let (mut key, mut value) = (Vec::new(), Vec::new());
         match record {
             StateRecord::Snapshot(state_key, None) => {
-                state_key.encode(SNAPSHOT, &mut key).unwrap();
+                state_key.encode(SNAPSHOT_RECORD_TYPE, &mut key).unwrap();
                 return (key, None);
             }
             StateRecord::Snapshot(state_key, Some(snapshot)) => {
-                state_key.encode(SNAPSHOT, &mut key).unwrap();
+                state_key.encode(SNAPSHOT_RECORD_TYPE, &mut key).unwrap();
                 snapshot.encode(&mut value).unwrap();
             }
             StateRecord::Update(state_key, update) => {
-                state_key.encode(UPDATE, &mut key).unwrap();
+                state_key.encode(UPDATE_RECORD_TYPE, &mut key).unwrap();
                 update.encode(&mut value).unwrap();
             }
             StateRecord::Skipped => unreachable!("skipped records are never encoded"),
@@ -409,15 +414,31 @@ mod tests {
     }
 
     fn sample_update(not_before: Option<Timestamp>) -> Update {
-        let range = StateRange { first: 7, last: 9, state: RecordState::Available, delivery_count: 2, not_before };
-        Update { snapshot_epoch: 1, start: Some(5), ranges: vec![range], done_count: Some(0), ..Update::default() }
+        let range = StateRange {
+            first: 7,
+            last: 9,
+            state: RecordState::Available,
+            delivery_count: 2,
+            deliver_not_before: not_before,
+        };
+        Update {
+            snapshot_epoch: 1,
+            start: Some(5),
+            ranges: vec![range],
+            delivery_complete_count: Some(0),
+            ..Update::default()
+        }
     }
 
     #[test]
     fn encoding_matches_kafka_byte_for_byte() {
         let key_hex = "00 02 67 31 00 11 22 33 44 55 66 77 88 99 aa bb cc dd ee ff 00 00 00 03";
-        let snapshot =
-            Snapshot { state_epoch: 1, created: 1_700_000_000_000, written: 1_700_000_000_000, ..Snapshot::default() };
+        let snapshot = Snapshot {
+            state_epoch: 1,
+            created_at: 1_700_000_000_000,
+            written_at: 1_700_000_000_000,
+            ..Snapshot::default()
+        };
         let snapshot_hex = "00 00 00 00 00 00 00 00 00 01 00 00 00 00 ff ff ff ff ff ff ff ff 00 00 01 8b cf e5 68 00 \
              00 00 01 8b cf e5 68 00 01 00";
         let update_hex = "00 00 00 00 00 01 00 00 00 00 00 00 00 00 00 00 00 05 02 00 00 00 00 00 00 00 07 \
@@ -459,7 +480,7 @@ mod tests {
                 last: first + len,
                 state,
                 delivery_count: count,
-                not_before,
+                deliver_not_before: not_before,
             },
         )
     }
@@ -472,18 +493,18 @@ mod tests {
             ranges in vec(any_range(), 0..5),
             start in prop::option::of(0..i64::MAX),
             numbers in any::<[i32; 3]>(),
-            done_count in prop::option::of(0..i32::MAX),
-            continuation_count in 0..3,
+            delivery_complete_count in prop::option::of(0..i32::MAX),
+            continuation_update_count in 0..3,
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
             let [snapshot_epoch, state_epoch, leader_epoch] = numbers;
-            let facts = [AnnotationKind::Reason("größe".into()), AnnotationKind::CrashExemption(CrashExemption { crashes: 2, delivery: 3 })];
+            let facts = [AnnotationKind::Reason("größe".into()), AnnotationKind::DeliveryLimitExemption(DeliveryLimitExemption { exempted_delivery_count: 2, last_exempted_delivery: 3 })];
             let note = |(range, fact): (&StateRange, AnnotationKind)| Annotation { first: range.first, last: range.last, kind: fact };
-            let notes = ranges.iter().zip(facts).map(note).collect();
-            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), done_count, annotations: notes };
+            let annotations = ranges.iter().zip(facts).map(note).collect();
+            let update = Update { snapshot_epoch, leader_epoch, start, ranges: ranges.clone(), delivery_complete_count, annotations };
             let snapshot = Snapshot {
-                snapshot_epoch, state_epoch, leader_epoch, start, created: 1, written: 2, ranges, done_count, continuation_count,
+                snapshot_epoch, state_epoch, leader_epoch, start, created_at: 1, written_at: 2, ranges, delivery_complete_count, continuation_update_count,
             };
             for record in [
                 StateRecord::Update(key(), update),

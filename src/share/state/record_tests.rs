@@ -12,18 +12,28 @@ fn bytes(hex: &str) -> Vec<u8> {
 /// Formats a record like Kafka's `ShareGroupStateMessageFormatter`.
 fn text(record: &StateRecord) -> String {
     let (key, record_type, value) = match record {
-        StateRecord::Snapshot(key, None) => (key, SNAPSHOT, "null".to_owned()),
+        StateRecord::Snapshot(key, None) => (key, SNAPSHOT_RECORD_TYPE, "null".to_owned()),
         StateRecord::Snapshot(key, Some(snapshot)) => {
-            let Snapshot { snapshot_epoch, state_epoch, leader_epoch, created, written, .. } = snapshot;
+            let Snapshot {
+                snapshot_epoch, state_epoch, leader_epoch, created_at: created, written_at: written, ..
+            } = snapshot;
             let times = format!(r#","createTimestamp":{created},"writeTimestamp":{written}"#);
             let epochs =
                 format!(r#""snapshotEpoch":{snapshot_epoch},"stateEpoch":{state_epoch},"leaderEpoch":{leader_epoch}"#);
-            (key, SNAPSHOT, value_text(&epochs, snapshot.start, snapshot.done_count, &times, &snapshot.ranges))
+            (
+                key,
+                SNAPSHOT_RECORD_TYPE,
+                value_text(&epochs, snapshot.start, snapshot.delivery_complete_count, &times, &snapshot.ranges),
+            )
         }
         StateRecord::Update(key, update) => {
             let Update { snapshot_epoch, leader_epoch, .. } = update;
             let epochs = format!(r#""snapshotEpoch":{snapshot_epoch},"leaderEpoch":{leader_epoch}"#);
-            (key, UPDATE, value_text(&epochs, update.start, update.done_count, "", &update.ranges))
+            (
+                key,
+                UPDATE_RECORD_TYPE,
+                value_text(&epochs, update.start, update.delivery_complete_count, "", &update.ranges),
+            )
         }
         StateRecord::Skipped => panic!("{record:?}"),
     };
@@ -49,12 +59,12 @@ fn encoded(record: &StateRecord) -> (Vec<u8>, Option<Vec<u8>>) {
     let (mut key, mut value) = (Vec::new(), Vec::new());
     match record {
         StateRecord::Snapshot(about, snapshot) => {
-            about.encode(SNAPSHOT, &mut key).unwrap();
+            about.encode(SNAPSHOT_RECORD_TYPE, &mut key).unwrap();
             let Some(snapshot) = snapshot else { return (key, None) };
             snapshot.encode(&mut value).unwrap();
         }
         StateRecord::Update(about, update) => {
-            about.encode(UPDATE, &mut key).unwrap();
+            about.encode(UPDATE_RECORD_TYPE, &mut key).unwrap();
             update.encode(&mut value).unwrap();
         }
         StateRecord::Skipped => panic!("{record:?}"),
@@ -68,7 +78,7 @@ fn records_written_by_kafka_decode_and_reencode_identically() {
     for line in RECORDS.lines().skip(1) {
         let [version, key, value, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (key, value) = (bytes(key), (value != "-").then(|| bytes(value)));
-        if UPDATE < i16::from_be_bytes([key[0], key[1]]) {
+        if UPDATE_RECORD_TYPE < i16::from_be_bytes([key[0], key[1]]) {
             continue; // a record of `__consumer_offsets`
         }
         let record = StateRecord::decode(&key, value.as_deref()).unwrap();

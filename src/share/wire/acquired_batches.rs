@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::error::Result;
 use crate::share::partition::AcquiredRecords;
-use crate::share::partition::reader::runs;
+use crate::share::partition::reader::consecutive_offset_runs;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
@@ -18,7 +18,7 @@ pub(crate) struct AcquiredBatches {
     batches: BTreeMap<Offset, (Offset, Bytes)>,
     /// The last offset and delivery count of each acquired range, by first offset.
     ranges: BTreeMap<Offset, (Offset, i16)>,
-    len: usize,
+    total_bytes: usize,
 }
 
 impl AcquiredBatches {
@@ -28,8 +28,8 @@ impl AcquiredBatches {
     }
 
     /// Returns the total size of the batches in bytes.
-    pub(crate) fn len(&self) -> usize {
-        self.len
+    pub(crate) fn total_bytes(&self) -> usize {
+        self.total_bytes
     }
 
     /// Returns the first offset, last offset and delivery count of each acquired range, in offset order.
@@ -39,10 +39,10 @@ impl AcquiredBatches {
 
     /// Adds all acquired records or none, because a client treats an acquired offset without a record as a gap.
     pub(super) fn add(&mut self, acquired: &AcquiredRecords) -> Result<()> {
-        let runs = runs(&acquired.records);
+        let runs = consecutive_offset_runs(&acquired.records);
         for (mut next, last) in runs.iter().copied() {
             while next <= last {
-                next = self.add_batch(&acquired.share.partition, next)?;
+                next = self.add_batch(&acquired.share_partition.partition, next)?;
             }
         }
         self.ranges.extend(runs.into_iter().map(|(first, last)| (first, (last, acquired.delivery_count))));
@@ -58,7 +58,7 @@ impl AcquiredBatches {
         let fetched = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?;
         if let Some((base, batch)) = fetched.base_offset().zip(fetched.slices().next()) {
             self.batches.entry(base).or_insert_with(|| {
-                self.len += batch.len();
+                self.total_bytes += batch.len();
                 (fetched.next_offset(), batch)
             });
         }

@@ -25,7 +25,7 @@ const LEAVE_EPOCH: i32 = -1;
 
 /// The memory limit in bytes for the members of all groups. The next two constants estimate the overhead of a member
 /// and of a subscribed topic, excluding strings.
-const MEMBERSHIP_BYTES_MAX: usize = 32 << 20;
+const MAX_TOTAL_MEMBER_MEMORY_BYTES: usize = 32 << 20;
 const MEMBER_OVERHEAD_BYTES: usize = 1024;
 const TOPIC_OVERHEAD_BYTES: usize = 128;
 
@@ -38,7 +38,7 @@ pub(crate) struct RemoteMembers {
     /// The maximum number of remote members in a group (`group.share.max.size`).
     max_group_size: usize,
     /// The current members. This lock is never held during disk writes.
-    active: Mutex<BTreeMap<MemberKey, ActiveMember>>,
+    active_members: Mutex<BTreeMap<MemberKey, ActiveMember>>,
     is_shutting_down: AtomicBool,
 }
 
@@ -46,20 +46,20 @@ struct ActiveMember {
     member: Arc<ShareMember>,
     /// Incremented with each new assignment. The previous epoch is accepted too, because a response may have been lost.
     epoch: i32,
-    assignment: Assignment,
+    assignment: PartitionCountByAssignedTopic,
     rack: Option<String>,
     host: String,
-    expires: Instant,
+    session_deadline: Instant,
     estimated_bytes: usize,
 }
 
 /// The partition count of each assigned topic. A member is assigned all partitions of its topics.
-type Assignment = BTreeMap<Uuid, i32>;
+type PartitionCountByAssignedTopic = BTreeMap<Uuid, i32>;
 
 /// The content of a `ShareGroupHeartbeat` request.
 #[derive(Debug)]
 pub(crate) struct Heartbeat {
-    pub(crate) name: MemberKey,
+    pub(crate) member_key: MemberKey,
     pub(crate) epoch: i32,
     /// The subscribed topics, or `None` if they are unchanged.
     pub(crate) topics: Option<Vec<String>>,
@@ -74,7 +74,7 @@ pub(crate) struct HeartbeatResponse {
     pub(crate) epoch: i32,
     pub(crate) interval: Duration,
     /// The assignment, or `None` if it is unchanged.
-    pub(crate) assignment: Option<Assignment>,
+    pub(crate) assignment: Option<PartitionCountByAssignedTopic>,
 }
 
 /// A member as `ShareGroupDescribe` reports it. Local members get a synthetic id.
@@ -98,7 +98,7 @@ impl RemoteMembers {
                 session_timeout: config.get_group_share_session_timeout(),
             },
             max_group_size: config.get_group_share_max_size(),
-            active: Mutex::default(),
+            active_members: Mutex::default(),
             is_shutting_down: AtomicBool::new(false),
         });
         let task: Weak<RemoteMembers> = Arc::downgrade(&members);
@@ -120,25 +120,25 @@ impl RemoteMembers {
     }
 
     pub(super) fn find(&self, name: &MemberKey) -> Option<Arc<ShareMember>> {
-        self.active.lock().get(name).map(|active| Arc::clone(&active.member))
+        self.active_members.lock().get(name).map(|active| Arc::clone(&active.member))
     }
 
     /// Handles a heartbeat, with which a member joins, stays or leaves. The group's start offsets in the assigned
     /// partitions are durable on return.
     pub(crate) fn heartbeat(&self, request: Heartbeat) -> Result<HeartbeatResponse, GroupError> {
         if request.epoch == LEAVE_EPOCH {
-            let removed = self.active.lock().remove(&request.name);
+            let removed = self.active_members.lock().remove(&request.member_key);
             let response = HeartbeatResponse { epoch: LEAVE_EPOCH, interval: Duration::ZERO, assignment: None };
             return removed.map(|_| response).ok_or(GroupError::UnknownMemberId);
         }
-        self.validate_heartbeat(&self.active.lock(), &request)?;
+        self.validate_heartbeat(&self.active_members.lock(), &request)?;
         let (member, timing) = self.join(&request).map_err(join_error)?;
         let assignment = assign(&member, request.topics.as_deref()).map_err(GroupError::Unwritten)?;
         let expires = self.groups.context.clock.instant() + timing.session_timeout;
-        let mut all = self.active.lock();
+        let mut all = self.active_members.lock();
         self.validate_heartbeat(&all, &request)?; // other members may have joined meanwhile
         let len = request.estimated_bytes();
-        let Heartbeat { name, rack, host, .. } = request;
+        let Heartbeat { member_key: name, rack, host, .. } = request;
         let former = all.remove(&name);
         let epoch =
             former.as_ref().map_or(1, |former| former.epoch.saturating_add((former.assignment != assignment).into()));
@@ -148,7 +148,10 @@ impl RemoteMembers {
             Some(former) => (len.max(former.estimated_bytes), former.rack), // the member keeps the strings that it joined with
             None => (len, rack),
         };
-        all.insert(name, ActiveMember { member, epoch, assignment, rack, host, expires, estimated_bytes: len });
+        all.insert(
+            name,
+            ActiveMember { member, epoch, assignment, rack, host, session_deadline: expires, estimated_bytes: len },
+        );
         drop(all);
         self.groups.context.timer.wake_at(self, expires);
         Ok(HeartbeatResponse { epoch, interval: timing.heartbeat_interval, assignment: new_assignment })
@@ -166,34 +169,38 @@ impl RemoteMembers {
                 reason: "a member must join with epoch 0 and at least one subscribed topic",
             });
         }
-        match all.get(&request.name) {
+        match all.get(&request.member_key) {
             Some(own) if ![JOIN_EPOCH, own.epoch - 1, own.epoch].contains(&request.epoch) => {
                 return Err(GroupError::FencedMemberEpoch);
             }
             None if request.epoch != JOIN_EPOCH => return Err(GroupError::UnknownMemberId),
-            None if self.max_group_size <= members_of_group(all, &request.name.group).count() => {
+            None if self.max_group_size <= members_of_group(all, &request.member_key.group).count() => {
                 return Err(GroupError::GroupMaxSizeReached { limit: self.max_group_size });
             }
             _ if request.topics.is_none() => return Ok(()),
             _ => {}
         }
-        let others = all.iter().filter(|(name, _)| **name != request.name).map(|(_, other)| other.estimated_bytes);
+        let others =
+            all.iter().filter(|(name, _)| **name != request.member_key).map(|(_, other)| other.estimated_bytes);
         let len = others.sum::<usize>() + request.estimated_bytes();
-        if len <= MEMBERSHIP_BYTES_MAX {
+        if len <= MAX_TOTAL_MEMBER_MEMORY_BYTES {
             Ok(())
         } else {
-            Err(GroupError::SubscriptionsTooLarge { len, limit: MEMBERSHIP_BYTES_MAX })
+            Err(GroupError::SubscriptionsTooLarge { len, limit: MAX_TOTAL_MEMBER_MEMORY_BYTES })
         }
     }
 
     /// Returns the member, adding it to its group if necessary, and applies the group's current settings.
     fn join(&self, request: &Heartbeat) -> Result<(Arc<ShareMember>, HeartbeatTiming), Error> {
-        let (config, timing) = self.groups.remote_config(&request.name.group, self.timing)?;
+        let (config, timing) = self.groups.config_for_remote_member(&request.member_key.group, self.timing)?;
         let mut wakeups = DeferredWakeups::default();
-        let member = match self.find(&request.name) {
+        let member = match self.find(&request.member_key) {
             // Apply the settings for remote members again, because the last in-process member, whose settings took
             // precedence, may have left.
-            Some(member) => member.group.apply_remote_rules(GroupRules::new(&config), &mut wakeups).map(|()| member)?,
+            Some(member) => member
+                .group
+                .apply_rules_if_all_members_remote(GroupRules::new(&config), &mut wakeups)
+                .map(|()| member)?,
             None => self.groups.join_as(&config.client_id(&request.client_id), MemberKind::Remote, &mut wakeups)?,
         };
         Ok((member, timing))
@@ -201,10 +208,10 @@ impl RemoteMembers {
 
     /// Describes all members of a group, in the order in which they joined.
     pub(crate) fn describe(&self, group: &str) -> Result<Vec<DescribedMember>, Error> {
-        let members = self.groups.existing_group(group)?.members.lock().by_number.clone();
-        let all = self.active.lock();
+        let members = self.groups.existing_group(group)?.members.lock().by_member_number.clone();
+        let all = self.active_members.lock();
         let remote: BTreeMap<_, _> =
-            members_of_group(&all, group).map(|found| (found.1.member.number, found)).collect();
+            members_of_group(&all, group).map(|found| (found.1.member.member_number, found)).collect();
         let describe = |(number, MemberInfo { client_id, topics, .. })| {
             let (id, epoch, rack, host) = match remote.get(&number) {
                 Some((name, own)) => (name.id.clone(), own.epoch, own.rack.clone(), own.host.clone()),
@@ -223,14 +230,14 @@ fn join_error(error: Error) -> GroupError {
     }
 }
 
-fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<Assignment, Error> {
+fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<PartitionCountByAssignedTopic, Error> {
     if let Some(topics) = topics {
         // Resolve the old subscription first, so that topics created since the last heartbeat start at their first
         // record. Errors are ignored, because the member may be unsubscribing from the failing topic.
         let _ = member.share_partitions();
         member.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
     }
-    let mut assignment = Assignment::new();
+    let mut assignment = PartitionCountByAssignedTopic::new();
     for share in member.share_partitions()? {
         *assignment.entry(share.partition.topic_id()).or_default() += 1;
     }
@@ -248,7 +255,10 @@ fn members_of_group<'a>(
 impl Heartbeat {
     /// Estimates the memory that this heartbeat's member uses, in bytes.
     fn estimated_bytes(&self) -> usize {
-        let texts = [&self.name.group, &self.name.id, &self.client_id].into_iter().chain(&self.rack).map(String::len);
+        let texts = [&self.member_key.group, &self.member_key.id, &self.client_id]
+            .into_iter()
+            .chain(&self.rack)
+            .map(String::len);
         MEMBER_OVERHEAD_BYTES
             + texts.chain(self.topics.iter().flatten().map(|topic| TOPIC_OVERHEAD_BYTES + topic.len())).sum::<usize>()
     }
@@ -257,10 +267,11 @@ impl Heartbeat {
 /// Removes the members whose session timeout has expired, and releases their records.
 impl TimerTask for RemoteMembers {
     fn run(&self, now: Instant) -> Option<Instant> {
-        let mut all = self.active.lock();
-        let expired: Vec<_> = all.iter().filter(|(_, own)| own.expires <= now).map(|(name, _)| name.clone()).collect();
+        let mut all = self.active_members.lock();
+        let expired: Vec<_> =
+            all.iter().filter(|(_, own)| own.session_deadline <= now).map(|(name, _)| name.clone()).collect();
         let removed: Vec<_> = expired.iter().filter_map(|name| all.remove_entry(name)).collect();
-        let next = all.values().map(|own| own.expires).min();
+        let next = all.values().map(|own| own.session_deadline).min();
         drop(all);
         for (name, member) in removed {
             tracing::info!(

@@ -20,4 +20,4 @@ pub(crate) use acknowledgement::Acknowledgement;
 pub(crate) use acquired_batches::AcquiredBatches;
 pub(crate) use members::{DescribedMember, Heartbeat, RemoteMembers};
 pub(crate) use session::{MemberKey, PartitionKey, SessionError, ShareFetchLimits, ShareSession};
-pub(crate) use settings::DEAD_LETTER_KEY;
+pub(crate) use settings::DEAD_LETTER_TOPIC_KEY;

@@ -39,9 +39,9 @@ pub(crate) enum SessionError {
 /// The limits of one share fetch request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShareFetchLimits {
-    pub(crate) count: usize,
+    pub(crate) max_records: usize,
     /// The byte limit, which the last batch may exceed.
-    pub(crate) bytes: usize,
+    pub(crate) max_bytes: usize,
     /// Whether to acquire to the end of the last batch, even if that exceeds `count`.
     pub(crate) whole_batches: bool,
 }
@@ -61,15 +61,15 @@ impl SessionRegistry {
 #[derive(Debug)]
 pub(crate) struct ShareSession {
     members: Arc<RemoteMembers>,
-    name: MemberKey,
+    member_key: MemberKey,
     /// The member number that owns this session's acquisition locks.
-    lock_owner: u32,
+    lock_owner_member_number: u32,
     next_epoch: Mutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
-    /// The partitions that the last fetch skipped because their topic failed the `check` passed to
+    /// The partitions that the last fetch skipped because their topic failed the `check_topic` passed to
     /// [`acquire`](ShareSession::acquire).
-    rejected: Mutex<BTreeSet<PartitionKey>>,
+    partitions_rejected_in_last_fetch: Mutex<BTreeSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
     next_partition: AtomicUsize,
     is_open: AtomicBool,
@@ -80,11 +80,11 @@ impl RemoteMembers {
     pub(crate) fn open_session(self: &Arc<Self>, name: MemberKey) -> Arc<ShareSession> {
         let session = Arc::new(ShareSession {
             members: Arc::clone(self),
-            name: name.clone(),
-            lock_owner: self.groups.context.next_member_number(),
+            member_key: name.clone(),
+            lock_owner_member_number: self.groups.context.next_member_number(),
             next_epoch: Mutex::new(1),
             partitions: Mutex::default(),
-            rejected: Mutex::default(),
+            partitions_rejected_in_last_fetch: Mutex::default(),
             next_partition: AtomicUsize::new(0),
             is_open: AtomicBool::new(true),
         });
@@ -120,7 +120,7 @@ impl ShareSession {
     }
 
     pub(crate) fn group_name(&self) -> &str {
-        &self.name.group
+        &self.member_key.group
     }
 
     /// Adds a partition to the session.
@@ -130,13 +130,13 @@ impl ShareSession {
 
     pub(crate) fn remove(&self, key: PartitionKey) {
         self.partitions.lock().remove(&key);
-        self.rejected.lock().remove(&key);
+        self.partitions_rejected_in_last_fetch.lock().remove(&key);
     }
 
-    /// Returns the partitions that the last fetch skipped because their topic failed the `check` passed to
+    /// Returns the partitions that the last fetch skipped because their topic failed the `check_topic` passed to
     /// [`acquire`](ShareSession::acquire).
-    pub(crate) fn rejected(&self) -> BTreeSet<PartitionKey> {
-        self.rejected.lock().clone()
+    pub(crate) fn partitions_rejected_in_last_fetch(&self) -> BTreeSet<PartitionKey> {
+        self.partitions_rejected_in_last_fetch.lock().clone()
     }
 
     /// Returns the duration of the acquisition locks that this session takes.
@@ -146,13 +146,13 @@ impl ShareSession {
 
     /// Returns the session's group. It is looked up each time, because it can be deleted and recreated.
     fn group(&self) -> Option<Arc<ShareGroup>> {
-        self.members.groups.find(&self.name.group)
+        self.members.groups.find(&self.member_key.group)
     }
 
     /// Acknowledges records of one partition. Either all of their deliveries end, or none does.
     pub(crate) fn acknowledge(&self, partition: &Partition, acks: &[Acknowledgement], may_renew: bool) -> ShareAck {
         ShareAck::new(match self.group().and_then(|group| group.find(partition)) {
-            Some(share) => share.acknowledge(self.lock_owner, acks, may_renew),
+            Some(share) => share.acknowledge(self.lock_owner_member_number, acks, may_renew),
             None => {
                 let offset = acks.first().map_or(0, |one| one.first);
                 Err(Error::new(ErrorKind::InvalidRecordState { offset }).in_partition(partition.name()))
@@ -162,51 +162,51 @@ impl ShareSession {
 
     /// Registers `waiter` to be woken when more records may be available. To avoid a lost wake-up, try to acquire once
     /// more after this call, and only then wait.
-    pub(crate) fn watch(&self, waiter: &Arc<Waiter>) -> Option<AvailabilityWatch> {
-        self.members.find(&self.name)?.watch(waiter).ok()
+    pub(crate) fn watch_for_available_records(&self, waiter: &Arc<Waiter>) -> Option<AvailabilityWatch> {
+        self.members.find(&self.member_key)?.watch_for_available_records(waiter).ok()
     }
 
     /// Acquires the records that are available now, and returns the partitions that have records or an error.
     ///
     /// Returns nothing if the member is not in the group. Deleted partitions are removed from the session. Partitions
-    /// whose topic fails `check` stay in the session and are skipped.
+    /// whose topic fails `check_topic` stay in the session and are skipped.
     pub(crate) fn acquire<E: From<Error>>(
         &self,
         limits: ShareFetchLimits,
-        check: impl Fn(&str) -> std::result::Result<(), E>,
+        check_topic: impl Fn(&str) -> std::result::Result<(), E>,
     ) -> Vec<(PartitionKey, std::result::Result<AcquiredBatches, E>)> {
         let mut partitions = self.partitions.lock();
         let mut found = Vec::new();
-        let Some(member) = self.members.find(&self.name).filter(|_| self.is_open()) else { return found };
+        let Some(member) = self.members.find(&self.member_key).filter(|_| self.is_open()) else { return found };
         let mut rejected = BTreeSet::new();
         partitions.retain(|key, partition| {
             let exists = partition.check_exists();
             let stays = exists.is_ok();
-            if let Err(error) = check(partition.name().topic()).and_then(|()| Ok(exists?)) {
+            if let Err(error) = check_topic(partition.name().topic()).and_then(|()| Ok(exists?)) {
                 found.push((*key, Err(error)));
                 rejected.extend(stays.then_some(*key));
             }
             stays
         });
-        self.rejected.lock().clone_from(&rejected);
+        self.partitions_rejected_in_last_fetch.lock().clone_from(&rejected);
         let _rules = member.group.read_lock_rules();
-        let ShareFetchLimits { count, bytes, whole_batches: is_whole } = limits;
+        let ShareFetchLimits { max_records: count, max_bytes: bytes, whole_batches: is_whole } = limits;
         let mut request = AcquireRequest {
-            member: self.lock_owner,
+            member_number: self.lock_owner_member_number,
             max_records: count,
             max_bytes: bytes,
             whole_batches: is_whole,
-            is_poll_empty: true,
+            is_first_record_of_poll: true,
             lock_duration: self.lock_duration(),
-            has_handler: false,
+            is_for_in_process_handler: false,
         };
         let first_index = self.next_partition.load(Ordering::Relaxed);
         for (index, (key, partition)) in partitions.iter().enumerate().cycle().skip(first_index).take(partitions.len())
         {
             let share = member.group.find(partition).filter(|share| share.is_initialized() && !rejected.contains(key));
             let Some(share) = share else { continue };
-            let (mut batches, is_first) = (AcquiredBatches::default(), request.is_poll_empty);
-            let outcome = acquire_from(&share, &mut request, &mut batches);
+            let (mut batches, is_first) = (AcquiredBatches::default(), request.is_first_record_of_poll);
+            let outcome = acquire_from_partition(&share, &mut request, &mut batches);
             if batches.ranges().len() == 0 {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
@@ -227,30 +227,33 @@ impl ShareSession {
         self.partitions.lock().clear();
         for share in self.group().iter().flat_map(|group| group.share_partitions()) {
             // If the release cannot be written, the records are redelivered when their locks expire.
-            let _ = share.release_all(Some(self.lock_owner), !self.members.is_shutting_down());
+            let _ = share.release_all(Some(self.lock_owner_member_number), !self.members.is_shutting_down());
         }
     }
 }
 
 /// Acquires records from one partition into `batches`, and reduces the limits in `request` accordingly.
-fn acquire_from(
+fn acquire_from_partition(
     share: &Arc<SharePartition>,
     request: &mut AcquireRequest,
     batches: &mut AcquiredBatches,
 ) -> Result<()> {
-    while 0 < request.max_records && (request.is_poll_empty || 0 < request.max_bytes) {
+    while 0 < request.max_records && (request.is_first_record_of_poll || 0 < request.max_bytes) {
         let Some(acquired) = share.acquire(*request)? else { break };
-        let before = batches.len();
+        let before = batches.total_bytes();
         if let Err(error) = batches.add(&acquired) {
             let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)])?;
-            round.map(|round| share.write(&round)).transpose()?;
+            round.map(|round| share.write_state_changes(&round)).transpose()?;
             // Share consumers have no position that could be out of range: these records were just deleted.
             return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };
         }
-        request.max_records =
-            if acquired.is_unbatched { 0 } else { request.max_records.saturating_sub(acquired.records.len()) };
-        request.max_bytes = request.max_bytes.saturating_sub(batches.len() - before);
-        request.is_poll_empty = false;
+        request.max_records = if acquired.must_be_delivered_alone {
+            0
+        } else {
+            request.max_records.saturating_sub(acquired.records.len())
+        };
+        request.max_bytes = request.max_bytes.saturating_sub(batches.total_bytes() - before);
+        request.is_first_record_of_poll = false;
     }
     Ok(())
 }
@@ -259,8 +262,8 @@ impl Drop for ShareSession {
     fn drop(&mut self) {
         self.close();
         let mut sessions = self.members.sessions.0.lock();
-        if sessions.get(&self.name).is_some_and(|session| session.strong_count() == 0) {
-            sessions.remove(&self.name);
+        if sessions.get(&self.member_key).is_some_and(|session| session.strong_count() == 0) {
+            sessions.remove(&self.member_key);
         }
     }
 }

@@ -10,15 +10,15 @@ use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::group::DeferredWakeups;
 use crate::share::groups::{ShareGroups, check_dead_letter_topic};
-use crate::share::settings::queue::{self, LOCAL_PREFIX as LOCAL, PREFIX as QUEUE};
+use crate::share::settings::queue::{self, IN_PROCESS_SETTING_KEY_PREFIX as LOCAL, QUEUE_SETTING_KEY_PREFIX as QUEUE};
 use crate::share::settings::rules::GroupRules;
 use crate::share::settings::stored::{SettingsMap, to_text};
 use crate::sync::Arc;
 
 /// The setting that names the group's dead-letter topic.
-pub(crate) const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
-const SESSION_KEY: &str = "share.session.timeout.ms";
-const HEARTBEAT_KEY: &str = "share.heartbeat.interval.ms";
+pub(crate) const DEAD_LETTER_TOPIC_KEY: &str = "errors.deadletterqueue.topic.name";
+const SESSION_TIMEOUT_KEY: &str = "share.session.timeout.ms";
+const HEARTBEAT_INTERVAL_KEY: &str = "share.heartbeat.interval.ms";
 
 /// The size limit in bytes for the settings of all groups together. The limit for one value is the length of a topic
 /// name.
@@ -45,12 +45,12 @@ impl ShareGroups {
     pub(crate) fn settings(&self, name: &str, defaults: HeartbeatTiming) -> Result<Vec<GroupSetting>> {
         let stored = self.context.settings.for_group(&self.context, name)?;
         let (config, timing) = self.effective_config(name, &stored, defaults)?;
-        let default_values = settable_values(&build_config(name, [], &SettingsMap::new())?, defaults);
+        let default_values = alterable_settings(&build_config(name, [], &SettingsMap::new())?, defaults);
         let describe = |(key, value): (&'static str, String)| {
             let is_default = !stored.contains_key(key) && default_values.get(key) == Some(&value);
             GroupSetting { key, value, is_default }
         };
-        Ok(settable_values(&config, timing).into_iter().map(describe).collect())
+        Ok(alterable_settings(&config, timing).into_iter().map(describe).collect())
     }
 
     /// Returns the names of the groups that have stored settings other than queue settings.
@@ -77,7 +77,7 @@ impl ShareGroups {
         let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let _altering = self.context.settings.alter_lock.lock();
         let mut stored = self.context.settings.for_group(&self.context, name)?;
-        let default_values = settable_values(&ShareConsumerConfig::new(), defaults);
+        let default_values = alterable_settings(&ShareConsumerConfig::new(), defaults);
         for (key, value) in changes {
             let text = value.unwrap_or_default();
             if !default_values.contains_key(key) {
@@ -100,9 +100,9 @@ impl ShareGroups {
         let (config, timing) = self.effective_config(name, &stored, defaults)?;
         if timing.session_timeout <= timing.heartbeat_interval {
             let value = timing.heartbeat_interval.as_millis().to_string();
-            return Err(invalid_config(HEARTBEAT_KEY, &value, "less than share.session.timeout.ms"));
+            return Err(invalid_config(HEARTBEAT_INTERVAL_KEY, &value, "less than share.session.timeout.ms"));
         }
-        let [requested, effective] = [&requested, &config].map(|config| settable_values(config, timing));
+        let [requested, effective] = [&requested, &config].map(|config| alterable_settings(config, timing));
         let mut set = changes.iter().filter_map(|(key, value)| Some((*key, (*value)?)));
         if let Some((key, value)) = set.find(|(key, _)| requested.get(key) != effective.get(key)) {
             return Err(invalid_config(
@@ -115,25 +115,26 @@ impl ShareGroups {
         if validate_only {
             return Ok(());
         }
-        self.store_within_limit(name, &stored)?;
-        self.find(name).map_or(Ok(()), |group| group.apply_remote_rules(GroupRules::new(&config), &mut wakeups))
+        self.store_settings_within_size_limit(name, &stored)?;
+        self.find(name)
+            .map_or(Ok(()), |group| group.apply_rules_if_all_members_remote(GroupRules::new(&config), &mut wakeups))
     }
 
     /// Returns the settings for a remote member of a group. Settings inherited from local members are stored, because
     /// the remote member may join first after a restart.
-    pub(super) fn remote_config(
+    pub(super) fn config_for_remote_member(
         &self,
         name: &str,
         defaults: HeartbeatTiming,
     ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
         let altering = self.context.settings.alter_lock.try_lock();
         let stored = self.context.settings.for_group(&self.context, name)?;
-        let merged = self.merge_local_settings(name, &stored).0;
+        let merged = self.merge_in_process_member_settings(name, &stored).0;
         // A failure is only logged and the next heartbeat retries, because a full disk must not stop the consumers that
         // would free space.
         if altering.is_some()
             && merged != stored
-            && let Err(error) = self.store_within_limit(name, &merged)
+            && let Err(error) = self.store_settings_within_size_limit(name, &merged)
         {
             tracing::warn!(
                 group = name,
@@ -143,7 +144,7 @@ impl ShareGroups {
         self.effective_config(name, &merged, defaults)
     }
 
-    fn store_within_limit(&self, name: &str, settings: &SettingsMap) -> Result<()> {
+    fn store_settings_within_size_limit(&self, name: &str, settings: &SettingsMap) -> Result<()> {
         let known = self.context.settings.read(&self.context)?;
         let others = known.iter().filter(|(other, _)| *other != name);
         let others_len: usize = others.map(|(other, text)| other.len() + text.len()).sum();
@@ -160,14 +161,16 @@ impl ShareGroups {
 
     /// Returns the stored settings merged with the most recent settings of local members, and whether the group
     /// currently has a local member.
-    fn merge_local_settings(&self, name: &str, stored: &SettingsMap) -> (SettingsMap, bool) {
-        let (local, has_local) = self.find(name).map(|group| group.local_rules()).unwrap_or_default();
+    fn merge_in_process_member_settings(&self, name: &str, stored: &SettingsMap) -> (SettingsMap, bool) {
+        let (local, has_local) = self.find(name).map(|group| group.in_process_member_rules()).unwrap_or_default();
         let of_queue = || Some(Arc::new(GroupRules::new(&queue::decode(name, stored).ok()??)));
         let local = local.or_else(of_queue);
         let mut all = stored.clone();
         if let Some(rules) = local {
             all.retain(|key, _| !key.starts_with(LOCAL));
-            all.extend(rules.settings.iter().map(|(key, value)| (format!("{LOCAL}{key}"), value.clone())));
+            all.extend(
+                rules.settings_as_key_values.iter().map(|(key, value)| (format!("{LOCAL}{key}"), value.clone())),
+            );
         }
         (all, has_local)
     }
@@ -180,7 +183,7 @@ impl ShareGroups {
         stored: &SettingsMap,
         defaults: HeartbeatTiming,
     ) -> Result<(ShareConsumerConfig, HeartbeatTiming)> {
-        let (all, has_local) = self.merge_local_settings(name, stored);
+        let (all, has_local) = self.merge_in_process_member_settings(name, stored);
         let local = all.iter().filter_map(|(key, value)| Some((key.strip_prefix(LOCAL)?, value.as_str())));
         let nothing = SettingsMap::new();
         let config = build_config(name, local, if has_local { &nothing } else { stored })?;
@@ -189,10 +192,13 @@ impl ShareGroups {
             Some((_, Ok(millis @ 1..=3_600_000))) => Ok(Duration::from_millis(millis)),
             Some((text, _)) => Err(invalid_config(key, text, "1 to 3600000 milliseconds")),
         };
-        let heartbeat_interval = time(HEARTBEAT_KEY, defaults.heartbeat_interval)?;
+        let heartbeat_interval = time(HEARTBEAT_INTERVAL_KEY, defaults.heartbeat_interval)?;
         Ok((
             config,
-            HeartbeatTiming { heartbeat_interval, session_timeout: time(SESSION_KEY, defaults.session_timeout)? },
+            HeartbeatTiming {
+                heartbeat_interval,
+                session_timeout: time(SESSION_TIMEOUT_KEY, defaults.session_timeout)?,
+            },
         ))
     }
 }
@@ -203,11 +209,12 @@ fn build_config<'a>(
     stored: &'a SettingsMap,
 ) -> Result<ShareConsumerConfig> {
     let stored = stored.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    let stored = stored.filter(|(key, _)| ![SESSION_KEY, HEARTBEAT_KEY].contains(key) && !key.starts_with(LOCAL));
+    let stored = stored
+        .filter(|(key, _)| ![SESSION_TIMEOUT_KEY, HEARTBEAT_INTERVAL_KEY].contains(key) && !key.starts_with(LOCAL));
     let stored = stored.filter(|(key, _)| !key.starts_with(QUEUE));
     let mut all = BTreeMap::from_iter(base);
     if all.is_empty() {
-        all.insert(DEAD_LETTER_KEY, ""); // as in Kafka: read access must not allow creating and filling a topic
+        all.insert(DEAD_LETTER_TOPIC_KEY, ""); // as in Kafka: read access must not allow creating and filling a topic
     }
     all.extend(stored);
     let config = ShareConsumerConfig::from_properties(all)?.group_id(name);
@@ -215,12 +222,12 @@ fn build_config<'a>(
 }
 
 /// Returns the keys that administrators can set, with their values.
-fn settable_values(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> BTreeMap<&'static str, String> {
+fn alterable_settings(config: &ShareConsumerConfig, timing: HeartbeatTiming) -> BTreeMap<&'static str, String> {
     let mut all: BTreeMap<_, _> = config.group_properties().into_iter().collect();
     all.remove("share.topic.order"); // the topics of a remote member have no order
-    all.insert(DEAD_LETTER_KEY, config.get_dead_letter_topic().unwrap_or_default());
-    all.insert(SESSION_KEY, timing.session_timeout.as_millis().to_string());
-    all.insert(HEARTBEAT_KEY, timing.heartbeat_interval.as_millis().to_string());
+    all.insert(DEAD_LETTER_TOPIC_KEY, config.get_dead_letter_topic().unwrap_or_default());
+    all.insert(SESSION_TIMEOUT_KEY, timing.session_timeout.as_millis().to_string());
+    all.insert(HEARTBEAT_INTERVAL_KEY, timing.heartbeat_interval.as_millis().to_string());
     all
 }
 

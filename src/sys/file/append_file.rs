@@ -28,14 +28,14 @@ pub(crate) struct AppendFile {
     /// Maximum size in bytes.
     capacity: FilePos,
     /// Number of bytes that were appended and may be read. See [`FileBytes`].
-    published: Arc<AtomicU32>,
+    published_len: Arc<AtomicU32>,
     /// Held throughout an append, so that two appends never write to the same position.
-    writing: Mutex<PreallocatedTail>,
+    append_lock: Mutex<PreallocatedTail>,
     /// The number of appended bytes when the last sync started. Appends use it to decide whether to pre-write zeros
     /// after the end of the file. A stale value only affects when that happens next.
-    synced_to: AtomicU32,
+    len_at_last_sync: AtomicU32,
     /// Whether appends write zeros ahead of the end, to make later syncs cheaper.
-    zeroes_ahead: bool,
+    writes_zeros_ahead: bool,
 }
 
 /// State of the preallocated tail: the part of the file after the appended bytes.
@@ -48,9 +48,9 @@ struct PreallocatedTail {
     /// Position up to which the tail was actually written with zeros, and not just allocated.
     zeroed_end: u64,
     /// Number of bytes appended since the file was opened.
-    appended: u64,
+    appended_bytes: u64,
     /// Whether the tail was preallocated by an explicit `reserve` call, and not just for the next few appends.
-    is_reserved: bool,
+    is_explicitly_preallocated: bool,
     /// Size in bytes of the last writable map over the tail.
     write_map_len: u64,
 }
@@ -62,7 +62,7 @@ impl PreallocatedTail {
 
     /// Records that the file was truncated to `end`.
     fn on_truncated(&mut self, end: u64) {
-        (self.file_end, self.zeroed_end, self.is_reserved) = (end, end, false);
+        (self.file_end, self.zeroed_end, self.is_explicitly_preallocated) = (end, end, false);
     }
 
     /// Writes zeros from `from`, the end of the appended bytes, up to `to`. If that fails, restores the previous file
@@ -86,18 +86,18 @@ impl PreallocatedTail {
 }
 
 /// Maximum number of zeros written ahead of the appended bytes.
-const ZEROS_MAX: u64 = 1 << 20;
+const ZERO_FILL_AHEAD_BYTES_MAX: u64 = 1 << 20;
 
 /// Zeros are written up to a multiple of this size, because the kernel writes back whole pages anyway.
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 
 /// No zeros are written ahead while more than this many bytes are unsynced. At that size, syncing the new length and
 /// block allocations costs less than writing every byte twice.
-const UNSYNCED_MAX: FilePos = 256 * 1024;
+const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: FilePos = 256 * 1024;
 
 /// Minimum and maximum size of a writable map. The size doubles with each map while appends are frequent. Each map ends
 /// at a multiple of its size, so that it covers whole page cache folios.
-const WRITE_MAP_BYTES: [u64; 2] = [16 << 10, 4 << 20];
+const WRITE_MAP_BYTES_MIN_MAX: [u64; 2] = [16 << 10, 4 << 20];
 
 /// The ways in which an append can fail.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl AppendFile {
             retired,
         });
         if handle.file.lock().is_some() {
-            handle.register();
+            handle.register_for_eviction();
         }
         let file = handle.get()?;
         let file_len = file.len()?;
@@ -159,17 +159,17 @@ impl AppendFile {
         let writing = Mutex::new(PreallocatedTail {
             file_end: file_len,
             zeroed_end: u64::from(len),
-            appended: 0,
-            is_reserved: false,
+            appended_bytes: 0,
+            is_explicitly_preallocated: false,
             write_map_len: 0,
         });
         Ok(AppendFile {
             handle,
             capacity: capacity.max(len),
-            published,
-            writing,
-            synced_to: AtomicU32::new(len),
-            zeroes_ahead: requires_sync,
+            published_len: published,
+            append_lock: writing,
+            len_at_last_sync: AtomicU32::new(len),
+            writes_zeros_ahead: requires_sync,
         })
     }
 
@@ -178,9 +178,9 @@ impl AppendFile {
     ///
     /// Does nothing if the file system does not support preallocation. After an error the file is either unchanged or
     /// has zeros after its end.
-    pub(crate) fn reserve(&self) -> io::Result<()> {
-        let mut tail = self.writing.lock();
-        let (file, end) = (self.handle.get()?, u64::from(self.published()));
+    pub(crate) fn preallocate(&self) -> io::Result<()> {
+        let mut tail = self.append_lock.lock();
+        let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
         if tail.extends_past(end) {
             // The existing tail has unknown content. Truncate it, because newly allocated space is all zeros.
             file.set_len(end)?;
@@ -189,16 +189,16 @@ impl AppendFile {
         let capacity = u64::from(self.capacity());
         let reserved = file.reserve(capacity);
         if matches!(reserved, Ok(true)) || reserved.is_err() && file.set_len(end).is_err() {
-            (tail.file_end, tail.is_reserved) = (capacity, true);
+            (tail.file_end, tail.is_explicitly_preallocated) = (capacity, true);
         }
         reserved.map(drop)
     }
 
     /// Truncates the preallocated tail, so that the file ends with the appended bytes. The new length is durable after
     /// the next [`sync`](AppendFile::sync). The removed bytes were never readable.
-    pub(crate) fn trim(&self) -> io::Result<()> {
-        let mut tail = self.writing.lock();
-        let end = u64::from(self.published());
+    pub(crate) fn trim_preallocated_tail(&self) -> io::Result<()> {
+        let mut tail = self.append_lock.lock();
+        let end = u64::from(self.published_len());
         if tail.extends_past(end) {
             self.handle.get()?.set_len(end)?;
             tail.on_truncated(end);
@@ -208,18 +208,20 @@ impl AppendFile {
 
     /// Makes the next writable map start at the minimum size again. Called when appends have become infrequent.
     pub(crate) fn reset_write_map_size(&self) {
-        self.writing.lock().write_map_len = 0;
+        self.append_lock.lock().write_map_len = 0;
     }
 
     /// Truncates the unused zeros that writable maps have left after the end, and ignores errors. Keeps the tail if it
     /// was preallocated explicitly or exists to speed up syncs.
     pub(crate) fn trim_unused_zeros(&self) {
-        if self.zeroes_ahead {
+        if self.writes_zeros_ahead {
             return;
         }
-        let mut tail = self.writing.lock();
-        let end = u64::from(self.published());
-        if tail.extends_past(end) && !tail.is_reserved && self.handle.get().is_ok_and(|file| file.set_len(end).is_ok())
+        let mut tail = self.append_lock.lock();
+        let end = u64::from(self.published_len());
+        if tail.extends_past(end)
+            && !tail.is_explicitly_preallocated
+            && self.handle.get().is_ok_and(|file| file.set_len(end).is_ok())
         {
             tail.on_truncated(end);
         }
@@ -229,7 +231,7 @@ impl AppendFile {
     pub(crate) fn bytes(&self) -> io::Result<Arc<FileBytes>> {
         let (file, mode) = (self.handle.get()?, self.handle.open_files.read_mode);
         let read = || PreadFile::Evictable(Arc::clone(&self.handle));
-        let bytes = FileBytes::new(mode, &*file, read, self.capacity, &self.published);
+        let bytes = FileBytes::new(mode, &*file, read, self.capacity, &self.published_len);
         if !bytes.is_mapped() {
             self.require_sync_before_close();
         }
@@ -238,7 +240,7 @@ impl AppendFile {
 
     /// Ensures that no write-back error is lost once the file is unmapped. Returns false if that is not possible right
     /// now without blocking on another thread.
-    pub(crate) fn prepare_for_unmapping(&self) -> bool {
+    pub(crate) fn try_prepare_for_unmapping(&self) -> bool {
         self.require_sync_before_close(); // an open descriptor is now synced before it is closed
         let Some(is_open) = self.handle.file.try_lock().map(|file| file.is_some()) else { return false };
         is_open || !self.handle.dirty.load(Ordering::Acquire) || self.handle.reopen_and_sync()
@@ -251,15 +253,15 @@ impl AppendFile {
 
     /// Returns the position after the last appended byte.
     #[inline]
-    pub(crate) fn published(&self) -> FilePos {
-        self.published.load(Ordering::Acquire)
+    pub(crate) fn published_len(&self) -> FilePos {
+        self.published_len.load(Ordering::Acquire)
     }
 
     /// Appends `bytes` and returns their position. They are readable on return, and durable after the next
     /// [`sync`](AppendFile::sync).
     pub(crate) fn append(&self, bytes: &[u8]) -> Result<FilePos, WriteFailure> {
-        let mut tail = self.writing.lock();
-        let start = self.published();
+        let mut tail = self.append_lock.lock();
+        let start = self.published_len();
         let end = FilePos::try_from(bytes.len())
             .ok()
             .and_then(|len| start.checked_add(len))
@@ -272,7 +274,7 @@ impl AppendFile {
             // the next append. Truncating also drops the preallocated space, so the file grows with each append from
             // now on.
             if !is_disk_full_error(&error) {
-                self.handle.open_files.running.remove();
+                self.handle.open_files.running_marker.remove();
             }
             return Err(match file.set_len(u64::from(start)) {
                 Ok(()) => {
@@ -283,17 +285,17 @@ impl AppendFile {
             });
         }
         self.handle.dirty.store(true, Ordering::Release); // again: a sync may have cleared the flag meanwhile
-        self.published.store(end, Ordering::Release);
+        self.published_len.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
-        tail.appended += u64::from(end - start);
+        tail.appended_bytes += u64::from(end - start);
         tail.write_map_len = 0; // the last map saw little use, so start small again
-        if self.zeroes_ahead && tail.zeroed_end < u64::from(end) {
+        if self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
             self.write_zeros(&*file, &mut tail, end);
         }
         Ok(start)
     }
 
-    /// Writes zeros ahead of `end`: as many as were appended so far, up to `ZEROS_MAX`. A sync that only overwrites
+    /// Writes zeros ahead of `end`: as many as were appended so far, up to `ZERO_FILL_AHEAD_BYTES_MAX`. A sync that only overwrites
     /// existing blocks takes half as long as one that must also record a new length and new blocks.
     ///
     /// Recycling old files would give the same effect for free. But another process may still have them mapped, and
@@ -301,31 +303,33 @@ impl AppendFile {
     fn write_zeros(&self, file: &dyn DiskFile, tail: &mut PreallocatedTail, end: FilePos) {
         let from = u64::from(end);
         tail.zeroed_end = from;
-        if end - self.synced_to.load(Ordering::Relaxed).min(end) > UNSYNCED_MAX {
+        if end - self.len_at_last_sync.load(Ordering::Relaxed).min(end) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL {
             return;
         }
-        let to = (from + tail.appended.min(ZEROS_MAX)).next_multiple_of(PAGE).min(u64::from(self.capacity()));
+        let to = (from + tail.appended_bytes.min(ZERO_FILL_AHEAD_BYTES_MAX))
+            .next_multiple_of(PAGE_BYTES)
+            .min(u64::from(self.capacity()));
         if tail.write_zeros(file, from, to).is_err() {
-            tail.appended = 0; // write fewer zeros next time
+            tail.appended_bytes = 0; // write fewer zeros next time
         }
     }
 
     /// Returns whether appends may use a writable map. The file system must support it safely, and the file must have
     /// no durability guarantee, because syncing mapped writes flushes whole page cache folios.
     pub(crate) fn supports_write_maps(&self) -> bool {
-        !self.zeroes_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
+        !self.writes_zeros_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
     }
 
     /// Maps the bytes after the published end for writing. Each map is larger than the previous one, up to a limit. The
     /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
-    /// Bytes copied into the map become readable with [`publish`](AppendFile::publish). Do not access the map again
+    /// Bytes copied into the map become readable with [`publish_up_to`](AppendFile::publish_up_to). Do not access the map again
     /// after anything that can truncate the file: a failed `append`, `reserve`, `trim_unused_zeros` or
-    /// [`trim`](AppendFile::trim).
+    /// [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
     pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
-        let mut tail = self.writing.lock();
-        let (file, end) = (self.handle.get()?, u64::from(self.published()));
-        let [min_len, max_len] = WRITE_MAP_BYTES;
+        let mut tail = self.append_lock.lock();
+        let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
+        let [min_len, max_len] = WRITE_MAP_BYTES_MIN_MAX;
         let larger = (tail.write_map_len * 2).clamp(min_len, max_len);
         if larger <= (end / 8).max(min_len) {
             tail.write_map_len = larger; // the unused part stays a small fraction of the file
@@ -340,8 +344,8 @@ impl AppendFile {
 
     /// Makes the bytes up to `end` readable after they were copied into a writable map.
     #[inline]
-    pub(crate) fn publish(&self, end: FilePos) {
-        self.published.store(end, Ordering::Release);
+    pub(crate) fn publish_up_to(&self, end: FilePos) {
+        self.published_len.store(end, Ordering::Release);
         self.handle.dirty.store(true, Ordering::Release);
     }
 
@@ -367,13 +371,13 @@ impl AppendFile {
     /// Records a failed sync. The page cache may now hold data that the device lacks, so the next open must not trust
     /// it.
     fn on_sync_failed(&self, failed: &mut bool) {
-        self.handle.open_files.running.remove();
+        self.handle.open_files.running_marker.remove();
         *failed = true;
     }
 
     /// Like [`sync`](AppendFile::sync), but for several files concurrently. The result is `None` for a file that
     /// another thread is already syncing.
-    pub(crate) fn sync_together(
+    pub(crate) fn sync_concurrently(
         disk: &dyn Disk,
         files: &[&AppendFile],
         point: SyncPoint,
@@ -407,7 +411,7 @@ impl AppendFile {
 
     fn on_sync_started(&self) {
         self.handle.dirty.store(false, Ordering::Release);
-        self.synced_to.store(self.published(), Ordering::Relaxed);
+        self.len_at_last_sync.store(self.published_len(), Ordering::Relaxed);
     }
 }
 
@@ -476,17 +480,17 @@ mod tests {
         let (dir, file) = new_file(10_000);
         let len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len();
         file.append(b"hello").unwrap();
-        file.trim().unwrap();
+        file.trim_preallocated_tail().unwrap();
         assert_eq!(len(), 5);
-        file.reserve().unwrap();
+        file.preallocate().unwrap();
         if len() == 5 {
             return; // the file system does not support preallocation
         }
-        assert_eq!((len(), file.published()), (10_000, 5));
+        assert_eq!((len(), file.published_len()), (10_000, 5));
         assert_eq!(file.append(b" world").unwrap(), 5);
         let bytes = file.bytes().unwrap();
         let slice = bytes.get(0..11).unwrap();
-        file.trim().unwrap();
+        file.trim_preallocated_tail().unwrap();
         assert_eq!((len(), &*slice), (11, &b"hello world"[..]));
         assert_eq!(file.append(b"!").unwrap(), 11);
     }
@@ -500,7 +504,7 @@ mod tests {
         std::fs::write(&path, b"good and stale").unwrap();
         let file =
             AppendFile::new(&disk, path.clone(), None, synced(4, 100), &OpenFiles::new(1, 1), Arc::default()).unwrap();
-        file.reserve().unwrap();
+        file.preallocate().unwrap();
         let content = std::fs::read(&path).unwrap();
         assert!(content.starts_with(b"good") && content[4..].iter().all(|byte| *byte == 0), "{content:?}");
     }
@@ -514,7 +518,9 @@ mod tests {
             file.append(&[7; 1000]).unwrap();
             file.sync(SyncPoint::Commit).unwrap();
             end += 1000;
-            assert!(end <= len() && len() <= 2 * end + PAGE && len() <= end + ZEROS_MAX + PAGE);
+            assert!(
+                end <= len() && len() <= 2 * end + PAGE_BYTES && len() <= end + ZERO_FILL_AHEAD_BYTES_MAX + PAGE_BYTES
+            );
             lens.push(len());
         }
         lens.dedup();
@@ -523,9 +529,13 @@ mod tests {
         assert!(
             content[..end as usize].iter().all(|byte| *byte == 7) && content[end as usize..].iter().all(|b| *b == 0)
         );
-        file.trim().unwrap();
-        file.append(&[7; UNSYNCED_MAX as usize + 1]).unwrap();
-        assert_eq!(len(), end + u64::from(UNSYNCED_MAX) + 1, "a large append should not write zeros ahead");
+        file.trim_preallocated_tail().unwrap();
+        file.append(&[7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL as usize + 1]).unwrap();
+        assert_eq!(
+            len(),
+            end + u64::from(UNSYNCED_BYTES_MAX_FOR_ZERO_FILL) + 1,
+            "a large append should not write zeros ahead"
+        );
     }
 
     #[test]

@@ -20,22 +20,26 @@ fn write_concurrent_with_sync_is_synced_before_file_descriptor_is_evicted() {
         let open_files = OpenFiles::with_mode(mode, 1, 1);
         let options = AppendFileOptions { len: 0, capacity: 1 << 20, requires_sync: mode == ReadMode::Mmap };
         let file = AppendFile::new(&disk, path, None, options, &open_files, Arc::default()).unwrap();
-        faults.hold_writes();
+        faults.block_writes();
         thread::scope(|scope| {
             let append = scope.spawn(|| file.append(b"hello").unwrap());
-            while faults.writes.load(Ordering::SeqCst) == 0 {
+            while faults.write_count.load(Ordering::SeqCst) == 0 {
                 thread::yield_now();
             }
             file.sync(SyncPoint::Commit).unwrap(); // covers nothing: the write is still blocked
-            faults.release();
+            faults.unblock_all();
             append.join().unwrap();
         });
-        assert_eq!(file.published(), 5);
-        let before = faults.syncs.load(Ordering::SeqCst);
+        assert_eq!(file.published_len(), 5);
+        let before = faults.sync_count.load(Ordering::SeqCst);
         let handle: &dyn Evict = &*file.handle;
         handle.try_evict(); // the first attempt only clears the `used` flag
         handle.try_evict();
         assert!(file.handle.file.lock().is_none(), "the descriptor should be evicted");
-        assert_eq!(faults.syncs.load(Ordering::SeqCst), before + 1, "{mode}: eviction should sync the unsynced bytes");
+        assert_eq!(
+            faults.sync_count.load(Ordering::SeqCst),
+            before + 1,
+            "{mode}: eviction should sync the unsynced bytes"
+        );
     }
 }

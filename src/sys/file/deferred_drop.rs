@@ -22,11 +22,11 @@ struct DropQueueState {
 }
 
 impl DropQueue {
-    /// Queues `last` for the background thread, or drops it immediately if there is no such thread.
-    pub(crate) fn defer<T: Any + Send + Sync>(&self, last: Arc<T>) {
+    /// Queues `value` for the background thread, or drops it immediately if there is no such thread.
+    pub(crate) fn defer_drop<T: Any + Send + Sync>(&self, value: Arc<T>) {
         let mut state = self.state.lock();
         if state.is_running {
-            state.pending.push(last);
+            state.pending.push(value);
             drop(state);
             self.changed.notify_one();
         }
@@ -86,7 +86,7 @@ mod tests {
     fn values_are_dropped_by_background_thread_or_else_by_caller() {
         let (sender, receiver) = channel();
         let drop_queue = DropQueue::default();
-        let throw = || drop_queue.defer(Arc::new(DropReporter(sender.clone())));
+        let throw = || drop_queue.defer_drop(Arc::new(DropReporter(sender.clone())));
         throw();
         assert_eq!(receiver.recv().unwrap(), thread::current().id());
         drop_queue.start();

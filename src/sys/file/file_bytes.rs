@@ -10,7 +10,7 @@ use crate::sys::disk::DiskFile;
 use crate::sys::file_system::Mapping;
 use crate::types::{FilePos, ReadMode, resize_with_zeros};
 
-/// The bytes of an append-only file up to its [`published`](FileBytes::published) end, accessed through a map or copied
+/// The bytes of an append-only file up to its [`published_len`](FileBytes::published_len) end, accessed through a map or copied
 /// with `pread`. Bytes below that end never change.
 ///
 /// With [`ReadMode::Mmap`] the file is mapped. If the map would exceed the budget for maps or the system rejects it,
@@ -31,7 +31,7 @@ struct PreadSource {
     capacity: FilePos,
     /// Number of readable bytes. The writer stores it with release ordering after its write returns, and readers load
     /// it with acquire ordering. A stale value only hides the newest bytes.
-    published: Arc<AtomicU32>,
+    published_len: Arc<AtomicU32>,
 }
 
 /// The descriptor that [`PreadSource`] reads from.
@@ -46,10 +46,10 @@ pub(in crate::sys) enum PreadFile {
 /// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. The server reads it
 /// to limit the size of responses that must be copied, so a stale `false` only lets one more oversized response
 /// through.
-static HAS_MAP_FAILED: AtomicBool = AtomicBool::new(false);
+static HAS_MMAP_EVER_FAILED: AtomicBool = AtomicBool::new(false);
 
 fn on_map_failed(error: &io::Error) {
-    if !HAS_MAP_FAILED.swap(true, Ordering::Relaxed) {
+    if !HAS_MMAP_EVER_FAILED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             "cannot map a log segment ({error}), so reads of it will copy the data; to avoid this, raise the \
              address space limit or vm.max_map_count, or lower segment.bytes"
@@ -60,8 +60,8 @@ fn on_map_failed(error: &io::Error) {
 impl FileBytes {
     /// Returns whether any file in this process has fallen back from a map to `pread`.
     #[cfg(feature = "server")]
-    pub(in crate::sys) fn has_map_failed() -> bool {
-        HAS_MAP_FAILED.load(Ordering::Relaxed)
+    pub(in crate::sys) fn has_mmap_ever_failed() -> bool {
+        HAS_MMAP_EVER_FAILED.load(Ordering::Relaxed)
     }
 
     /// Creates a view of `file`, which can grow to `capacity` bytes and whose first `published` bytes are final.
@@ -81,7 +81,7 @@ impl FileBytes {
                 ByteSource::Read(PreadSource {
                     file: read(),
                     capacity: capacity.max(1),
-                    published: Arc::clone(published),
+                    published_len: Arc::clone(published),
                 })
             },
             ByteSource::Mapped,
@@ -106,19 +106,19 @@ impl FileBytes {
     }
 
     /// Returns the number of readable bytes.
-    pub(crate) fn published(&self) -> FilePos {
+    pub(crate) fn published_len(&self) -> FilePos {
         match &self.0 {
             ByteSource::Mapped(map) => map.published(),
-            ByteSource::Read(bytes) => bytes.published.load(Ordering::Acquire),
+            ByteSource::Read(bytes) => bytes.published_len.load(Ordering::Acquire),
         }
     }
 
     /// Makes the bytes up to `end` readable. They must exist and must never change again: the caller either wrote them,
     /// or verified that they are complete batches with valid CRCs written by another process.
-    pub(in crate::sys) fn publish(&self, end: FilePos) {
+    pub(in crate::sys) fn publish_up_to(&self, end: FilePos) {
         match &self.0 {
             ByteSource::Mapped(map) => map.publish(end),
-            ByteSource::Read(bytes) => bytes.published.store(end, Ordering::Release),
+            ByteSource::Read(bytes) => bytes.published_len.store(end, Ordering::Release),
         }
     }
 
@@ -159,7 +159,7 @@ impl FileBytes {
         any(not(target_os = "linux"), thalweg_portable),
         allow(unused_variables, reason = "only Linux can probe")
     )]
-    pub(crate) fn are_samples_cached(&self, range: Range<FilePos>, step: usize) -> bool {
+    pub(crate) fn are_sampled_pages_cached(&self, range: Range<FilePos>, step: usize) -> bool {
         #[cfg(all(target_os = "linux", not(thalweg_portable)))]
         if let ByteSource::Mapped(map) = &self.0 {
             return map.are_samples_resident(range, step);
@@ -172,20 +172,20 @@ impl FileBytes {
     pub(crate) fn read_ahead(&self, range: Range<FilePos>) {
         if let ByteSource::Mapped(map) = &self.0
             && range.start < range.end
-            && (range.len() < PROBED_MIN || !map.is_resident(range.end - 1..range.end))
+            && (range.len() < PAGE_CACHE_PROBE_BYTES_MIN || !map.is_resident(range.end - 1..range.end))
         {
             map.will_need(range);
         }
     }
 
     /// Loads `range` into the page cache, and blocks until that is done.
-    pub(crate) fn warm_up(&self, range: Range<FilePos>) -> io::Result<()> {
+    pub(crate) fn load_into_page_cache(&self, range: Range<FilePos>) -> io::Result<()> {
         match &self.0 {
             ByteSource::Mapped(map) => map.populate(range),
             ByteSource::Read(bytes) => {
                 let (mut buffer, mut position) = (Vec::new(), range.start);
                 while position < range.end {
-                    let end = range.end.min(position.saturating_add(WARM_UP_LEN));
+                    let end = range.end.min(position.saturating_add(PAGE_CACHE_LOAD_CHUNK_BYTES));
                     bytes.read(&mut buffer, position..end)?;
                     position = end;
                 }
@@ -226,14 +226,14 @@ impl FileBytes {
 
 /// For ranges shorter than this many bytes, read-ahead is requested without first checking whether they are cached,
 /// because the check would cost more than a redundant request.
-const PROBED_MIN: usize = 256 * 1024;
+const PAGE_CACHE_PROBE_BYTES_MIN: usize = 256 * 1024;
 
 /// Chunk size for reads whose only purpose is to fill the page cache.
-const WARM_UP_LEN: FilePos = 256 * 1024;
+const PAGE_CACHE_LOAD_CHUNK_BYTES: FilePos = 256 * 1024;
 
 impl PreadSource {
     fn read(&self, buffer: &mut Vec<u8>, range: Range<FilePos>) -> io::Result<()> {
-        if range.start > range.end || range.end > self.published.load(Ordering::Acquire) {
+        if range.start > range.end || range.end > self.published_len.load(Ordering::Acquire) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let (pos, len) = (u64::from(range.start), range.len());
@@ -271,10 +271,10 @@ mod tests {
             let (_dir, file) = open(b"hello world");
             let read = || PreadFile::Open(Arc::clone(&file));
             let bytes = FileBytes::new(mode, &*file, read, 100, &Arc::new(5.into()));
-            assert_eq!((bytes.capacity(), bytes.published()), (100, 5));
+            assert_eq!((bytes.capacity(), bytes.published_len()), (100, 5));
             assert_eq!(*bytes.get(1..5).unwrap(), *b"ello");
             assert_eq!(bytes.get(1..6).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-            bytes.publish(11);
+            bytes.publish_up_to(11);
             let mut buffer = b"what was there".to_vec();
             bytes.read(&mut buffer, 6..11).unwrap();
             assert_eq!(buffer, b"world");
@@ -289,11 +289,11 @@ mod tests {
         for mode in MODES {
             let (_dir, file) = open(&content);
             let bytes = FileBytes::with_fixed_len(mode, Arc::clone(&file), 3_000_000).unwrap();
-            bytes.warm_up(100_000..2_900_000).unwrap();
+            bytes.load_into_page_cache(100_000..2_900_000).unwrap();
             assert_eq!(bytes.is_cached(100_000..2_900_000), mode == ReadMode::Mmap && cfg!(target_os = "linux"));
             bytes.read_ahead(2_900_000..3_000_000);
             assert!(!bytes.is_cached(0..3_000_001), "not published");
-            assert!(bytes.warm_up(0..3_000_001).is_err());
+            assert!(bytes.load_into_page_cache(0..3_000_001).is_err());
             assert_eq!(*bytes.get(0..3_000_000).unwrap(), content);
         }
     }
@@ -309,7 +309,7 @@ mod tests {
         let bytes = FileBytes::with_fixed_len(ReadMode::Mmap, file, 8 << 20).unwrap();
         let middle = (4 << 20)..(5 << 20);
         assert!(!bytes.is_cached(middle.clone()));
-        bytes.warm_up(middle.clone()).unwrap();
+        bytes.load_into_page_cache(middle.clone()).unwrap();
         assert!(bytes.is_cached(middle));
     }
 

@@ -63,11 +63,11 @@ impl FollowedFile {
     }
 
     /// Makes the bytes up to `end` readable. Fails if `end` exceeds the file's length or the capacity.
-    pub(crate) fn publish(&self, end: FilePos) -> io::Result<()> {
+    pub(crate) fn publish_up_to(&self, end: FilePos) -> io::Result<()> {
         if self.file.len()? < u64::from(end) || self.bytes.capacity() < end {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.bytes.publish(end);
+        self.bytes.publish_up_to(end);
         Ok(())
     }
 }

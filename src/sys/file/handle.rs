@@ -45,12 +45,12 @@ impl EvictableFile {
         }
         *file = Some(Arc::clone(&opened));
         drop(file);
-        self.register();
+        self.register_for_eviction();
         Ok(opened)
     }
 
     /// Registers the open descriptor with `OpenFiles`, which may evict another one.
-    pub(in crate::sys) fn register(self: &Arc<Self>) {
+    pub(in crate::sys) fn register_for_eviction(self: &Arc<Self>) {
         let weak: Weak<EvictableFile> = Arc::downgrade(self);
         self.open_files.handles.register(weak);
     }
@@ -64,7 +64,8 @@ impl EvictableFile {
         let file = self.file.try_lock()?.clone();
         self.dirty.store(false, Ordering::Release);
         if let Some(file) = file {
-            *failed |= file.sync(SyncPoint::EvictedSegment).inspect_err(|_| self.open_files.running.remove()).is_err();
+            *failed |=
+                file.sync(SyncPoint::EvictedSegment).inspect_err(|_| self.open_files.running_marker.remove()).is_err();
         }
         Some(())
     }

@@ -80,14 +80,14 @@ pub(crate) struct OpenFiles {
     /// Descriptors of files that are appended to.
     pub(crate) handles: EvictionQueue,
     /// Maps of sealed segments, or their descriptors in `pread` mode.
-    pub(crate) maps: EvictionQueue,
+    pub(crate) sealed_segment_maps: EvictionQueue,
     /// Maps of active segments.
-    pub(crate) active_maps: EvictionQueue,
+    pub(crate) active_segment_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
     pub(crate) drop_queue: DropQueue,
     /// The marker file that lets the next open trust the page cache after a process kill. It is removed as soon as the
     /// page cache may differ from the device, for example after a failed sync.
-    pub(crate) running: RunningMarker,
+    pub(crate) running_marker: RunningMarker,
     /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,
     /// Whether opening files is forbidden, because their paths may now name other files. Set once, before the directory
@@ -115,14 +115,14 @@ impl OpenFiles {
             ReadMode::Mmap => maps_max,
             ReadMode::Pread => maps_max.min(handles_max),
         };
-        let [handles, maps, active_maps] = [handles_max, maps_max, active_maps_max].map(EvictionQueue::new);
+        let [handles, maps, active_segment_maps] = [handles_max, maps_max, active_maps_max].map(EvictionQueue::new);
         Arc::new(OpenFiles {
             read_mode,
             handles,
-            maps,
-            active_maps,
+            sealed_segment_maps: maps,
+            active_segment_maps,
             drop_queue: DropQueue::default(),
-            running: RunningMarker::default(),
+            running_marker: RunningMarker::default(),
             sync_times: SyncTimes::default(),
             closed: AtomicBool::new(false),
         })
@@ -131,8 +131,8 @@ impl OpenFiles {
     /// Returns whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can
     /// block.
     #[cfg(feature = "server")]
-    pub(crate) fn reads_from_maps(&self) -> bool {
-        self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_map_failed()
+    pub(crate) fn reads_use_mmap(&self) -> bool {
+        self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_mmap_ever_failed()
     }
 
     /// Forbids opening further files by path. Files that are already open stay open.

@@ -8,18 +8,18 @@ use crate::sys::disk::{Disk, DiskFile, OpenMode};
 use crate::sys::sync::sync_point::SyncPoint;
 
 /// Name of the temporary file that is written and then renamed over its target.
-pub(crate) const TEMPORARY: &str = "thalweg.tmp";
+pub(crate) const TEMP_FILE_NAME: &str = "thalweg.tmp";
 
 /// Name of the temporary file for segment copies. It is separate so that appends need not wait for checkpoint writes.
-pub(crate) const SEGMENT_TEMPORARY: &str = "thalweg-segment.tmp";
+pub(crate) const SEGMENT_COPY_TEMP_FILE_NAME: &str = "thalweg-segment.tmp";
 
 /// Name of the temporary file for copies of unverified segments left by a killed process. It is separate so that
 /// appends need not wait for their verification.
-pub(crate) const UNVERIFIED_TEMPORARY: &str = "thalweg-inherited.tmp";
+pub(crate) const UNVERIFIED_SEGMENT_TEMP_FILE_NAME: &str = "thalweg-inherited.tmp";
 
 /// Describes why a small file cannot be parsed, for use in a message. Files that duplicate other files are written
 /// without a sync, so a power loss can leave them empty.
-pub(crate) fn describe_damage(disk: &dyn Disk, path: &Path) -> &'static str {
+pub(crate) fn describe_unparsable_file(disk: &dyn Disk, path: &Path) -> &'static str {
     let mut content = [0; 4096];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)).unwrap_or(0);
     let is_blank = content.iter().take(read).all(|byte| *byte == 0);
@@ -46,7 +46,7 @@ pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<d
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
     // Use one fixed temporary name per directory, because a topic file's name may be too long for a suffix (the limit
     // is 255 bytes). Each directory has one writer at a time.
-    write_via_temporary(disk, TEMPORARY, path, content, points)
+    write_via_temporary(disk, TEMP_FILE_NAME, path, content, points)
 }
 
 /// Like [`write_atomically`], but with a temporary file name that no other writer uses.
@@ -73,7 +73,7 @@ pub(crate) fn write_via_temporary(
 ///
 /// The copy is not synced, which keeps this cheap: if a power loss damages it, the primary is intact. Returns the file,
 /// so that the caller can sync it if needed.
-pub(crate) fn write_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+pub(crate) fn write_redundant_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.open(path, OpenMode::Write) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
         file => file?,
@@ -88,7 +88,7 @@ pub(crate) fn write_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Re
 /// Replaces the file at `path` with a copy of its first `len` bytes. Hard links to the old file and maps of it keep all
 /// its bytes. The replacement is durable once the directory is synced.
 pub(crate) fn replace_with_copy(disk: &dyn Disk, path: &Path, len: u64, point: SyncPoint) -> io::Result<()> {
-    replace_via_temporary(disk, SEGMENT_TEMPORARY, path, len, point)
+    replace_via_temporary(disk, SEGMENT_COPY_TEMP_FILE_NAME, path, len, point)
 }
 
 /// Like [`replace_with_copy`], but with a temporary file name that no other writer uses.
@@ -110,7 +110,7 @@ pub(crate) fn replace_via_temporary(
 }
 
 /// Rewrites the first `len` bytes of a file in place.
-pub(crate) fn rewrite(file: &dyn DiskFile, len: u64) -> io::Result<()> {
+pub(crate) fn rewrite_in_place(file: &dyn DiskFile, len: u64) -> io::Result<()> {
     copy(file, file, len)
 }
 

@@ -10,7 +10,7 @@ use crate::sys::SyncPoint;
 pub(super) type Inode = usize;
 
 /// Identifies one hard link to a file or directory. A rename keeps the id.
-pub(super) type Link = usize;
+pub(super) type HardLinkId = usize;
 
 /// A file name together with its parent directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) struct EntryName {
 /// `to`.
 #[derive(Clone, Debug)]
 pub(super) struct EntryChange {
-    pub(super) link: Link,
+    pub(super) link: HardLinkId,
     pub(super) inode: Inode,
     pub(super) from: Option<EntryName>,
     pub(super) to: Option<EntryName>,
@@ -34,7 +34,7 @@ pub(super) struct EntryChange {
 pub(super) enum DiskChange {
     /// A file that existed before the simulation, and is therefore durable. `content` is `None` for a directory.
     Preexisting {
-        link: Link,
+        link: HardLinkId,
         inode: Inode,
         entry_name: Option<EntryName>,
         content: Option<Arc<[u8]>>,
@@ -97,15 +97,15 @@ impl Operation {
         Operation { kind, path: path.to_owned(), to: None, pos: 0, len: 0, point: None }
     }
 
-    pub(super) fn to(self, path: &Path) -> Self {
+    pub(super) fn with_target_path(self, path: &Path) -> Self {
         Operation { to: Some(path.to_owned()), ..self }
     }
 
-    pub(super) fn at(self, pos: u64, len: u64) -> Self {
+    pub(super) fn with_byte_range(self, pos: u64, len: u64) -> Self {
         Operation { pos, len, ..self }
     }
 
-    pub(super) fn point(self, point: SyncPoint) -> Self {
+    pub(super) fn with_sync_point(self, point: SyncPoint) -> Self {
         Operation { point: Some(point), ..self }
     }
 }

@@ -22,29 +22,29 @@ struct ClockState {
     start: Instant,
     elapsed_us: AtomicU64,
     /// The simulated boot id, which distinguishes this clock from others.
-    boot: Uuid,
+    boot_id: Uuid,
     /// Total adjustment of the wall clock in milliseconds. Negative if it was set back.
     wall_offset_ms: AtomicI64,
 }
 
 /// The wall clock at the start: 2023-11-14, 22:13:20 UTC.
-const START_MS: Timestamp = 1_700_000_000_000;
+const INITIAL_WALL_CLOCK_MS: Timestamp = 1_700_000_000_000;
 
 /// Microseconds by which each reading of the monotonic time advances the clock.
 const TICK_PER_READ_US: u64 = 100;
 
 /// How long before the real current time the simulated monotonic clock starts.
-const START_AGE: Duration = Duration::from_secs(100 * 365 * 86_400);
+const START_INSTANT_BACKDATING: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 impl SimulatedClock {
     #[expect(clippy::disallowed_methods, reason = "a clock implementation needs a real instant as its origin")]
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        let start = now.checked_sub(START_AGE).unwrap_or(now);
+        let start = now.checked_sub(START_INSTANT_BACKDATING).unwrap_or(now);
         SimulatedClock(Arc::new(ClockState {
             start,
             elapsed_us: AtomicU64::new(0),
-            boot: Uuid::new_v4(),
+            boot_id: Uuid::new_v4(),
             wall_offset_ms: AtomicI64::new(0),
         }))
     }
@@ -63,7 +63,7 @@ impl SimulatedClock {
     /// Returns the wall clock in milliseconds since the Unix epoch, as used for record timestamps.
     pub fn timestamp(&self) -> Timestamp {
         let elapsed_ms = self.0.elapsed_us.load(Ordering::SeqCst) / 1000;
-        let time = START_MS.saturating_add(Timestamp::try_from(elapsed_ms).unwrap_or(Timestamp::MAX));
+        let time = INITIAL_WALL_CLOCK_MS.saturating_add(Timestamp::try_from(elapsed_ms).unwrap_or(Timestamp::MAX));
         time.saturating_add(self.0.wall_offset_ms.load(Ordering::SeqCst))
     }
 }
@@ -84,6 +84,6 @@ impl Clock for SimulatedClock {
     }
 
     fn boot_id(&self) -> Option<String> {
-        Some(self.0.boot.to_string())
+        Some(self.0.boot_id.to_string())
     }
 }

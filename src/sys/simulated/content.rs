@@ -9,22 +9,22 @@ use crate::sync::Arc;
 use crate::types::resize_with_zeros;
 
 /// Size of a page, the unit in which the page cache writes back and evicts data.
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 
 /// Size of a sector, the unit that the device writes atomically.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// The state of one file on the simulated device.
 #[derive(Debug, Default)]
 pub(super) struct FileContent {
     /// The content that syncs have made durable.
-    stable: Vec<u8>,
-    /// Stale bytes after `stable` in the same block. Reads do not show them, and writing the block erases them.
-    tail: Vec<u8>,
+    durable_bytes: Vec<u8>,
+    /// Stale bytes after `durable_bytes` in the same block. Reads do not show them, and writing the block erases them.
+    stale_bytes_past_eof: Vec<u8>,
     /// The changes since the last successful sync, by page number and in order.
-    pages: BTreeMap<u64, Vec<PageChange>>,
+    unsynced_page_changes: BTreeMap<u64, Vec<PageChange>>,
     /// The lengths that the file has had since the last sync.
-    lens: Vec<u64>,
+    lengths_since_sync: Vec<u64>,
     /// The file's current length, as the process sees it.
     len: u64,
 }
@@ -43,30 +43,33 @@ struct PageChange {
 }
 
 impl FileContent {
-    pub(super) fn durable(bytes: &[u8]) -> Self {
-        FileContent { stable: bytes.to_vec(), len: bytes.len() as u64, ..FileContent::default() }
+    pub(super) fn from_durable_bytes(bytes: &[u8]) -> Self {
+        FileContent { durable_bytes: bytes.to_vec(), len: bytes.len() as u64, ..FileContent::default() }
     }
 
-    pub(super) fn set_tail(&mut self, bytes: &[u8]) {
-        self.tail = bytes.to_vec();
+    pub(super) fn set_stale_bytes_past_eof(&mut self, bytes: &[u8]) {
+        self.stale_bytes_past_eof = bytes.to_vec();
     }
 
     pub(super) fn write(&mut self, pos: u64, bytes: &Arc<[u8]>) {
         let end = pos + bytes.len() as u64;
         let mut start = pos;
         while start < end {
-            let page = start / PAGE;
-            let change_end = end.min((page + 1) * PAGE);
+            let page = start / PAGE_BYTES;
+            let change_end = end.min((page + 1) * PAGE_BYTES);
             let from = (start - pos) as usize;
-            self.add(page, PageChange { start, end: change_end, bytes: Some((Arc::clone(bytes), from)), dirty: true });
+            self.add_page_change(
+                page,
+                PageChange { start, end: change_end, bytes: Some((Arc::clone(bytes), from)), dirty: true },
+            );
             start = change_end;
         }
         self.grow(end);
     }
 
     /// Adds a change and marks the whole page dirty, including changes that a failed sync left in it.
-    fn add(&mut self, page: u64, change: PageChange) {
-        let changes = self.pages.entry(page).or_default();
+    fn add_page_change(&mut self, page: u64, change: PageChange) {
+        let changes = self.unsynced_page_changes.entry(page).or_default();
         for earlier in changes.iter_mut() {
             earlier.dirty = true;
         }
@@ -76,7 +79,7 @@ impl FileContent {
     fn grow(&mut self, len: u64) {
         if self.len < len {
             self.len = len;
-            self.lens.push(len);
+            self.lengths_since_sync.push(len);
         }
     }
 
@@ -84,43 +87,43 @@ impl FileContent {
         if self.len <= len {
             return self.grow(len);
         }
-        let stable_end = self.stable.len() as u64;
-        let end = self.lens.iter().copied().chain([stable_end]).max().unwrap_or(0);
-        for page in len / PAGE..end.div_ceil(PAGE) {
-            let (start, end) = (len.max(page * PAGE), (page + 1) * PAGE);
-            if self.pages.contains_key(&page) || start < stable_end {
-                self.add(page, PageChange { start, end, bytes: None, dirty: true });
+        let stable_end = self.durable_bytes.len() as u64;
+        let end = self.lengths_since_sync.iter().copied().chain([stable_end]).max().unwrap_or(0);
+        for page in len / PAGE_BYTES..end.div_ceil(PAGE_BYTES) {
+            let (start, end) = (len.max(page * PAGE_BYTES), (page + 1) * PAGE_BYTES);
+            if self.unsynced_page_changes.contains_key(&page) || start < stable_end {
+                self.add_page_change(page, PageChange { start, end, bytes: None, dirty: true });
             }
         }
         self.len = len;
-        self.lens.push(len);
+        self.lengths_since_sync.push(len);
     }
 
     pub(super) fn sync(&mut self) {
-        let stable_len = self.stable.len() as u64;
-        let last_block = self.pages.get(&(stable_len / PAGE));
+        let stable_len = self.durable_bytes.len() as u64;
+        let last_block = self.unsynced_page_changes.get(&(stable_len / PAGE_BYTES));
         if self.len != stable_len || last_block.is_some_and(|changes| changes.iter().any(|change| change.dirty)) {
-            self.tail.clear();
+            self.stale_bytes_past_eof.clear();
         }
-        let longest = self.len.max(self.stable.len() as u64);
-        resize_with_zeros(&mut self.stable, longest as usize);
-        for changes in self.pages.values_mut() {
+        let longest = self.len.max(self.durable_bytes.len() as u64);
+        resize_with_zeros(&mut self.durable_bytes, longest as usize);
+        for changes in self.unsynced_page_changes.values_mut() {
             for change in changes.iter().filter(|change| change.dirty) {
-                change.apply(&mut self.stable, change.start..change.end);
+                change.apply(&mut self.durable_bytes, change.start..change.end);
             }
             changes.retain(|change| !change.dirty);
         }
-        self.pages.retain(|_, changes| !changes.is_empty());
-        resize_with_zeros(&mut self.stable, self.len as usize);
-        self.lens.clear();
+        self.unsynced_page_changes.retain(|_, changes| !changes.is_empty());
+        resize_with_zeros(&mut self.durable_bytes, self.len as usize);
+        self.lengths_since_sync.clear();
     }
 
     /// Returns the content that a direct read sees. The kernel first writes back dirty pages, which does not make them
     /// durable.
-    pub(super) fn written_back(&self) -> Vec<u8> {
-        let mut content = self.stable.clone();
+    pub(super) fn content_after_write_back(&self) -> Vec<u8> {
+        let mut content = self.durable_bytes.clone();
         resize_with_zeros(&mut content, self.len as usize);
-        for change in self.pages.values().flatten().filter(|change| change.dirty) {
+        for change in self.unsynced_page_changes.values().flatten().filter(|change| change.dirty) {
             change.apply(&mut content, change.start..change.end);
         }
         content
@@ -128,7 +131,7 @@ impl FileContent {
 
     /// Marks all written pages clean, as a failed write-back does. Truncations stay pending, because they are metadata.
     pub(super) fn fail_write_back(&mut self) {
-        for change in self.pages.values_mut().flatten() {
+        for change in self.unsynced_page_changes.values_mut().flatten() {
             change.dirty &= change.bytes.is_none();
         }
     }
@@ -137,13 +140,14 @@ impl FileContent {
     /// each discarded page within the file.
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
         let clean = |changes: &[PageChange]| changes.iter().all(|change| !change.dirty);
-        let dropped: Vec<_> = self.pages.iter().filter(|(_, changes)| clean(changes)).map(|(page, _)| *page).collect();
+        let dropped: Vec<_> =
+            self.unsynced_page_changes.iter().filter(|(_, changes)| clean(changes)).map(|(page, _)| *page).collect();
         for page in &dropped {
-            self.pages.remove(page);
+            self.unsynced_page_changes.remove(page);
         }
         let on_device = |page: u64| {
-            let (start, end) = (page * PAGE, ((page + 1) * PAGE).min(self.len));
-            let byte = |at: u64| self.stable.get(at as usize).copied().unwrap_or(0);
+            let (start, end) = (page * PAGE_BYTES, ((page + 1) * PAGE_BYTES).min(self.len));
+            let byte = |at: u64| self.durable_bytes.get(at as usize).copied().unwrap_or(0);
             (start < end).then(|| (start, (start..end).map(byte).collect()))
         };
         dropped.into_iter().filter_map(on_device).collect()
@@ -151,35 +155,40 @@ impl FileContent {
 
     /// Simulates a power loss. Returns the surviving content, and the rest of the file's last block.
     pub(super) fn after_power_loss(&self, chance: SurvivalOdds, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
-        let stable_len = self.stable.len() as u64;
-        let len = match chance.len {
+        let stable_len = self.durable_bytes.len() as u64;
+        let len = match chance.file_len_eighths {
             0 => stable_len,
             8 => self.len,
-            _ if random.chance(chance.len) => self.len,
-            _ => match random.below(self.lens.len() + 1) {
+            _ if random.chance(chance.file_len_eighths) => self.len,
+            _ => match random.below(self.lengths_since_sync.len() + 1) {
                 0 => stable_len,
-                at => self.lens.get(at - 1).copied().unwrap_or(stable_len),
+                at => self.lengths_since_sync.get(at - 1).copied().unwrap_or(stable_len),
             },
         };
-        let mut content = [&*self.stable, &self.tail].concat();
+        let mut content = [&*self.durable_bytes, &self.stale_bytes_past_eof].concat();
         let stale_end = content.len() as u64;
-        resize_with_zeros(&mut content, len.next_multiple_of(PAGE) as usize);
+        resize_with_zeros(&mut content, len.next_multiple_of(PAGE_BYTES) as usize);
         // Use a separate random generator for the bytes beyond the end of the file, so that they do not influence the
         // random choices for the file's content.
-        let mut beyond_end = Random::new(len, stable_len ^ chance.content);
-        for (page, changes) in &self.pages {
-            for sector in 0..PAGE / SECTOR {
-                let start = page * PAGE + sector * SECTOR;
-                let range = start..start + SECTOR;
+        let mut beyond_end = Random::new(len, stable_len ^ chance.content_eighths);
+        for (page, changes) in &self.unsynced_page_changes {
+            for sector in 0..PAGE_BYTES / SECTOR_BYTES {
+                let start = page * PAGE_BYTES + sector * SECTOR_BYTES;
+                let range = start..start + SECTOR_BYTES;
                 let touching = || changes.iter().filter(|change| change.start < range.end && range.start < change.end);
                 let count = touching().count();
                 if count == 0 || content.len() as u64 <= start {
                     continue;
                 }
                 let random = if len <= start { &mut beyond_end } else { &mut *random };
-                let survive = if random.chance(chance.content) { count } else { random.below(count) };
-                let survive = if chance.content == 0 { 0 } else { survive };
-                if survive == 0 && stable_len <= start && start < len && chance.garbage && random.chance(2) {
+                let survive = if random.chance(chance.content_eighths) { count } else { random.below(count) };
+                let survive = if chance.content_eighths == 0 { 0 } else { survive };
+                if survive == 0
+                    && stable_len <= start
+                    && start < len
+                    && chance.unwritten_sectors_may_hold_garbage
+                    && random.chance(2)
+                {
                     garble(&mut content, start, range.end.min(len), random);
                 }
                 if survive > 0 {

@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use super::change::{Inode, Link};
+use super::change::{HardLinkId, Inode};
 use super::random::Random;
 
 /// A simulated power cut: when it happens, and which unsynced data survives. The same cut of the same operations always
@@ -56,8 +56,14 @@ impl Survival {
         Survival::OldNames,
     ];
 
-    pub(super) fn chance(self, seed: u64) -> SurvivalOdds {
-        let chance = |content, len, entries| SurvivalOdds { content, len, entries, in_order: false, garbage: false };
+    pub(super) fn survival_odds(self, seed: u64) -> SurvivalOdds {
+        let chance = |content, len, entries| SurvivalOdds {
+            content_eighths: content,
+            file_len_eighths: len,
+            dir_entry_eighths: entries,
+            dir_changes_survive_in_order: false,
+            unwritten_sectors_may_hold_garbage: false,
+        };
         match self {
             Survival::Nothing => chance(0, 0, 0),
             Survival::Everything => chance(8, 8, 8),
@@ -68,8 +74,14 @@ impl Survival {
                 let mut random = Random::new(seed, 0);
                 let mut likely = || [1, 4, 7][random.below(3)];
                 let (content, len, entries) = (likely(), likely(), likely());
-                let (in_order, garbage) = (random.chance(4), random.chance(1));
-                SurvivalOdds { content, len, entries, in_order, garbage }
+                let (dir_changes_survive_in_order, garbage) = (random.chance(4), random.chance(1));
+                SurvivalOdds {
+                    content_eighths: content,
+                    file_len_eighths: len,
+                    dir_entry_eighths: entries,
+                    dir_changes_survive_in_order,
+                    unwritten_sectors_may_hold_garbage: garbage,
+                }
             }
         }
     }
@@ -78,13 +90,13 @@ impl Survival {
 /// The probabilities, in eighths, that unsynced content, lengths and directory entries survive.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SurvivalOdds {
-    pub(super) content: u64,
-    pub(super) len: u64,
-    pub(super) entries: u64,
+    pub(super) content_eighths: u64,
+    pub(super) file_len_eighths: u64,
+    pub(super) dir_entry_eighths: u64,
     /// Whether directory changes survive in order, so that only the most recent ones can be lost.
-    pub(super) in_order: bool,
+    pub(super) dir_changes_survive_in_order: bool,
     /// Whether sectors that were never written can contain random bytes.
-    pub(super) garbage: bool,
+    pub(super) unwritten_sectors_may_hold_garbage: bool,
 }
 
 impl fmt::Display for Cut {
@@ -96,12 +108,12 @@ impl fmt::Display for Cut {
 /// The files and directories that remain after a power cut.
 #[derive(Debug)]
 pub struct Survived {
-    pub(super) dirs: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
+    pub(super) dirs: HashMap<Inode, BTreeMap<String, (HardLinkId, Inode)>>,
     pub(super) files: HashMap<Inode, Vec<u8>>,
     /// Bytes that follow the end of a file in its last block, unless they are zeros.
-    pub(super) tails: HashMap<Inode, Vec<u8>>,
+    pub(super) stale_bytes_past_eof: HashMap<Inode, Vec<u8>>,
     /// The paths to which files have been written out.
-    pub(super) written: HashMap<Inode, PathBuf>,
+    pub(super) exported_paths: HashMap<Inode, PathBuf>,
 }
 
 impl Survived {
@@ -120,8 +132,10 @@ impl Survived {
     }
 
     /// Returns the files written out so far that have stale bytes after their end, along with those bytes.
-    pub(super) fn tails(&self) -> impl Iterator<Item = (&Path, &[u8])> {
-        self.tails.iter().filter_map(|(inode, tail)| Some((self.written.get(inode)?.as_path(), tail.as_slice())))
+    pub(super) fn stale_bytes_past_eof(&self) -> impl Iterator<Item = (&Path, &[u8])> {
+        self.stale_bytes_past_eof
+            .iter()
+            .filter_map(|(inode, tail)| Some((self.exported_paths.get(inode)?.as_path(), tail.as_slice())))
     }
 
     /// Returns every file name with its content, for comparing the results of two simulated power cuts.
@@ -149,12 +163,12 @@ impl Survived {
         fs::create_dir_all(to)?;
         for (name, (_, inode)) in self.dirs.get(&dir).cloned().unwrap_or_default() {
             let path = to.join(name);
-            match (self.files.get(&inode), self.written.get(&inode)) {
+            match (self.files.get(&inode), self.exported_paths.get(&inode)) {
                 (None, _) => self.write_dir(inode, &path)?,
                 (Some(_), Some(written)) => fs::hard_link(written, path)?,
                 (Some(content), None) => {
                     fs::write(&path, content)?;
-                    self.written.insert(inode, path);
+                    self.exported_paths.insert(inode, path);
                 }
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-use super::change::{DiskChange, EntryChange, EntryName, Inode, Link};
+use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode};
 use super::content::FileContent;
 use super::cut::{Cut, Survival, SurvivalOdds, Survived};
 use super::random::Random;
@@ -13,18 +13,18 @@ use super::state::ROOT;
 #[derive(Debug, Default)]
 pub(super) struct Device {
     files: HashMap<Inode, FileContent>,
-    names: DirectoryTree,
+    directory_tree: DirectoryTree,
     /// Unsynced changes of directory entries, in order.
-    pending: Vec<EntryChange>,
+    unsynced_entry_changes: Vec<EntryChange>,
     /// Names that [`Survival::OldNames`] can restore, in the order in which they were removed.
-    former: Vec<(EntryName, Link, Inode)>,
+    removed_names: Vec<(EntryName, HardLinkId, Inode)>,
 }
 
 /// The directory tree, indexed both by directory and by link.
 #[derive(Clone, Debug, Default)]
 struct DirectoryTree {
-    dirs: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
-    entry_names: HashMap<Link, EntryName>,
+    dirs: HashMap<Inode, BTreeMap<String, (HardLinkId, Inode)>>,
+    entry_names: HashMap<HardLinkId, EntryName>,
 }
 
 impl DirectoryTree {
@@ -50,29 +50,36 @@ impl Device {
             DiskChange::Preexisting { link, inode, entry_name, content } => {
                 self.add(*inode, content.as_deref());
                 if entry_name.is_some() {
-                    self.names.apply(&EntryChange { link: *link, inode: *inode, from: None, to: entry_name.clone() });
+                    self.directory_tree.apply(&EntryChange {
+                        link: *link,
+                        inode: *inode,
+                        from: None,
+                        to: entry_name.clone(),
+                    });
                 }
             }
             DiskChange::New { inode, is_dir } => self.add(*inode, (!is_dir).then_some(&[])),
-            DiskChange::Tail { inode, bytes } => self.change(*inode, |content| content.set_tail(bytes)),
-            DiskChange::Entry(change) => self.pending.push(change.clone()),
+            DiskChange::Tail { inode, bytes } => {
+                self.modify_file(*inode, |content| content.set_stale_bytes_past_eof(bytes))
+            }
+            DiskChange::Entry(change) => self.unsynced_entry_changes.push(change.clone()),
             DiskChange::SyncDir { dir } => self.sync_dir(*dir),
-            DiskChange::Write { inode, pos, bytes } => self.change(*inode, |content| content.write(*pos, bytes)),
-            DiskChange::SetLen { inode, len } => self.change(*inode, |content| content.set_len(*len)),
-            DiskChange::Sync { inode } => self.change(*inode, FileContent::sync),
-            DiskChange::WriteBackFailed { inode } => self.change(*inode, FileContent::fail_write_back),
-            DiskChange::DropCache { inode } => self.change(*inode, |content| _ = content.drop_cache()),
+            DiskChange::Write { inode, pos, bytes } => self.modify_file(*inode, |content| content.write(*pos, bytes)),
+            DiskChange::SetLen { inode, len } => self.modify_file(*inode, |content| content.set_len(*len)),
+            DiskChange::Sync { inode } => self.modify_file(*inode, FileContent::sync),
+            DiskChange::WriteBackFailed { inode } => self.modify_file(*inode, FileContent::fail_write_back),
+            DiskChange::DropCache { inode } => self.modify_file(*inode, |content| _ = content.drop_cache()),
         }
     }
 
     fn add(&mut self, inode: Inode, content: Option<&[u8]>) {
         match content {
-            Some(content) => _ = self.files.insert(inode, FileContent::durable(content)),
-            None => _ = self.names.dirs.entry(inode).or_default(),
+            Some(content) => _ = self.files.insert(inode, FileContent::from_durable_bytes(content)),
+            None => _ = self.directory_tree.dirs.entry(inode).or_default(),
         }
     }
 
-    fn change(&mut self, inode: Inode, change: impl FnOnce(&mut FileContent)) {
+    fn modify_file(&mut self, inode: Inode, change: impl FnOnce(&mut FileContent)) {
         if let Some(content) = self.files.get_mut(&inode) {
             change(content);
         }
@@ -87,37 +94,37 @@ impl Device {
     /// newer change.
     fn sync_dir(&mut self, dir: Inode) {
         let mut still_pending: Vec<EntryChange> = Vec::new();
-        for change in std::mem::take(&mut self.pending) {
+        for change in std::mem::take(&mut self.unsynced_entry_changes) {
             if [&change.from, &change.to].into_iter().flatten().any(|entry_name| entry_name.dir == dir) {
-                self.names.apply(&change);
-                self.remember_former_name(&change);
+                self.directory_tree.apply(&change);
+                self.remember_removed_name(&change);
                 still_pending
                     .retain(|former| former.link != change.link && (change.to.is_none() || former.to != change.to));
             } else {
                 still_pending.push(change);
             }
         }
-        self.pending = still_pending;
+        self.unsynced_entry_changes = still_pending;
     }
 
-    fn remember_former_name(&mut self, change: &EntryChange) {
+    fn remember_removed_name(&mut self, change: &EntryChange) {
         // A name can only be restored to the last file that had it.
-        self.former.retain(|(entry_name, ..)| {
+        self.removed_names.retain(|(entry_name, ..)| {
             ![&change.from, &change.to].into_iter().flatten().any(|other| other == entry_name)
         });
         if let Some(from) = &change.from
             && self.files.contains_key(&change.inode)
             && (change.to.is_some() || Path::new(&from.name).extension().is_some_and(|kind| kind == "log"))
         {
-            self.former.push((from.clone(), change.link, change.inode));
+            self.removed_names.push((from.clone(), change.link, change.inode));
         }
     }
 
     /// Makes about half of the file names that were renamed or removed reappear, unless they have been reused. This
     /// simulates a power cut on Btrfs.
-    fn resurrect(&self, names: &mut DirectoryTree, seed: u64) {
+    fn restore_some_removed_names(&self, names: &mut DirectoryTree, seed: u64) {
         let mut random = Random::new(seed, u64::MAX);
-        for (entry_name, link, inode) in self.former.iter().filter(|_| random.chance(4)) {
+        for (entry_name, link, inode) in self.removed_names.iter().filter(|_| random.chance(4)) {
             if let Some(dir) = names.dirs.get_mut(&entry_name.dir) {
                 dir.entry(entry_name.name.clone()).or_insert((*link, *inode));
             }
@@ -125,14 +132,15 @@ impl Device {
     }
 
     /// Returns the state that a power cut would leave now.
-    pub(super) fn cut(&self, cut: &Cut) -> Survived {
-        let chance = cut.survival.chance(cut.seed);
-        let mut names = self.surviving_names(chance, cut.seed);
+    pub(super) fn simulate_power_cut(&self, cut: &Cut) -> Survived {
+        let chance = cut.survival.survival_odds(cut.seed);
+        let mut names = self.directory_tree_after_power_cut(chance, cut.seed);
         if cut.survival == Survival::OldNames {
-            self.resurrect(&mut names, cut.seed);
+            self.restore_some_removed_names(&mut names, cut.seed);
         }
         let (files, tails, written) = (HashMap::new(), HashMap::new(), HashMap::new());
-        let mut survived = Survived { dirs: HashMap::new(), files, tails, written };
+        let mut survived =
+            Survived { dirs: HashMap::new(), files, stale_bytes_past_eof: tails, exported_paths: written };
         let mut dirs = vec![ROOT];
         while let Some(dir) = dirs.pop() {
             let entries = names.dirs.get(&dir).cloned().unwrap_or_default();
@@ -144,7 +152,7 @@ impl Device {
                             content.after_power_loss(chance, &mut Random::new(cut.seed, *inode as u64 + 2));
                         survived.files.insert(*inode, content);
                         if tail.iter().any(|byte| *byte != 0) {
-                            survived.tails.insert(*inode, tail);
+                            survived.stale_bytes_past_eof.insert(*inode, tail);
                         }
                     }
                 }
@@ -154,14 +162,14 @@ impl Device {
         survived
     }
 
-    fn surviving_names(&self, chance: SurvivalOdds, seed: u64) -> DirectoryTree {
-        let mut names = self.names.clone();
+    fn directory_tree_after_power_cut(&self, chance: SurvivalOdds, seed: u64) -> DirectoryTree {
+        let mut names = self.directory_tree.clone();
         let mut random = Random::new(seed, 1);
-        let first = random.below(self.pending.len() + 1);
-        for (index, change) in self.pending.iter().enumerate() {
-            let survives = match chance.entries {
-                0 | 8 => chance.entries == 8,
-                _ if chance.in_order => index < first,
+        let first = random.below(self.unsynced_entry_changes.len() + 1);
+        for (index, change) in self.unsynced_entry_changes.iter().enumerate() {
+            let survives = match chance.dir_entry_eighths {
+                0 | 8 => chance.dir_entry_eighths == 8,
+                _ if chance.dir_changes_survive_in_order => index < first,
                 likely => random.chance(likely),
             };
             if survives {

@@ -23,8 +23,8 @@ use crate::sys::{Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 pub struct SimulatedDisk {
     pub(super) state: Arc<Mutex<DiskState>>,
     clock: SimulatedClock,
-    pub(super) writes: Arc<Gate>,
-    pub(super) syncs: Arc<Gate>,
+    pub(super) write_gate: Arc<Gate>,
+    pub(super) sync_gate: Arc<Gate>,
 }
 
 impl Default for SimulatedDisk {
@@ -37,7 +37,12 @@ impl SimulatedDisk {
     /// Creates a disk on which all existing files count as durable.
     pub fn new() -> Self {
         let (writes, syncs) = (Arc::default(), Arc::default());
-        SimulatedDisk { state: Arc::new(Mutex::new(DiskState::new())), clock: SimulatedClock::new(), writes, syncs }
+        SimulatedDisk {
+            state: Arc::new(Mutex::new(DiskState::new())),
+            clock: SimulatedClock::new(),
+            write_gate: writes,
+            sync_gate: syncs,
+        }
     }
 
     /// Creates the disk as it is after a power cut. Call [`Survived::write`] first to write out its files.
@@ -47,10 +52,10 @@ impl SimulatedDisk {
     /// them.
     pub fn after(survived: &Survived) -> Self {
         let disk = SimulatedDisk::new();
-        let mut tails: Vec<_> = survived.tails().collect();
+        let mut tails: Vec<_> = survived.stale_bytes_past_eof().collect();
         tails.sort_unstable(); // the same cut must number the files in the same way
         for (path, bytes) in tails {
-            disk.state.lock().add_tail(path, bytes);
+            disk.state.lock().set_stale_bytes_past_eof(path, bytes);
         }
         disk
     }
@@ -72,7 +77,7 @@ impl SimulatedDisk {
 
     /// Returns the state that a power cut would leave. The disk itself is not affected.
     pub fn cut(&self, cut: &Cut) -> Survived {
-        self.state.lock().cut(cut)
+        self.state.lock().simulate_power_cut(cut)
     }
 
     /// Schedules an operation to fail.
@@ -109,12 +114,12 @@ impl SimulatedDisk {
     /// # }
     /// ```
     pub fn hold_writes(&self) -> Held {
-        self.writes.hold()
+        self.write_gate.close()
     }
 
     /// Like [`hold_writes`](SimulatedDisk::hold_writes), but blocks file syncs.
     pub fn hold_syncs(&self) -> Held {
-        self.syncs.hold()
+        self.sync_gate.close()
     }
 
     /// Simulates a failed background write-back of a file. The next sync on each open descriptor of the file fails
@@ -143,7 +148,7 @@ impl SimulatedDisk {
     /// Turns the syncs at `point` into successful no-ops. If a test still passes, it does not show that this sync is
     /// needed.
     pub fn switch_off(&self, point: SyncPoint) {
-        self.state.lock().switched_off.insert(point);
+        self.state.lock().disabled_sync_points.insert(point);
     }
 
     /// Turns page cache eviction into a successful no-op, and serves direct reads from the cache.
@@ -154,7 +159,7 @@ impl SimulatedDisk {
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
     pub fn switch_off_cache_identity(&self) {
-        self.state.lock().has_cache_identity = false;
+        self.state.lock().has_page_cache_identity = false;
     }
 
     /// Same as [`switch_off_cache_identity`](SimulatedDisk::switch_off_cache_identity).
@@ -164,7 +169,7 @@ impl SimulatedDisk {
 
     /// Returns how many syncs were requested at `point`, including those that failed or were switched off.
     pub fn count(&self, point: SyncPoint) -> usize {
-        self.state.lock().counts.get(&point).copied().unwrap_or(0)
+        self.state.lock().sync_counts.get(&point).copied().unwrap_or(0)
     }
 
     /// Limits the total size of all files, including existing ones, in bytes. `None` removes the limit.
@@ -175,12 +180,12 @@ impl SimulatedDisk {
     /// Sets whether a file that was mapped stays cached despite eviction requests, as on Linux, until
     /// [`restart`](SimulatedDisk::restart).
     pub fn set_cache_is_pinned(&self, is_pinned: bool) {
-        self.state.lock().cache_is_pinned = is_pinned;
+        self.state.lock().is_page_cache_pinned = is_pinned;
     }
 
     /// Simulates a process kill: all further operations fail without effect until [`restart`](SimulatedDisk::restart).
     pub fn kill(&self) {
-        self.state.lock().is_killed = true;
+        self.state.lock().is_process_killed = true;
     }
 
     /// Simulates the start of a new process: operations succeed again, and no file counts as mapped.
@@ -190,13 +195,13 @@ impl SimulatedDisk {
 }
 
 impl Disk for SimulatedDisk {
-    fn cache_identity(&self, path: &Path) -> Option<String> {
+    fn page_cache_identity(&self, path: &Path) -> Option<String> {
         let mut state = self.state.lock();
-        if state.is_killed {
+        if state.is_process_killed {
             return None;
         }
         let (_, inode) = state.look_up(path)?;
-        if !state.has_cache_identity {
+        if !state.has_page_cache_identity {
             return Some("somewhere".to_owned());
         }
         Some(format!("disk {:016x} file {inode:016x}", state.id))
@@ -206,7 +211,7 @@ impl Disk for SimulatedDisk {
         let mut state = self.state.lock();
         let mut missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
         if missing.is_empty() && dir.is_dir() {
-            return state.list_all(dir);
+            return state.register_entries_recursively(dir);
         }
         while let Some(dir) = missing.pop() {
             state.check_faults(OperationKind::CreateDir).map_err(|failed| failed.error)?;
@@ -261,7 +266,7 @@ impl Disk for SimulatedDisk {
         let (from_name, to_name) = (state.entry_name(from)?, state.entry_name(to)?);
         RealDisk::default().rename(from, to)?;
         let change = EntryChange { link, inode, from: Some(from_name), to: Some(to_name) };
-        state.move_entry(change, Operation::new("rename", from).to(to));
+        state.move_entry(change, Operation::new("rename", from).with_target_path(to));
         Ok(())
     }
 
@@ -279,17 +284,20 @@ impl Disk for SimulatedDisk {
         let (_, inode) = state.look_up(file).ok_or(io::ErrorKind::NotFound)?;
         let entry_name = state.entry_name(name)?;
         fs::hard_link(file, name)?;
-        state.link(inode, entry_name, Operation::new("link", file).to(name));
+        state.link(inode, entry_name, Operation::new("link", file).with_target_path(name));
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
         let mut state = self.state.lock();
-        let is_enabled = state.count_sync(point);
+        let is_enabled = state.count_sync_and_is_enabled(point);
         state.check_faults(OperationKind::SyncDir).map_err(|failed| failed.error)?;
         let (_, inode) = state.look_up(dir).ok_or(io::ErrorKind::NotFound)?;
         if is_enabled {
-            state.record(DiskChange::SyncDir { dir: inode }, Operation::new("sync directory", dir).point(point));
+            state.record(
+                DiskChange::SyncDir { dir: inode },
+                Operation::new("sync directory", dir).with_sync_point(point),
+            );
         }
         Ok(())
     }

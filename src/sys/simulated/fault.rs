@@ -102,19 +102,23 @@ impl Fault {
 #[derive(Debug)]
 pub(super) struct InjectedFailure {
     pub(super) error: io::Error,
-    written: Option<usize>,
+    partial_write_len: Option<usize>,
     /// Whether the calling process counts as killed, so that the operation had no effect at all.
-    pub(super) is_killed: bool,
+    pub(super) is_process_killed: bool,
 }
 
 impl InjectedFailure {
     pub(super) fn killed() -> Self {
-        InjectedFailure { error: crate::sys::error_from_errno(EIO), written: Some(0), is_killed: true }
+        InjectedFailure {
+            error: crate::sys::error_from_errno(EIO),
+            partial_write_len: Some(0),
+            is_process_killed: true,
+        }
     }
 
     /// Returns how many of `len` bytes the failed write still wrote.
-    pub(super) fn written(&self, len: usize) -> usize {
-        self.written.unwrap_or(len / 2).min(len)
+    pub(super) fn partial_write_len(&self, len: usize) -> usize {
+        self.partial_write_len.unwrap_or(len / 2).min(len)
     }
 }
 
@@ -151,8 +155,8 @@ impl PendingFaults {
         });
         let failed = |fault: Fault| InjectedFailure {
             error: crate::sys::error_from_errno(fault.errno),
-            written: fault.written,
-            is_killed: false,
+            partial_write_len: fault.written,
+            is_process_killed: false,
         };
         fired.map_or(Ok(()), |fault| Err(failed(fault)))
     }

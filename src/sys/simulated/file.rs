@@ -24,11 +24,11 @@ pub(super) struct SimulatedFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     /// Whether reads bypass the page cache.
-    is_direct: bool,
+    is_direct_io: bool,
     /// The file's write-back error count as last reported through this descriptor.
-    errors_seen: AtomicU64,
-    writes: Arc<Gate>,
-    syncs: Arc<Gate>,
+    write_back_errors_seen: AtomicU64,
+    write_gate: Arc<Gate>,
+    sync_gate: Arc<Gate>,
 }
 
 const EIO: i32 = 5;
@@ -40,12 +40,16 @@ impl SimulatedFile {
         inode: Inode,
         path: &Path,
         file: Arc<dyn DiskFile>,
-        is_direct: bool,
+        is_direct_io: bool,
     ) -> Self {
-        let mut errors_seen = 0;
+        let mut write_back_errors_seen = 0;
         if let Some(node) = state.node(inode) {
             node.handles += 1;
-            errors_seen = if node.is_error_reported { node.errors } else { node.errors.saturating_sub(1) };
+            write_back_errors_seen = if node.is_error_reported {
+                node.write_back_error_count
+            } else {
+                node.write_back_error_count.saturating_sub(1)
+            };
         }
         SimulatedFile {
             state: Arc::clone(&disk.state),
@@ -53,10 +57,10 @@ impl SimulatedFile {
             inode,
             path: path.to_owned(),
             file,
-            is_direct,
-            errors_seen: AtomicU64::new(errors_seen),
-            writes: Arc::clone(&disk.writes),
-            syncs: Arc::clone(&disk.syncs),
+            is_direct_io,
+            write_back_errors_seen: AtomicU64::new(write_back_errors_seen),
+            write_gate: Arc::clone(&disk.write_gate),
+            sync_gate: Arc::clone(&disk.sync_gate),
         }
     }
 
@@ -74,14 +78,14 @@ impl SimulatedFile {
         let written = bytes.get(..fits).unwrap_or_default();
         if !written.is_empty() {
             self.file.write_at(written, pos)?;
-            self.touch(state);
-            let operation = Operation::new("write", &self.path).at(pos, written.len() as u64);
+            self.update_modified_time(state);
+            let operation = Operation::new("write", &self.path).with_byte_range(pos, written.len() as u64);
             state.record(DiskChange::Write { inode: self.inode, pos, bytes: written.into() }, operation);
         }
         outcome
     }
 
-    fn touch(&self, state: &mut DiskState) {
+    fn update_modified_time(&self, state: &mut DiskState) {
         if let Some(node) = state.node(self.inode) {
             node.modified = self.clock.timestamp();
         }
@@ -89,8 +93,8 @@ impl SimulatedFile {
 
     fn change_len(&self, state: &mut DiskState, kind: &'static str, len: u64) -> io::Result<()> {
         self.file.set_len(len)?;
-        self.touch(state);
-        let operation = Operation::new(kind, &self.path).at(len, 0);
+        self.update_modified_time(state);
+        let operation = Operation::new(kind, &self.path).with_byte_range(len, 0);
         state.record(DiskChange::SetLen { inode: self.inode, len }, operation);
         Ok(())
     }
@@ -116,8 +120,9 @@ impl DiskFile for SimulatedFile {
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         self.check_faults(OperationKind::Read)?;
         let mut state = self.state.lock();
-        if self.is_direct && !state.ignores_drop_cache {
-            let written_back = state.device.file(self.inode).map(|content| content.written_back()).unwrap_or_default();
+        if self.is_direct_io && !state.ignores_drop_cache {
+            let written_back =
+                state.device.file(self.inode).map(|content| content.content_after_write_back()).unwrap_or_default();
             let found = written_back.get(pos as usize..).unwrap_or_default();
             let count = found.len().min(buffer.len());
             if let (Some(to), Some(from)) = (buffer.get_mut(..count), found.get(..count)) {
@@ -130,12 +135,12 @@ impl DiskFile for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
-        self.writes.pass();
+        self.write_gate.wait_until_open();
         let mut state = self.state.lock();
         match state.check_faults(OperationKind::Write) {
             Ok(()) => self.write(&mut state, bytes, pos),
             Err(failed) => {
-                let part = bytes.get(..failed.written(bytes.len())).unwrap_or_default();
+                let part = bytes.get(..failed.partial_write_len(bytes.len())).unwrap_or_default();
                 self.write(&mut state, part, pos)?;
                 Err(failed.error)
             }
@@ -143,27 +148,30 @@ impl DiskFile for SimulatedFile {
     }
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
-        self.syncs.pass();
+        self.sync_gate.wait_until_open();
         let mut state = self.state.lock();
-        let is_enabled = state.count_sync(point);
+        let is_enabled = state.count_sync_and_is_enabled(point);
         let inode = self.inode;
         if let Err(failed) = state.check_faults(OperationKind::Sync) {
-            if failed.is_killed {
+            if failed.is_process_killed {
                 return Err(failed.error);
             }
             state.fail_write_back(inode, &self.path);
             if let Some(node) = state.node(inode) {
                 node.is_error_reported = true;
-                self.errors_seen.store(node.errors, Ordering::SeqCst);
+                self.write_back_errors_seen.store(node.write_back_error_count, Ordering::SeqCst);
             }
             return Err(failed.error);
         }
         if !is_enabled {
             return Ok(());
         }
-        state.record(DiskChange::Sync { inode }, Operation::new("sync", &self.path).point(point));
+        state.record(DiskChange::Sync { inode }, Operation::new("sync", &self.path).with_sync_point(point));
         match state.node(inode) {
-            Some(node) if node.errors != self.errors_seen.swap(node.errors, Ordering::SeqCst) => {
+            Some(node)
+                if node.write_back_error_count
+                    != self.write_back_errors_seen.swap(node.write_back_error_count, Ordering::SeqCst) =>
+            {
                 node.is_error_reported = true;
                 Err(crate::sys::error_from_errno(EIO))
             }
@@ -185,7 +193,7 @@ impl DiskFile for SimulatedFile {
         }
         let mut state = self.state.lock();
         let failed = state.check_faults(OperationKind::Reserve).err();
-        if let Some(failed) = failed.as_ref().filter(|failed| failed.is_killed) {
+        if let Some(failed) = failed.as_ref().filter(|failed| failed.is_process_killed) {
             return Err(io::Error::from(failed.error.kind()));
         }
         let target_len = if failed.is_some() { len / 2 } else { len };
@@ -202,7 +210,7 @@ impl DiskFile for SimulatedFile {
     fn drop_cache(&self) -> io::Result<bool> {
         let mut state = self.state.lock();
         state.check_faults(OperationKind::DropCache).map_err(|failed| failed.error)?;
-        let is_pinned = state.cache_is_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
+        let is_pinned = state.is_page_cache_pinned && state.node(self.inode).is_some_and(|node| node.is_mapped);
         if state.ignores_drop_cache || is_pinned {
             return Ok(state.ignores_drop_cache); // when switched off, eviction still reports success
         }
@@ -232,6 +240,6 @@ impl Drop for SimulatedFile {
         if let Some(node) = state.node(self.inode) {
             node.handles -= 1;
         }
-        state.free(self.inode);
+        state.free_if_unreferenced(self.inode);
     }
 }

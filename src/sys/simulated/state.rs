@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use super::change::{DiskChange, EntryChange, EntryName, Inode, Link, Operation};
+use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode, Operation};
 use super::cut::{Cut, Survived};
 use super::device::Device;
 use super::fault::{InjectedFailure, OperationKind, PendingFaults};
@@ -23,7 +23,7 @@ pub(super) struct DiskState {
     pub(super) id: u64,
     /// The state from which a simulated power cut replays the changes: pre-existing files, recorded on first access,
     /// and the inodes of new files.
-    initial: Vec<DiskChange>,
+    initial_changes: Vec<DiskChange>,
     changes: Vec<DiskChange>,
     /// The public description of each entry of `changes`, at the same index.
     operations: Vec<Operation>,
@@ -31,21 +31,21 @@ pub(super) struct DiskState {
     pub(super) device: Device,
     /// A cache for simulating power cuts: the number of logged changes that were replayed, and the resulting device
     /// state.
-    replay: Option<(usize, Device)>,
-    tree: HashMap<Inode, BTreeMap<String, (Link, Inode)>>,
-    nodes: Vec<InodeState>,
-    links: usize,
+    cached_replay: Option<(usize, Device)>,
+    tree: HashMap<Inode, BTreeMap<String, (HardLinkId, Inode)>>,
+    inodes: Vec<InodeState>,
+    allocated_link_ids: usize,
     pub(super) faults: PendingFaults,
-    pub(super) switched_off: BTreeSet<SyncPoint>,
-    pub(super) counts: BTreeMap<SyncPoint, usize>,
+    pub(super) disabled_sync_points: BTreeSet<SyncPoint>,
+    pub(super) sync_counts: BTreeMap<SyncPoint, usize>,
     pub(super) ignores_drop_cache: bool,
-    pub(super) has_cache_identity: bool,
-    pub(super) cache_is_pinned: bool,
+    pub(super) has_page_cache_identity: bool,
+    pub(super) is_page_cache_pinned: bool,
     /// Whether the process counts as killed, so that all its operations fail.
-    pub(super) is_killed: bool,
+    pub(super) is_process_killed: bool,
     /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
-    used: u64,
+    used_bytes: u64,
 }
 
 /// The in-memory state of a simulated file or directory.
@@ -53,13 +53,13 @@ pub(super) struct DiskState {
 pub(super) struct InodeState {
     is_dir: bool,
     /// Whether all entries of this directory have been registered.
-    is_listed: bool,
+    are_all_entries_registered: bool,
     link_count: usize,
     pub(super) handles: usize,
     /// Disk space allocated to the file, in bytes.
-    allocated: u64,
+    allocated_bytes: u64,
     /// The write-back error count. A new error increments it only if the previous one was already reported.
-    pub(super) errors: u64,
+    pub(super) write_back_error_count: u64,
     /// Whether a sync has reported the latest write-back error.
     pub(super) is_error_reported: bool,
     pub(super) is_mapped: bool,
@@ -70,26 +70,26 @@ const ENOSPC: i32 = 28;
 
 impl DiskState {
     pub(super) fn new() -> Self {
-        static DISKS: AtomicU64 = AtomicU64::new(0);
+        static NEXT_DISK_ID: AtomicU64 = AtomicU64::new(0);
         let mut state = DiskState {
-            id: DISKS.fetch_add(1, Ordering::Relaxed),
-            initial: Vec::new(),
+            id: NEXT_DISK_ID.fetch_add(1, Ordering::Relaxed),
+            initial_changes: Vec::new(),
             changes: Vec::new(),
             operations: Vec::new(),
             device: Device::default(),
-            replay: None,
+            cached_replay: None,
             tree: HashMap::new(),
-            nodes: Vec::new(),
-            links: 0,
+            inodes: Vec::new(),
+            allocated_link_ids: 0,
             faults: PendingFaults::default(),
-            switched_off: BTreeSet::new(),
-            counts: BTreeMap::new(),
+            disabled_sync_points: BTreeSet::new(),
+            sync_counts: BTreeMap::new(),
             ignores_drop_cache: false,
-            has_cache_identity: true,
-            cache_is_pinned: false,
-            is_killed: false,
+            has_page_cache_identity: true,
+            is_page_cache_pinned: false,
+            is_process_killed: false,
             capacity: None,
-            used: 0,
+            used_bytes: 0,
         };
         state.add_preexisting(None, None);
         state
@@ -101,16 +101,16 @@ impl DiskState {
 
     /// Returns the injected failure for this operation, if there is one.
     pub(super) fn check_faults(&mut self, kind: OperationKind) -> Result<(), InjectedFailure> {
-        if self.is_killed {
+        if self.is_process_killed {
             return Err(InjectedFailure::killed());
         }
         if self.faults.is_empty() { Ok(()) } else { self.faults.check_operation(kind) }
     }
 
     /// Counts a sync request. Returns false if syncs at `point` are switched off.
-    pub(super) fn count_sync(&mut self, point: SyncPoint) -> bool {
-        *self.counts.entry(point).or_default() += 1;
-        !self.switched_off.contains(&point)
+    pub(super) fn count_sync_and_is_enabled(&mut self, point: SyncPoint) -> bool {
+        *self.sync_counts.entry(point).or_default() += 1;
+        !self.disabled_sync_points.contains(&point)
     }
 
     /// Appends a change to the log and applies it to the device.
@@ -121,14 +121,14 @@ impl DiskState {
     }
 
     pub(super) fn node(&mut self, inode: Inode) -> Option<&mut InodeState> {
-        self.nodes.get_mut(inode)
+        self.inodes.get_mut(inode)
     }
 
     /// Resolves `path` to its link and inode, or returns `None` if it does not exist.
-    pub(super) fn look_up(&mut self, path: &Path) -> Option<(Link, Inode)> {
+    pub(super) fn look_up(&mut self, path: &Path) -> Option<(HardLinkId, Inode)> {
         let root = path.ancestors().last().filter(|root| root.has_root()); // on Windows this includes the drive
         let (mut current, mut walked) = ((0, ROOT), root.map_or_else(|| PathBuf::from("/"), Path::to_owned));
-        for name in names(path) {
+        for name in path_components(path) {
             walked.push(&name);
             let known = self.tree.get(&current.1).and_then(|dir| dir.get(&name)).copied();
             current = match known {
@@ -140,8 +140,8 @@ impl DiskState {
     }
 
     /// Registers a file or directory that exists on the real disk but has not been accessed yet.
-    fn register_from_real_disk(&mut self, path: &Path, entry_name: EntryName) -> Option<(Link, Inode)> {
-        if !self.nodes.get(entry_name.dir)?.is_dir {
+    fn register_from_real_disk(&mut self, path: &Path, entry_name: EntryName) -> Option<(HardLinkId, Inode)> {
+        if !self.inodes.get(entry_name.dir)?.is_dir {
             return None;
         }
         let is_dir = fs::metadata(path).ok()?.is_dir();
@@ -149,11 +149,16 @@ impl DiskState {
         Some(self.add_preexisting(Some(entry_name), content))
     }
 
-    fn add_preexisting(&mut self, entry_name: Option<EntryName>, content: Option<Arc<[u8]>>) -> (Link, Inode) {
-        let (inode, link) = (self.nodes.len(), self.next_link());
+    fn add_preexisting(&mut self, entry_name: Option<EntryName>, content: Option<Arc<[u8]>>) -> (HardLinkId, Inode) {
+        let (inode, link) = (self.inodes.len(), self.allocate_link_id());
         let allocated = content.as_ref().map_or(0, |content| content.len() as u64);
-        self.used += allocated;
-        self.nodes.push(InodeState { is_dir: content.is_none(), link_count: 1, allocated, ..InodeState::default() });
+        self.used_bytes += allocated;
+        self.inodes.push(InodeState {
+            is_dir: content.is_none(),
+            link_count: 1,
+            allocated_bytes: allocated,
+            ..InodeState::default()
+        });
         if content.is_none() {
             self.tree.insert(inode, BTreeMap::new());
         }
@@ -162,56 +167,56 @@ impl DiskState {
         }
         let initial = DiskChange::Preexisting { link, inode, entry_name, content };
         self.device.apply(&initial);
-        self.initial.push(initial);
-        self.replay = None; // the cached replay lacks this file
+        self.initial_changes.push(initial);
+        self.cached_replay = None; // the cached replay lacks this file
         (link, inode)
     }
 
     /// Sets the stale `bytes` that follow the end of a pre-existing file.
-    pub(super) fn add_tail(&mut self, path: &Path, bytes: &[u8]) {
+    pub(super) fn set_stale_bytes_past_eof(&mut self, path: &Path, bytes: &[u8]) {
         let Some((_, inode)) = self.look_up(path) else { return };
         let tail = DiskChange::Tail { inode, bytes: bytes.into() };
         self.device.apply(&tail);
-        self.initial.push(tail);
-        self.replay = None;
+        self.initial_changes.push(tail);
+        self.cached_replay = None;
     }
 
-    fn next_link(&mut self) -> Link {
-        self.links += 1;
-        self.links - 1
+    fn allocate_link_id(&mut self) -> HardLinkId {
+        self.allocated_link_ids += 1;
+        self.allocated_link_ids - 1
     }
 
     /// Recursively registers all entries of a pre-existing directory.
-    pub(super) fn list_all(&mut self, path: &Path) -> io::Result<()> {
+    pub(super) fn register_entries_recursively(&mut self, path: &Path) -> io::Result<()> {
         let Some((_, inode)) = self.look_up(path) else { return Ok(()) };
-        match self.nodes.get_mut(inode) {
-            Some(node) if node.is_dir && !node.is_listed => node.is_listed = true,
+        match self.inodes.get_mut(inode) {
+            Some(node) if node.is_dir && !node.are_all_entries_registered => node.are_all_entries_registered = true,
             _ => return Ok(()),
         }
         let mut paths = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         paths.sort();
-        paths.iter().try_for_each(|path| self.list_all(path))
+        paths.iter().try_for_each(|path| self.register_entries_recursively(path))
     }
 
     /// Splits `path` into the inode of its parent directory and its file name.
     pub(super) fn entry_name(&mut self, path: &Path) -> io::Result<EntryName> {
-        let name = names(path).pop().ok_or(io::ErrorKind::InvalidInput)?;
+        let name = path_components(path).pop().ok_or(io::ErrorKind::InvalidInput)?;
         let dir = path.parent().and_then(|dir| self.look_up(dir)).ok_or(io::ErrorKind::NotFound)?.1;
         Ok(EntryName { dir, name })
     }
 
     /// Records the creation of a file or directory, and returns its inode.
     pub(super) fn create(&mut self, entry_name: EntryName, is_dir: bool, operation: Operation) -> Inode {
-        let (inode, link) = (self.nodes.len(), self.next_link());
-        self.nodes.push(InodeState { is_dir, is_listed: true, ..InodeState::default() });
+        let (inode, link) = (self.inodes.len(), self.allocate_link_id());
+        self.inodes.push(InodeState { is_dir, are_all_entries_registered: true, ..InodeState::default() });
         if is_dir {
             self.tree.insert(inode, BTreeMap::new());
         }
         // Creating the inode is not a separate operation, because it is invisible until it has a name.
         let new = DiskChange::New { inode, is_dir };
         self.device.apply(&new);
-        self.initial.push(new);
-        self.replay = self.replay.take().map(|(applied, mut device)| {
+        self.initial_changes.push(new);
+        self.cached_replay = self.cached_replay.take().map(|(applied, mut device)| {
             device.apply(&DiskChange::New { inode, is_dir });
             (applied, device)
         });
@@ -221,7 +226,7 @@ impl DiskState {
 
     /// Records a new hard link to a file.
     pub(super) fn link(&mut self, inode: Inode, entry_name: EntryName, operation: Operation) {
-        let link = self.next_link();
+        let link = self.allocate_link_id();
         self.move_entry(EntryChange { link, inode, from: None, to: Some(entry_name) }, operation);
     }
 
@@ -234,59 +239,59 @@ impl DiskState {
         let mut replaced = None;
         if let Some(to) = &change.to {
             replaced = self.tree.entry(to.dir).or_default().insert(to.name.clone(), (change.link, change.inode));
-            if is_new_link && let Some(node) = self.nodes.get_mut(change.inode) {
+            if is_new_link && let Some(node) = self.inodes.get_mut(change.inode) {
                 node.link_count += 1;
             }
         }
         let unlinked = if change.to.is_none() { Some(change.inode) } else { None };
         for inode in unlinked.into_iter().chain(replaced.map(|(_, inode)| inode)) {
-            if let Some(node) = self.nodes.get_mut(inode) {
+            if let Some(node) = self.inodes.get_mut(inode) {
                 node.link_count = node.link_count.saturating_sub(1);
             }
-            self.free(inode);
+            self.free_if_unreferenced(inode);
         }
         self.record(DiskChange::Entry(change), operation);
     }
 
     /// Frees a file's space if it has no names and no open descriptors left.
-    pub(super) fn free(&mut self, inode: Inode) {
-        if let Some(node) = self.nodes.get_mut(inode)
+    pub(super) fn free_if_unreferenced(&mut self, inode: Inode) {
+        if let Some(node) = self.inodes.get_mut(inode)
             && node.link_count == 0
             && node.handles == 0
         {
-            self.used -= node.allocated;
-            node.allocated = 0;
+            self.used_bytes -= node.allocated_bytes;
+            node.allocated_bytes = 0;
         }
     }
 
     /// Allocates space for a file length of `len` bytes, as far as the capacity allows. Returns the length that fits,
     /// and `ENOSPC` if that is less than `len`.
     pub(super) fn allocate(&mut self, inode: Inode, len: u64) -> (u64, io::Result<()>) {
-        let left = self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used));
-        let Some(node) = self.nodes.get_mut(inode) else { return (len, Ok(())) };
-        let more = len.saturating_sub(node.allocated);
+        let left = self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used_bytes));
+        let Some(node) = self.inodes.get_mut(inode) else { return (len, Ok(())) };
+        let more = len.saturating_sub(node.allocated_bytes);
         let granted = more.min(left);
-        node.allocated += granted;
-        self.used += granted;
+        node.allocated_bytes += granted;
+        self.used_bytes += granted;
         let outcome = if granted < more { Err(crate::sys::error_from_errno(ENOSPC)) } else { Ok(()) };
         (len - (more - granted), outcome)
     }
 
     /// Frees the space beyond `len` after a truncation.
     pub(super) fn truncate(&mut self, inode: Inode, len: u64) {
-        if let Some(node) = self.nodes.get_mut(inode) {
-            let less = node.allocated.saturating_sub(len);
-            node.allocated -= less;
-            self.used -= less;
+        if let Some(node) = self.inodes.get_mut(inode) {
+            let less = node.allocated_bytes.saturating_sub(len);
+            node.allocated_bytes -= less;
+            self.used_bytes -= less;
         }
     }
 
     /// Records a failed write-back of the file.
     pub(super) fn fail_write_back(&mut self, inode: Inode, path: &Path) {
         self.record(DiskChange::WriteBackFailed { inode }, Operation::new("write-back failed", path));
-        if let Some(node) = self.nodes.get_mut(inode) {
-            if node.errors == 0 || node.is_error_reported {
-                node.errors += 1;
+        if let Some(node) = self.inodes.get_mut(inode) {
+            if node.write_back_error_count == 0 || node.is_error_reported {
+                node.write_back_error_count += 1;
             }
             node.is_error_reported = false;
         }
@@ -294,17 +299,17 @@ impl DiskState {
 
     /// Resets the per-process state: operations succeed again, and no file counts as mapped.
     pub(super) fn restart(&mut self) {
-        self.is_killed = false;
-        for node in &mut self.nodes {
+        self.is_process_killed = false;
+        for node in &mut self.inodes {
             node.is_mapped = false;
         }
     }
 
-    pub(super) fn cut(&mut self, cut: &Cut) -> Survived {
+    pub(super) fn simulate_power_cut(&mut self, cut: &Cut) -> Survived {
         let (mut applied, mut device) =
-            self.replay.take().filter(|(applied, _)| *applied <= cut.at).unwrap_or_else(|| {
+            self.cached_replay.take().filter(|(applied, _)| *applied <= cut.at).unwrap_or_else(|| {
                 let mut device = Device::default();
-                for change in &self.initial {
+                for change in &self.initial_changes {
                     device.apply(change);
                 }
                 (0, device)
@@ -313,14 +318,14 @@ impl DiskState {
             device.apply(change);
         }
         applied = applied.max(cut.at.min(self.changes.len()));
-        let survived = device.cut(cut);
-        self.replay = Some((applied, device));
+        let survived = device.simulate_power_cut(cut);
+        self.cached_replay = Some((applied, device));
         survived
     }
 }
 
 /// Returns the normalized components of `path`.
-fn names(path: &Path) -> Vec<String> {
+fn path_components(path: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {

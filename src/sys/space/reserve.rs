@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::spare_files::SpareFiles;
+use super::spare_files::SpareInodeFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::disk::{Disk, DiskFile, OpenMode};
 
@@ -12,11 +12,11 @@ pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 
 /// Bytes of the disk space reserve that are released at a time: several blocks, enough for a few offset commits and a
 /// checkpoint.
-const RELEASE_STEP: u64 = 64 * 1024;
+const RELEASE_STEP_BYTES: u64 = 64 * 1024;
 
 /// If the disk was so full on open that the disk space reserve got fewer bytes than this, the reserve later grows to at
 /// most this size once space is available.
-const REGROWN_MAX: u64 = 1 << 20;
+const UNDERSIZED_RESERVE_TARGET_BYTES: u64 = 1 << 20;
 
 /// Emergency disk space and inodes. Deleting records and topics, committing offsets and closing cleanly must work even
 /// if the disk is out of space or inodes. When such an operation fails for lack of space, the reserve is released step
@@ -26,8 +26,8 @@ const REGROWN_MAX: u64 = 1 << 20;
 ///
 /// The space has two parts. The base is `store.reserve.bytes`. The workspace grows and shrinks with the largest queue.
 #[derive(Debug, Default)]
-pub(crate) struct Reserve {
-    held: Mutex<ReservedResources>,
+pub(crate) struct DiskSpaceReserve {
+    resources: Mutex<ReservedResources>,
     /// Whether part of the disk space reserve may have been released. Any thread that finds the disk full sets this
     /// flag, and it is cleared under the `held` lock. A stale value costs one more failed write.
     is_depleted: AtomicBool,
@@ -35,28 +35,28 @@ pub(crate) struct Reserve {
     /// value delays reclaiming disk space by one write.
     is_disk_full: AtomicBool,
     /// The number of attempts to reacquire space. Incremented under the `held` lock after each attempt.
-    attempts: AtomicU64,
+    reacquire_attempt_count: AtomicU64,
 }
 
 /// The space and inodes that are currently reserved.
 #[derive(Debug, Default)]
 struct ReservedResources {
     space: Option<ReserveFile>,
-    inodes: Option<SpareFiles>,
+    inodes: Option<SpareInodeFiles>,
     /// Number of operations that have used up their share of the disk space reserve and are retrying one last time. No
     /// space is reacquired while it is nonzero.
-    last_attempts: usize,
+    operations_in_final_retry: usize,
 }
 
 #[derive(Debug)]
 struct ReserveFile {
     file: Arc<dyn DiskFile>,
     /// The part of `store.reserve.bytes` that could be allocated.
-    base: u64,
+    base_bytes: u64,
     /// The size in bytes to which `base`, the fixed part of the disk space reserve, should at least grow once space is
     /// available.
-    base_target: u64,
-    workspace: u64,
+    base_target_bytes: u64,
+    queue_disk_workspace_bytes: u64,
     /// Current length of the reserve file in bytes.
     len: u64,
 }
@@ -64,7 +64,7 @@ struct ReserveFile {
 /// How much of the disk space reserve an operation may use. The reserve has a fixed base and a workspace for queues.
 /// Each variant leaves some space for the operations of the variants listed before it, which free disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReserveAllowance {
+enum DiskReserveAllowance {
     All,
     /// The operation may use the whole disk space reserve except for half of its fixed base.
     Half,
@@ -76,62 +76,62 @@ enum ReserveAllowance {
     Push,
 }
 
-impl Reserve {
+impl DiskSpaceReserve {
     /// Reserves up to `bytes` of disk space in `dir`, and a few inodes. Errors only make the reserve smaller or empty,
     /// because they should not prevent the broker from opening. If the existing reserve file is longer than `bytes`,
     /// the excess is kept as workspace for draining queues.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         if bytes == 0 {
             let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually absent
-            SpareFiles::remove(&**disk, dir);
-            return Reserve::default();
+            SpareInodeFiles::remove(&**disk, dir);
+            return DiskSpaceReserve::default();
         }
         let space = ReserveFile::open(&**disk, dir, bytes).ok().flatten();
-        let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base < file.base_target));
-        let mut inodes = SpareFiles::open(disk, dir);
+        let is_disk_full = AtomicBool::new(space.as_ref().is_some_and(|file| file.base_bytes < file.base_target_bytes));
+        let mut inodes = SpareInodeFiles::open(disk, dir);
         inodes.reacquire();
-        let held = Mutex::new(ReservedResources { space, inodes: Some(inodes), last_attempts: 0 });
-        Reserve { held, is_disk_full, ..Reserve::default() }
+        let held = Mutex::new(ReservedResources { space, inodes: Some(inodes), operations_in_final_retry: 0 });
+        DiskSpaceReserve { resources: held, is_disk_full, ..DiskSpaceReserve::default() }
     }
 
     /// Runs `work`. Whenever it fails for lack of space, releases part of the disk space reserve and retries, until the
     /// reserve is used up.
-    pub(crate) fn with<T, E>(
+    pub(crate) fn retry_releasing_space<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_allowance(ReserveAllowance::All, work, is_out_of_space)
+        self.retry_within_allowance(DiskReserveAllowance::All, work, is_out_of_space)
     }
 
-    /// Like [`with`](Reserve::with), for work that returns an `io::Result`.
-    pub(crate) fn with_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.with_allowance(ReserveAllowance::All, work, is_disk_full_error)
+    /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), for work that returns an `io::Result`.
+    pub(crate) fn retry_io_releasing_space<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_within_allowance(DiskReserveAllowance::All, work, is_disk_full_error)
     }
 
-    /// Like [`with`](Reserve::with), but for work that might use up the disk space reserve. Half of the reserve's fixed
+    /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), but for work that might use up the disk space reserve. Half of the reserve's fixed
     /// part is kept for other operations.
-    pub(crate) fn with_half<T, E>(
+    pub(crate) fn retry_releasing_up_to_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_allowance(ReserveAllowance::Half, work, is_out_of_space)
+        self.retry_within_allowance(DiskReserveAllowance::Half, work, is_out_of_space)
     }
 
-    /// Like [`with_half`](Reserve::with_half), for work that returns an `io::Result`.
-    pub(crate) fn with_half_io<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-        self.with_allowance(ReserveAllowance::Half, work, is_disk_full_error)
+    /// Like [`retry_releasing_up_to_half`](DiskSpaceReserve::retry_releasing_up_to_half), for work that returns an `io::Result`.
+    pub(crate) fn retry_io_releasing_up_to_half<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_within_allowance(DiskReserveAllowance::Half, work, is_disk_full_error)
     }
 
     /// Runs `work`, which copies a queued job that is already on the disk. On a full disk, `work` may use most of the
     /// disk space that is reserved for queues.
-    pub(crate) fn for_move<T, E>(
+    pub(crate) fn run_job_move_with_workspace<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_allowance(ReserveAllowance::Move, work, is_out_of_space)
+        self.retry_within_allowance(DiskReserveAllowance::Move, work, is_out_of_space)
     }
 
     /// Runs `work`, which appends new jobs. On a full disk, `work` may use a small part of the disk space that is
@@ -139,46 +139,47 @@ impl Reserve {
     ///
     /// The append that first finds the disk full thus succeeds, and the next append knows in advance that it must
     /// reclaim space.
-    pub(crate) fn for_push<T, E>(
+    pub(crate) fn run_job_append_with_workspace<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
-        self.with_allowance(ReserveAllowance::Push, work, is_out_of_space)
+        self.retry_within_allowance(DiskReserveAllowance::Push, work, is_out_of_space)
     }
 
-    fn with_allowance<T, E>(
+    fn retry_within_allowance<T, E>(
         &self,
-        allowance: ReserveAllowance,
+        allowance: DiskReserveAllowance,
         mut work: impl FnMut() -> Result<T, E>,
         is_out_of_space: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         loop {
-            let attempts = self.attempts.load(Ordering::Acquire);
+            let attempts = self.reacquire_attempt_count.load(Ordering::Acquire);
             let outcome = work();
             if !outcome.as_ref().is_err_and(&is_out_of_space) {
                 return outcome;
             }
-            if self.release(allowance) {
+            if self.release_some_space(allowance) {
                 continue;
             }
-            if self.attempts.load(Ordering::Acquire) == attempts {
+            if self.reacquire_attempt_count.load(Ordering::Acquire) == attempts {
                 return outcome;
             }
             // Retry one last time while no thread may refill the disk space reserve. A refill that fails takes all free
             // space for a moment, so another thread's refill may have caused the error.
-            self.held.lock().last_attempts += 1;
-            let _last = LastAttempt(self);
+            self.resources.lock().operations_in_final_retry += 1;
+            let _last = FinalRetryGuard(self);
             return work();
         }
     }
 
     /// Releases one more portion of the disk space reserve. Returns false if `allowance` allows no more.
-    fn release(&self, allowance: ReserveAllowance) -> bool {
-        let mut held = self.held.lock();
-        let inodes = held.inodes.as_mut().filter(|_| allowance != ReserveAllowance::Push);
-        let released_inode = inodes.is_some_and(|files| files.release(allowance != ReserveAllowance::All));
-        let released_space = held.space.as_mut().is_some_and(|file| file.release(allowance));
+    fn release_some_space(&self, allowance: DiskReserveAllowance) -> bool {
+        let mut held = self.resources.lock();
+        let inodes = held.inodes.as_mut().filter(|_| allowance != DiskReserveAllowance::Push);
+        let released_inode =
+            inodes.is_some_and(|files| files.release_one_inode(allowance != DiskReserveAllowance::All));
+        let released_space = held.space.as_mut().is_some_and(|file| file.release_some_space(allowance));
         self.mark_depleted();
         released_inode || released_space
     }
@@ -205,71 +206,72 @@ impl Reserve {
         if self.is_depleted.load(Ordering::Relaxed) { self.reacquire() } else { Ok(()) }
     }
 
-    /// Like [`restore_if_depleted`](Reserve::restore_if_depleted), but always tries to reacquire the inodes too. Only callers that create
+    /// Like [`restore_if_depleted`](DiskSpaceReserve::restore_if_depleted), but always tries to reacquire the inodes too. Only callers that create
     /// files need that; existing files can be written without free inodes.
     #[cold]
     pub(crate) fn reacquire(&self) -> io::Result<()> {
-        self.reacquire_locked(&mut self.held.lock())
+        self.reacquire_locked(&mut self.resources.lock())
     }
 
     fn reacquire_locked(&self, held: &mut ReservedResources) -> io::Result<()> {
         if let Some(inodes) = &mut held.inodes {
             inodes.reacquire();
         }
-        if let Some(file) = held.space.as_mut().filter(|file| !file.is_complete()) {
-            if 0 < held.last_attempts {
+        if let Some(file) = held.space.as_mut().filter(|file| !file.is_fully_allocated()) {
+            if 0 < held.operations_in_final_retry {
                 return if file.len < file.target_len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
             }
             let taken = file.reacquire();
-            self.attempts.fetch_add(1, Ordering::AcqRel);
+            self.reacquire_attempt_count.fetch_add(1, Ordering::AcqRel);
             taken?;
         }
         self.is_depleted.store(false, Ordering::Relaxed);
-        self.is_disk_full.store(held.space.as_ref().is_some_and(|file| !file.is_complete()), Ordering::Relaxed);
+        self.is_disk_full.store(held.space.as_ref().is_some_and(|file| !file.is_fully_allocated()), Ordering::Relaxed);
         Ok(())
     }
 
     /// Reacquires as much space as is available, so that another program cannot take the space that was just freed.
-    pub(crate) fn refill(&self) {
-        let mut held = self.held.lock();
+    pub(crate) fn reacquire_available_space(&self) {
+        let mut held = self.resources.lock();
         if self.reacquire_locked(&mut held).is_err()
-            && held.last_attempts == 0
+            && held.operations_in_final_retry == 0
             && let Some(file) = &mut held.space
         {
-            while file.len < file.target_len() && file.grow_to(file.target_len().min(file.len + RELEASE_STEP)).is_ok() {
-            }
-            self.attempts.fetch_add(1, Ordering::AcqRel);
+            while file.len < file.target_len()
+                && file.grow_to(file.target_len().min(file.len + RELEASE_STEP_BYTES)).is_ok()
+            {}
+            self.reacquire_attempt_count.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     /// Raises the disk space that is reserved for draining queues to `bytes`. If the disk has no space for that, the
     /// reserve is marked as depleted.
-    pub(crate) fn grow_workspace(&self, bytes: u64) {
-        let mut held = self.held.lock();
-        let Some(file) = held.space.as_mut().filter(|file| file.workspace < bytes) else { return };
-        (file.base, file.workspace) = (file.base.max(file.base_target), bytes);
+    pub(crate) fn grow_queue_disk_workspace(&self, bytes: u64) {
+        let mut held = self.resources.lock();
+        let Some(file) = held.space.as_mut().filter(|file| file.queue_disk_workspace_bytes < bytes) else { return };
+        (file.base_bytes, file.queue_disk_workspace_bytes) = (file.base_bytes.max(file.base_target_bytes), bytes);
         if self.reacquire_locked(&mut held).is_err() {
             self.mark_depleted();
         }
     }
 
     /// Lowers the disk space that is reserved for draining queues to `bytes`.
-    pub(crate) fn shrink_workspace(&self, bytes: u64) {
-        let mut held = self.held.lock();
-        let Some(file) = held.space.as_mut().filter(|file| bytes < file.workspace) else { return };
-        let left = file.len.min(file.base + bytes);
+    pub(crate) fn shrink_queue_disk_workspace(&self, bytes: u64) {
+        let mut held = self.resources.lock();
+        let Some(file) = held.space.as_mut().filter(|file| bytes < file.queue_disk_workspace_bytes) else { return };
+        let left = file.len.min(file.base_bytes + bytes);
         if left == file.len || file.file.set_len(left).is_ok() {
-            (file.workspace, file.len) = (bytes, left);
+            (file.queue_disk_workspace_bytes, file.len) = (bytes, left);
         }
     }
 }
 
-/// A guard that decrements `last_attempts` when an operation's last attempt ends, even by a panic.
-struct LastAttempt<'a>(&'a Reserve);
+/// A guard that decrements `operations_in_final_retry` when an operation's last attempt ends, even by a panic.
+struct FinalRetryGuard<'a>(&'a DiskSpaceReserve);
 
-impl Drop for LastAttempt<'_> {
+impl Drop for FinalRetryGuard<'_> {
     fn drop(&mut self) {
-        self.0.held.lock().last_attempts -= 1;
+        self.0.resources.lock().operations_in_final_retry -= 1;
     }
 }
 
@@ -285,12 +287,13 @@ impl ReserveFile {
             disk.open(&path, OpenMode::Create)
         })?;
         let len = file.len()?;
-        let (base, base_target) = (len.min(bytes), bytes.min(REGROWN_MAX));
-        let mut reserve = ReserveFile { file, base, base_target, workspace: len - base, len };
+        let (base, base_target_bytes) = (len.min(bytes), bytes.min(UNDERSIZED_RESERVE_TARGET_BYTES));
+        let mut reserve =
+            ReserveFile { file, base_bytes: base, base_target_bytes, queue_disk_workspace_bytes: len - base, len };
         let mut target = bytes;
-        while reserve.base < target {
+        while reserve.base_bytes < target {
             match reserve.grow_to(target) {
-                Ok(true) => reserve.base = target,
+                Ok(true) => reserve.base_bytes = target,
                 Ok(false) => return Ok(None),
                 Err(_) => target /= 2,
             }
@@ -299,21 +302,21 @@ impl ReserveFile {
     }
 
     fn target_len(&self) -> u64 {
-        self.base + self.workspace
+        self.base_bytes + self.queue_disk_workspace_bytes
     }
 
-    fn is_complete(&self) -> bool {
-        self.target_len() <= self.len && self.base_target <= self.base
+    fn is_fully_allocated(&self) -> bool {
+        self.target_len() <= self.len && self.base_target_bytes <= self.base_bytes
     }
 
-    fn release(&mut self, allowance: ReserveAllowance) -> bool {
+    fn release_some_space(&mut self, allowance: DiskReserveAllowance) -> bool {
         let kept = match allowance {
-            ReserveAllowance::All => 0,
-            ReserveAllowance::Half => self.base / 2,
-            ReserveAllowance::Move => self.base / 2 + self.workspace / 4,
-            ReserveAllowance::Push => self.target_len() - self.workspace / 4,
+            DiskReserveAllowance::All => 0,
+            DiskReserveAllowance::Half => self.base_bytes / 2,
+            DiskReserveAllowance::Move => self.base_bytes / 2 + self.queue_disk_workspace_bytes / 4,
+            DiskReserveAllowance::Push => self.target_len() - self.queue_disk_workspace_bytes / 4,
         };
-        let len = self.len.saturating_sub(RELEASE_STEP);
+        let len = self.len.saturating_sub(RELEASE_STEP_BYTES);
         if self.len <= kept || self.file.set_len(len).is_err() {
             return false;
         }
@@ -325,8 +328,10 @@ impl ReserveFile {
         if self.len < self.target_len() {
             self.grow_to(self.target_len())?;
         }
-        if self.base < self.base_target && self.grow_to(self.base_target + self.workspace).is_ok() {
-            self.base = self.base_target;
+        if self.base_bytes < self.base_target_bytes
+            && self.grow_to(self.base_target_bytes + self.queue_disk_workspace_bytes).is_ok()
+        {
+            self.base_bytes = self.base_target_bytes;
         }
         Ok(())
     }
@@ -351,7 +356,7 @@ mod tests {
     use super::*;
     use crate::sys::{Faults, FaultyDisk};
 
-    const RESERVE_LEN: u64 = 4 * RELEASE_STEP;
+    const RESERVE_LEN: u64 = 4 * RELEASE_STEP_BYTES;
 
     struct ReserveFixture {
         dir: tempfile::TempDir,
@@ -366,8 +371,8 @@ mod tests {
             ReserveFixture { dir: tempfile::tempdir().unwrap(), disk: Arc::new(disk), faults }
         }
 
-        fn open(&self, bytes: u64) -> Reserve {
-            Reserve::open(&self.disk, self.dir.path(), bytes)
+        fn open(&self, bytes: u64) -> DiskSpaceReserve {
+            DiskSpaceReserve::open(&self.disk, self.dir.path(), bytes)
         }
 
         fn len(&self) -> u64 {
@@ -375,7 +380,12 @@ mod tests {
         }
 
         fn files(&self) -> usize {
-            self.disk.names(self.dir.path()).unwrap().iter().filter(|name| crate::sys::is_reserve_file(name)).count()
+            self.disk
+                .names(self.dir.path())
+                .unwrap()
+                .iter()
+                .filter(|name| crate::sys::is_disk_reserve_file(name))
+                .count()
         }
     }
 
@@ -396,8 +406,8 @@ mod tests {
             return; // the file system does not support preallocation
         }
         let files = fixture.files();
-        assert_eq!(reserve.with_io(failing(2)).unwrap(), 7);
-        assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN - 2 * RELEASE_STEP, files - 2));
+        assert_eq!(reserve.retry_io_releasing_space(failing(2)).unwrap(), 7);
+        assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN - 2 * RELEASE_STEP_BYTES, files - 2));
         reserve.restore_if_depleted().unwrap();
         assert_eq!((fixture.len(), fixture.files()), (RESERVE_LEN, files));
     }
@@ -409,10 +419,12 @@ mod tests {
         if fixture.len() == 0 {
             return;
         }
-        let full = reserve.with_io(|| -> io::Result<()> { Err(io::ErrorKind::QuotaExceeded.into()) }).unwrap_err();
+        let full = reserve
+            .retry_io_releasing_space(|| -> io::Result<()> { Err(io::ErrorKind::QuotaExceeded.into()) })
+            .unwrap_err();
         assert_eq!((full.kind(), fixture.len(), fixture.files()), (io::ErrorKind::QuotaExceeded, 0, 1));
         reserve.restore_if_depleted().unwrap();
-        reserve.with_io(|| -> io::Result<()> { Err(io::ErrorKind::Other.into()) }).unwrap_err();
+        reserve.retry_io_releasing_space(|| -> io::Result<()> { Err(io::ErrorKind::Other.into()) }).unwrap_err();
         assert_eq!(fixture.len(), RESERVE_LEN);
     }
 
@@ -424,29 +436,36 @@ mod tests {
             return; // these platforms reserve no space
         }
         let files = fixture.files() - 1;
-        reserve.with_half_io(failing(usize::MAX)).unwrap_err();
-        assert_eq!((fixture.len() / RELEASE_STEP, fixture.files() - 1), (RESERVE_LEN / RELEASE_STEP / 2, files / 2));
-        assert_eq!(reserve.with_io(failing(2)).unwrap(), 7, "the other half should still be available");
+        reserve.retry_io_releasing_up_to_half(failing(usize::MAX)).unwrap_err();
+        assert_eq!(
+            (fixture.len() / RELEASE_STEP_BYTES, fixture.files() - 1),
+            (RESERVE_LEN / RELEASE_STEP_BYTES / 2, files / 2)
+        );
+        assert_eq!(
+            reserve.retry_io_releasing_space(failing(2)).unwrap(),
+            7,
+            "the other half should still be available"
+        );
     }
 
     #[test]
     fn reacquiring_disk_space_reserve_fails_while_the_disk_is_full() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
-        if fixture.len() == 0 || !reserve.release(ReserveAllowance::All) {
+        if fixture.len() == 0 || !reserve.release_some_space(DiskReserveAllowance::All) {
             return;
         }
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
-            *fixture.faults.next_reserve.lock() = Some(kind);
+            *fixture.faults.next_preallocate_error.lock() = Some(kind);
             assert_eq!(reserve.restore_if_depleted().unwrap_err().kind(), kind);
-            assert_eq!(fixture.len(), RESERVE_LEN - RELEASE_STEP);
+            assert_eq!(fixture.len(), RESERVE_LEN - RELEASE_STEP_BYTES);
         }
         reserve.restore_if_depleted().unwrap();
         // If the disk had less space on open, the smaller reserve counts as complete.
-        *fixture.faults.next_reserve.lock() = Some(io::ErrorKind::StorageFull);
+        *fixture.faults.next_preallocate_error.lock() = Some(io::ErrorKind::StorageFull);
         let reserve = fixture.open(2 * RESERVE_LEN);
         reserve.restore_if_depleted().unwrap();
-        assert!(reserve.release(ReserveAllowance::All));
+        assert!(reserve.release_some_space(DiskReserveAllowance::All));
     }
 
     #[test]
@@ -457,7 +476,7 @@ mod tests {
         *fixture.faults.inodes_left.lock() = Some(0);
         let make = |name| fixture.disk.open(&fixture.dir.path().join(name), OpenMode::Create).map(drop);
         make("refused").unwrap_err();
-        reserve.with_io(|| make("made")).unwrap();
+        reserve.retry_io_releasing_space(|| make("made")).unwrap();
         reserve.restore_if_depleted().unwrap();
         assert_eq!(fixture.files(), files - 1);
         *fixture.faults.inodes_left.lock() = Some(5);
@@ -471,7 +490,7 @@ mod tests {
         drop(fixture.open(RESERVE_LEN));
         let reserve = fixture.open(0);
         reserve.restore_if_depleted().unwrap();
-        assert!(!reserve.release(ReserveAllowance::All));
+        assert!(!reserve.release_some_space(DiskReserveAllowance::All));
         assert_eq!(fixture.files(), 0);
     }
 }

@@ -47,8 +47,8 @@ impl Ring {
     pub(in crate::sys) fn sync(&mut self, files: &[&File]) -> Vec<Option<io::Result<()>>> {
         let mut results: Vec<_> = files.iter().map(|_| None).collect();
         if let Some(mut ring) = self.ring.take().or_else(|| open().ok()) {
-            let queued = queue(&mut ring, files);
-            if reap(&mut ring, queued, &mut results) {
+            let queued = queue_fsyncs(&mut ring, files);
+            if submit_and_reap_completions(&mut ring, queued, &mut results) {
                 self.ring = Some(ring);
             }
         }
@@ -79,14 +79,14 @@ fn open() -> io::Result<IoUring> {
 }
 
 /// Queues an `fdatasync` for each file, tagged with the file's index. Returns how many fit into the submission queue.
-fn queue(ring: &mut IoUring, files: &[&File]) -> usize {
+fn queue_fsyncs(ring: &mut IoUring, files: &[&File]) -> usize {
     let mut submissions = ring.submission();
     for (index, file) in files.iter().enumerate() {
         let fd = types::Fd(file.as_raw_fd());
         let entry = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build().user_data(index as u64);
         // SAFETY: an entry must stay valid until it completes. This one references no memory, only a descriptor and
-        // flags. The descriptor stays open because the only caller, `Ring::sync`, borrows `files` until `reap` returns,
-        // and `reap` waits for every entry that the kernel consumed. Unconsumed entries are never submitted, because
+        // flags. The descriptor stays open because the only caller, `Ring::sync`, borrows `files` until `submit_and_reap_completions` returns,
+        // and `submit_and_reap_completions` waits for every entry that the kernel consumed. Unconsumed entries are never submitted, because
         // their ring is closed. If a panic occurs in between, the kernel holds its own references to the files that it
         // is syncing, and the ring is closed along with its completions.
         if unsafe { submissions.push(&entry) }.is_err() {
@@ -98,7 +98,7 @@ fn queue(ring: &mut IoUring, files: &[&File]) -> usize {
 
 /// Submits the queued entries and waits for their completions. Returns false if the kernel did not consume all of them,
 /// in which case `ring` must not be reused. No sync is still running on return.
-fn reap(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>]) -> bool {
+fn submit_and_reap_completions(ring: &mut IoUring, queued: usize, results: &mut [Option<io::Result<()>>]) -> bool {
     let (mut completed, mut submit_failed) = (0, false);
     loop {
         for completion in ring.completion() {

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 
 use super::ring::Ring;
-use super::sync_pool::{SyncFile, SyncPool};
+use super::sync_pool::{SyncFileFn, SyncPool};
 use crate::sync::{Mutex, OnceLock};
 
 /// The mechanism that syncs several files concurrently.
@@ -33,9 +33,9 @@ impl fmt::Display for SyncMethod {
 /// first needs them.
 #[derive(Debug)]
 pub(crate) struct SyncMany {
-    preferred: SyncMethod,
+    preferred_method: SyncMethod,
     /// The function that syncs a single file.
-    pub(in crate::sys) sync_file: SyncFile,
+    pub(in crate::sys) sync_file: SyncFileFn,
     /// The io_uring instance, opened on first use, or the error that made it unavailable. If the ring is busy, a caller
     /// uses the thread pool instead: two callers with 8 files each finished in 0.8 ms that way, and in 1.4 ms if the
     /// second waited.
@@ -52,7 +52,12 @@ impl Default for SyncMany {
 impl SyncMany {
     /// Creates the syncer. [`SyncMethod::IoUring`] falls back to threads if the system lacks or forbids io_uring.
     pub(crate) fn new(preferred: SyncMethod) -> Self {
-        SyncMany { preferred, sync_file: File::sync_data, ring: OnceLock::new(), pool: SyncPool::default() }
+        SyncMany {
+            preferred_method: preferred,
+            sync_file: File::sync_data,
+            ring: OnceLock::new(),
+            pool: SyncPool::default(),
+        }
     }
 
     /// Returns the method in use. The first call, or the first multi-file [`sync`](SyncMany::sync), probes for
@@ -90,7 +95,7 @@ impl SyncMany {
     }
 
     fn ring(&self) -> Option<&io::Result<Mutex<Ring>>> {
-        let is_preferred = self.preferred == SyncMethod::IoUring;
+        let is_preferred = self.preferred_method == SyncMethod::IoUring;
         is_preferred.then(|| self.ring.get_or_init(|| Ring::open().map(Mutex::new)))
     }
 }

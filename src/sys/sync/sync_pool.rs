@@ -34,7 +34,7 @@ struct SyncQueueState {
 }
 
 /// A function that syncs one file.
-pub(in crate::sys) type SyncFile = fn(&File) -> io::Result<()>;
+pub(in crate::sys) type SyncFileFn = fn(&File) -> io::Result<()>;
 
 impl SyncPool {
     /// Maximum number of threads. Syncing 8 and 64 files took 0.97 and 7.9 ms sequentially, 0.4 and 3.0 ms with 7
@@ -42,7 +42,7 @@ impl SyncPool {
     const THREADS: usize = 8;
 
     /// Calls `sync` on every file, and blocks until all calls have returned. Returns one result per file, in order.
-    pub(in crate::sys) fn sync(&self, files: &[&File], sync: SyncFile) -> Vec<io::Result<()>> {
+    pub(in crate::sys) fn sync(&self, files: &[&File], sync: SyncFileFn) -> Vec<io::Result<()>> {
         if files.len() < 2 {
             return files.iter().map(|file| sync(file)).collect();
         }
@@ -51,29 +51,29 @@ impl SyncPool {
         let copies = files.iter().map(|file| file.try_clone()).collect::<io::Result<Vec<_>>>();
         let Ok(copies) = copies else { return files.iter().map(|file| sync(file)).collect() };
         let batch = Arc::new(SyncBatch::new(copies, sync));
-        self.request_help(&batch, files.len() - 1);
-        batch.work();
+        self.enqueue_for_workers(&batch, files.len() - 1);
+        batch.sync_unclaimed_files();
         self.queue.state.lock().batches.retain(|other| !Arc::ptr_eq(other, &batch));
         batch.wait()
     }
 
-    /// Asks up to `helpers` threads to work on `batch`.
-    fn request_help(&self, batch: &Arc<SyncBatch>, helpers: usize) {
-        let helpers = self.start(helpers.min(Self::THREADS)).min(helpers);
+    /// Asks up to `worker_count` threads to work on `batch`.
+    fn enqueue_for_workers(&self, batch: &Arc<SyncBatch>, worker_count: usize) {
+        let worker_count = self.spawn_threads_up_to(worker_count.min(Self::THREADS)).min(worker_count);
         let mut state = self.queue.state.lock();
-        state.batches.extend((0..helpers).map(|_| Arc::clone(batch)));
+        state.batches.extend((0..worker_count).map(|_| Arc::clone(batch)));
         drop(state);
-        for _ in 0..helpers {
+        for _ in 0..worker_count {
             self.queue.changed.notify_one();
         }
     }
 
     /// Starts threads until there are `wanted` of them or spawning fails. Returns the number of threads.
-    fn start(&self, wanted: usize) -> usize {
+    fn spawn_threads_up_to(&self, wanted: usize) -> usize {
         let mut threads = self.threads.lock();
         while threads.len() < wanted {
             let queue = Arc::clone(&self.queue);
-            match thread::Builder::new().name("thalweg-sync".to_owned()).spawn(move || queue.serve()) {
+            match thread::Builder::new().name("thalweg-sync".to_owned()).spawn(move || queue.run_worker_loop()) {
                 Ok(thread) => threads.push(thread),
                 Err(_) => break,
             }
@@ -87,20 +87,20 @@ impl Drop for SyncPool {
         self.queue.state.lock().is_closed = true;
         self.queue.changed.notify_all();
         for thread in self.threads.get_mut().drain(..) {
-            let _ = thread.join(); // `SyncBatch::work` catches panics
+            let _ = thread.join(); // `SyncBatch::sync_unclaimed_files` catches panics
         }
     }
 }
 
 impl SyncQueue {
     /// Runs the main loop of a pool thread.
-    fn serve(&self) {
+    fn run_worker_loop(&self) {
         let mut state = self.state.lock();
         while !state.is_closed {
             match state.batches.pop_front() {
                 Some(batch) => {
                     drop(state);
-                    batch.work();
+                    batch.sync_unclaimed_files();
                     drop(batch);
                     state = self.state.lock();
                 }
@@ -115,7 +115,7 @@ impl SyncQueue {
 struct SyncBatch {
     /// The files that no thread has claimed yet. The thread that claims a file also closes it.
     files: Mutex<std::iter::Enumerate<vec::IntoIter<File>>>,
-    sync: SyncFile,
+    sync: SyncFileFn,
     results: Mutex<SyncResults>,
     finished: Condvar,
 }
@@ -128,15 +128,15 @@ struct SyncResults {
 }
 
 impl SyncBatch {
-    fn new(files: Vec<File>, sync: SyncFile) -> Self {
+    fn new(files: Vec<File>, sync: SyncFileFn) -> Self {
         let by_file = files.iter().map(|_| Ok(())).collect();
         let results = Mutex::new(SyncResults { by_file, remaining: files.len() });
         SyncBatch { files: Mutex::new(files.into_iter().enumerate()), sync, results, finished: Condvar::new() }
     }
 
     /// Claims and syncs files until none is left.
-    fn work(&self) {
-        while let Some((index, file)) = self.take() {
+    fn sync_unclaimed_files(&self) {
+        while let Some((index, file)) = self.claim_next_file() {
             let result = catch_unwind(AssertUnwindSafe(|| (self.sync)(&file)));
             drop(file);
             let mut results = self.results.lock();
@@ -150,7 +150,7 @@ impl SyncBatch {
         }
     }
 
-    fn take(&self) -> Option<(usize, File)> {
+    fn claim_next_file(&self) -> Option<(usize, File)> {
         self.files.lock().next()
     }
 

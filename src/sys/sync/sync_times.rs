@@ -14,9 +14,9 @@ const RECENT_SAMPLES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct SyncTimes {
     count: AtomicU64,
-    micros: AtomicU64,
+    total_micros: AtomicU64,
     /// Ring buffer of the most recent durations, in microseconds.
-    last: [AtomicU32; RECENT_SAMPLES],
+    recent_micros: [AtomicU32; RECENT_SAMPLES],
 }
 
 /// Statistics on the duration of syncs. Files that are synced together count as one sync.
@@ -46,22 +46,22 @@ impl SyncTimes {
     fn record(&self, time: Duration) {
         let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        self.micros.fetch_add(u64::from(micros), Ordering::Relaxed);
-        if let Some(slot) = self.last.get(number as usize % RECENT_SAMPLES) {
+        self.total_micros.fetch_add(u64::from(micros), Ordering::Relaxed);
+        if let Some(slot) = self.recent_micros.get(number as usize % RECENT_SAMPLES) {
             slot.store(micros, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn stats(&self) -> SyncStats {
         let count = self.count.load(Ordering::Relaxed);
-        let mut last: Vec<_> = self.last.iter().map(|micros| micros.load(Ordering::Relaxed)).collect();
+        let mut last: Vec<_> = self.recent_micros.iter().map(|micros| micros.load(Ordering::Relaxed)).collect();
         last.truncate(usize::try_from(count).unwrap_or(usize::MAX));
         last.sort_unstable();
         let percentile = |percent: usize| {
             let micros = last.get((last.len() * percent / 100).min(last.len().saturating_sub(1))).copied();
             Duration::from_micros(u64::from(micros.unwrap_or(0)))
         };
-        let total = Duration::from_micros(self.micros.load(Ordering::Relaxed));
+        let total = Duration::from_micros(self.total_micros.load(Ordering::Relaxed));
         SyncStats { count, total, median: percentile(50), p99: percentile(99), max: percentile(100) }
     }
 }
@@ -69,7 +69,7 @@ impl SyncTimes {
 impl Default for SyncTimes {
     fn default() -> Self {
         let (count, micros) = (AtomicU64::new(0), AtomicU64::new(0));
-        SyncTimes { count, micros, last: std::array::from_fn(|_| AtomicU32::new(0)) }
+        SyncTimes { count, total_micros: micros, recent_micros: std::array::from_fn(|_| AtomicU32::new(0)) }
     }
 }
 

@@ -9,18 +9,18 @@ use rustix::fs::{StatxFlags, statx};
 
 /// `STATX_MNT_ID_UNIQUE`: requests a mount id that is never reused. Available since Linux 6.8.
 #[cfg(target_os = "linux")]
-const UNIQUE_MOUNT: StatxFlags = StatxFlags::from_bits_retain(0x4000);
+const STATX_MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
 /// Returns the unique id of the mount that contains `name`, or its device number if the system has no such ids.
 #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
-pub(super) fn mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
+pub(super) fn mount_id(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
     unique_mount(dir, name).or_else(|| Some(statat(dir, name, AtFlags::empty()).ok()?.st_dev as u64))
 }
 
 #[cfg(target_os = "linux")]
 fn unique_mount(dir: BorrowedFd<'_>, name: &Path) -> Option<u64> {
-    let found = statx(dir, name, AtFlags::empty(), UNIQUE_MOUNT).ok()?;
-    StatxFlags::from_bits_retain(found.stx_mask).contains(UNIQUE_MOUNT).then_some(found.stx_mnt_id)
+    let found = statx(dir, name, AtFlags::empty(), STATX_MNT_ID_UNIQUE).ok()?;
+    StatxFlags::from_bits_retain(found.stx_mask).contains(STATX_MNT_ID_UNIQUE).then_some(found.stx_mnt_id)
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -28,7 +28,7 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
     None
 }
 
-/// Implements [`Disk::cache_identity`](crate::sys::Disk::cache_identity).
+/// Implements [`Disk::page_cache_identity`](crate::sys::Disk::page_cache_identity).
 ///
 /// - The boot id changes with every boot, and a mount id is never reused.
 /// - A file that is copied or unpacked over the original can get the same inode number and timestamps, except for the
@@ -36,7 +36,7 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
 /// - A file system qualifies only if it honors direct reads, and has no snapshots that keep the original's inode
 ///   numbers and timestamps. These are ext4 and XFS, and also tmpfs, which has no device.
 #[cfg(target_os = "linux")]
-pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
+pub(super) fn read_cache_identity(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     use rustix::fs::{Mode, OFlags, fstatfs, openat};
 
     const EXT4: u32 = 0xef53;
@@ -46,7 +46,7 @@ pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     let file = openat(dir, name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
     #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
     let kind = fstatfs(&file).ok()?.f_type as u32;
-    let needed = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | UNIQUE_MOUNT;
+    let needed = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::BTIME | STATX_MNT_ID_UNIQUE;
     let found = statx(&file, "", AtFlags::EMPTY_PATH, needed | StatxFlags::DIOALIGN).ok()?;
     let has_all_fields = StatxFlags::from_bits_retain(found.stx_mask).contains(needed);
     let is_dir = rustix::fs::FileType::from_raw_mode(found.stx_mode.into()) == rustix::fs::FileType::Directory;
@@ -68,6 +68,6 @@ pub(super) fn whereabouts(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn whereabouts(_dir: BorrowedFd<'_>, _name: &Path) -> Option<String> {
+pub(super) fn read_cache_identity(_dir: BorrowedFd<'_>, _name: &Path) -> Option<String> {
     None
 }

@@ -19,7 +19,7 @@ pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 pub(super) const DIRECT: OFlags = OFlags::empty();
 
 /// Alignment of direct reads, both in the file and in memory. It is sufficient for any device.
-const BLOCK: usize = 4096;
+const ALIGNMENT_BYTES: usize = 4096;
 
 /// Bytes per read: large enough for good throughput, and small enough not to starve other I/O.
 const READ_LEN: usize = 2 << 20;
@@ -30,23 +30,23 @@ pub(super) struct DirectReader {
     /// The allocation, with one extra block so that an aligned start can be chosen.
     buffer: Vec<u8>,
     /// The range of `buffer` that holds valid data.
-    blocks: Range<usize>,
+    valid_range: Range<usize>,
     /// The file position of the buffered data.
     file_pos: u64,
     /// Whether the buffered data reaches the end of the file.
-    is_last: bool,
+    reaches_eof: bool,
 }
 
 impl DirectReader {
     /// Reads up to `buffer.len()` bytes at `pos`. The read is short only at the end of the file.
     pub(super) fn read(&mut self, file: &File, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
-        if self.bytes(pos).is_none_or(|bytes| bytes.len() < buffer.len() && !self.is_last) {
+        if self.bytes(pos).is_none_or(|bytes| bytes.len() < buffer.len() && !self.reaches_eof) {
             self.fill(file, pos, buffer.len())?;
         }
         let bytes = self.bytes(pos).unwrap_or_default();
         let count = bytes.len().min(buffer.len());
-        if let (Some(to), Some(file_pos)) = (buffer.get_mut(..count), bytes.get(..count)) {
-            to.copy_from_slice(file_pos);
+        if let (Some(to), Some(from)) = (buffer.get_mut(..count), bytes.get(..count)) {
+            to.copy_from_slice(from);
         }
         Ok(count)
     }
@@ -54,15 +54,15 @@ impl DirectReader {
     /// Returns the buffered bytes from file position `pos` onward.
     fn bytes(&self, pos: u64) -> Option<&[u8]> {
         let skip = usize::try_from(pos.checked_sub(self.file_pos)?).ok()?;
-        self.buffer.get(self.blocks.clone())?.get(skip..)
+        self.buffer.get(self.valid_range.clone())?.get(skip..)
     }
 
     fn fill(&mut self, file: &File, pos: u64, len: usize) -> io::Result<()> {
-        let skip = (pos % BLOCK as u64) as usize;
-        let len = (skip + len).max(READ_LEN).next_multiple_of(BLOCK);
-        resize_with_zeros(&mut self.buffer, len + BLOCK);
-        let start = self.buffer.as_ptr().align_offset(BLOCK);
-        (self.blocks, self.file_pos, self.is_last) = (start..start, pos - skip as u64, false);
+        let skip = (pos % ALIGNMENT_BYTES as u64) as usize;
+        let len = (skip + len).max(READ_LEN).next_multiple_of(ALIGNMENT_BYTES);
+        resize_with_zeros(&mut self.buffer, len + ALIGNMENT_BYTES);
+        let start = self.buffer.as_ptr().align_offset(ALIGNMENT_BYTES);
+        (self.valid_range, self.file_pos, self.reaches_eof) = (start..start, pos - skip as u64, false);
         let blocks = self.buffer.get_mut(start..start + len).unwrap_or_default();
         let mut filled = 0;
         while let Some(rest) = blocks.get_mut(filled..).filter(|rest| !rest.is_empty()) {
@@ -70,16 +70,16 @@ impl DirectReader {
                 Ok(read) => {
                     filled += read;
                     // A partial block only occurs at the end of the file.
-                    self.is_last = read == 0 || filled % BLOCK != 0;
+                    self.reaches_eof = read == 0 || filled % ALIGNMENT_BYTES != 0;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
-            if self.is_last {
+            if self.reaches_eof {
                 break;
             }
         }
-        self.blocks = start..start + filled;
+        self.valid_range = start..start + filled;
         Ok(())
     }
 }

@@ -20,9 +20,9 @@ use super::record_lock::{lock_records, unlock_records};
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,
-    marker: Option<File>,
+    locked_marker_file: Option<File>,
     /// The process that acquired the lock. A forked child must not release it.
-    process: ForkGuard,
+    fork_guard: ForkGuard,
 }
 
 impl DirectoryLock {
@@ -33,14 +33,15 @@ impl DirectoryLock {
         let file = lock_file(dir, files.lock).inspect_err(|_| {
             let _ = marker.as_ref().map(File::unlock);
         })?;
-        Ok(DirectoryLock { file, marker, process: ForkGuard::current() })
+        Ok(DirectoryLock { file, locked_marker_file: marker, fork_guard: ForkGuard::current() })
     }
 
     /// Locks the marker file if it did not exist when the lock was acquired. This can block briefly on a competing
     /// opener, which releases the marker as soon as it fails to get the lock file.
-    pub(super) fn add_marker(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
-        if self.marker.is_none() {
-            self.marker = open(dir, files.marker, OFlags::RDONLY).ok().filter(|marker| marker.lock().is_ok());
+    pub(super) fn lock_marker_file_if_missing(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
+        if self.locked_marker_file.is_none() {
+            self.locked_marker_file =
+                open(dir, files.marker, OFlags::RDONLY).ok().filter(|marker| marker.lock().is_ok());
         }
     }
 
@@ -50,11 +51,15 @@ impl DirectoryLock {
     ///
     /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if the marker file
     /// was removed or replaced too.
-    pub(super) fn renew(&mut self, dir: BorrowedFd<'_>, files: LockFiles) -> Result<(), LockFailure> {
+    pub(super) fn relock_if_lock_file_replaced(
+        &mut self,
+        dir: BorrowedFd<'_>,
+        files: LockFiles,
+    ) -> Result<(), LockFailure> {
         if is_same_file(&self.file, dir, files.lock) {
             return Ok(());
         }
-        if self.marker.as_ref().is_some_and(|marker| !is_same_file(marker, dir, files.marker)) {
+        if self.locked_marker_file.as_ref().is_some_and(|marker| !is_same_file(marker, dir, files.marker)) {
             return Err(LockFailure::Io(io::ErrorKind::NotFound.into()));
         }
         match lock_file(dir, files.lock) {
@@ -71,10 +76,10 @@ impl Drop for DirectoryLock {
     /// copies of the descriptors until `exec`, and would keep the lock that long. A forked child skips the unlock,
     /// because the lock belongs to its parent.
     fn drop(&mut self) {
-        if self.process.is_current() {
+        if self.fork_guard.is_current() {
             unlock_records(&self.file);
             let _ = self.file.unlock();
-            let _ = self.marker.as_ref().map(File::unlock);
+            let _ = self.locked_marker_file.as_ref().map(File::unlock);
         }
     }
 }
@@ -150,7 +155,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
         let locked = lock(&dir).unwrap();
-        let copies = [&locked.file, locked.marker.as_ref().unwrap()].map(|file| file.try_clone().unwrap());
+        let copies = [&locked.file, locked.locked_marker_file.as_ref().unwrap()].map(|file| file.try_clone().unwrap());
         drop(locked);
         lock(&dir).unwrap(); // the copies simulate a child between fork and exec
         drop(copies);
@@ -173,24 +178,24 @@ mod tests {
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();
         std::fs::write(dir.path().join("mark"), "").unwrap();
-        locked.add_marker(handle.as_fd(), FILES);
+        locked.lock_marker_file_if_missing(handle.as_fd(), FILES);
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         assert_held(lock(&dir), None);
         assert!(!dir.path().join(".lock").exists(), "a rejected opener should not create the lock file");
 
-        locked.renew(handle.as_fd(), FILES).unwrap();
+        locked.relock_if_lock_file_replaced(handle.as_fd(), FILES).unwrap();
         std::fs::remove_file(dir.path().join("mark")).unwrap(); // simulates a program that ignores the marker
         assert_held(lock(&dir), Some(std::process::id()));
-        locked.renew(handle.as_fd(), FILES).unwrap();
+        locked.relock_if_lock_file_replaced(handle.as_fd(), FILES).unwrap();
 
         std::fs::remove_file(dir.path().join(".lock")).unwrap();
         let _other = lock(&dir).unwrap();
         assert!(
-            matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Io(_))),
+            matches!(locked.relock_if_lock_file_replaced(handle.as_fd(), FILES), Err(LockFailure::Io(_))),
             "renewal should fail once both files are replaced"
         );
-        locked.marker = None;
-        assert!(matches!(locked.renew(handle.as_fd(), FILES), Err(LockFailure::Held(_))));
+        locked.locked_marker_file = None;
+        assert!(matches!(locked.relock_if_lock_file_replaced(handle.as_fd(), FILES), Err(LockFailure::Held(_))));
     }
 
     /// A hard-linked copy shares the marker file, but has its own lock file.
@@ -213,12 +218,12 @@ mod tests {
         let competitor = File::open(dir.path().join("mark")).unwrap();
         competitor.lock().unwrap();
         std::thread::scope(|scope| {
-            let adding = scope.spawn(|| locked.add_marker(handle.as_fd(), FILES));
+            let adding = scope.spawn(|| locked.lock_marker_file_if_missing(handle.as_fd(), FILES));
             std::thread::yield_now();
             competitor.unlock().unwrap();
             adding.join().unwrap();
         });
-        assert!(locked.marker.is_some());
+        assert!(locked.locked_marker_file.is_some());
     }
 
     /// Defends D18: Apache Kafka takes a POSIX record lock. Such a lock conflicts with an open file description lock

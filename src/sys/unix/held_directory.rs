@@ -36,8 +36,8 @@ pub(crate) struct PinnedDirectory {
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
     /// Set to the reason once ownership of the directory is lost. All changes are then rejected.
-    lost_reason: OnceLock<String>,
-    process: ForkGuard,
+    ownership_lost_reason: OnceLock<String>,
+    fork_guard: ForkGuard,
 }
 
 /// Distinguishes a directory from one that later replaces it, even if the inode number is reused.
@@ -73,8 +73,8 @@ impl PinnedDirectory {
             files,
             lock: Mutex::new(None),
             subdirs: Mutex::default(),
-            lost_reason: OnceLock::new(),
-            process: ForkGuard::current(),
+            ownership_lost_reason: OnceLock::new(),
+            fork_guard: ForkGuard::current(),
         })
     }
 
@@ -93,14 +93,14 @@ impl PinnedDirectory {
     /// Also locks the marker file, if it was created after the directory was locked.
     pub(crate) fn lock_marker(&self) {
         if let Some(lock) = self.lock.lock().as_mut() {
-            lock.add_marker(self.dir.as_fd(), self.files);
+            lock.lock_marker_file_if_missing(self.dir.as_fd(), self.files);
         }
     }
 
     /// Releases the directory lock. In a forked child this only closes the inherited descriptors, so that the lock ends
     /// with the parent.
     pub(crate) fn release(&self) {
-        if self.process.is_current() {
+        if self.fork_guard.is_current() {
             self.lock.lock().take();
         } else if let Some(mut lock) = self.lock.try_lock() {
             lock.take();
@@ -109,9 +109,9 @@ impl PinnedDirectory {
 
     /// Fails if ownership of the directory was lost, or if the caller is a forked child. Called before each change.
     #[inline]
-    pub(super) fn check(&self) -> io::Result<()> {
-        self.process.check().map_err(io::Error::other)?;
-        self.lost_reason.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+    pub(super) fn check_not_lost_or_forked(&self) -> io::Result<()> {
+        self.fork_guard.check().map_err(io::Error::other)?;
+        self.ownership_lost_reason.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }
 
     /// Checks that no other directory has taken this one's path, and that this process still holds the lock. Otherwise
@@ -121,20 +121,24 @@ impl PinnedDirectory {
     /// not find data in a replaced directory. A directory that was only renamed, with nothing new at its path, passes
     /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         let mut lock = self.lock.lock();
         let Some(lock) = lock.as_mut() else { return Ok(()) };
         let reason = if self.is_replaced() {
             let now = self.current_path().map(|path| path.display().to_string());
             match now.as_deref() {
                 Some(now) if now.ends_with(" (deleted)") => {
-                    format!("{REPLACED}, and the original directory was deleted along with its records")
+                    format!(
+                        "{DIRECTORY_REPLACED_MESSAGE}, and the original directory was deleted along with its records"
+                    )
                 }
-                Some(now) => format!("{REPLACED}; the original directory with the records is now at {now}"),
-                None => REPLACED.to_owned(),
+                Some(now) => {
+                    format!("{DIRECTORY_REPLACED_MESSAGE}; the original directory with the records is now at {now}")
+                }
+                None => DIRECTORY_REPLACED_MESSAGE.to_owned(),
             }
         } else {
-            match lock.renew(self.dir.as_fd(), self.files) {
+            match lock.relock_if_lock_file_replaced(self.dir.as_fd(), self.files) {
                 Ok(()) => return Ok(()),
                 Err(LockFailure::Io(_)) => "the files of the data directory were removed or replaced".to_owned(),
                 Err(LockFailure::Held(pid)) => {
@@ -143,8 +147,8 @@ impl PinnedDirectory {
                 }
             }
         };
-        let _ = self.lost_reason.set(reason);
-        self.check()
+        let _ = self.ownership_lost_reason.set(reason);
+        self.check_not_lost_or_forked()
     }
 
     fn is_replaced(&self) -> bool {
@@ -172,7 +176,7 @@ impl PinnedDirectory {
     /// ownership was lost, so that reads can continue.
     pub(super) fn resolve<'a>(&'a self, path: &'a Path) -> io::Result<Option<ResolvedPath<'a>>> {
         let Ok(name) = path.strip_prefix(&self.path) else { return Ok(None) };
-        self.process.check().map_err(io::Error::other)?;
+        self.fork_guard.check().map_err(io::Error::other)?;
         let mut parts = name.components();
         Ok(Some(match (parts.next(), parts.as_path()) {
             (None, _) => ResolvedPath { base: BaseDir::DataDir(&self.dir), name: Path::new(".") },
@@ -194,9 +198,9 @@ impl PinnedDirectory {
     fn check_identity(&self, name: &OsStr, dir: &File) -> io::Result<()> {
         if let Some(known) = self.subdirs.lock().get(name).copied() {
             let is_known = known.is_none_or(|known| DirIdentity::read(dir).is_ok_and(|found| found == known));
-            return if is_known { Ok(()) } else { Err(io::Error::other(REPLACED)) };
+            return if is_known { Ok(()) } else { Err(io::Error::other(DIRECTORY_REPLACED_MESSAGE)) };
         }
-        let identity = if has_lasting_numbers(dir) { Some(DirIdentity::read(dir)?) } else { None };
+        let identity = if has_stable_inodes(dir) { Some(DirIdentity::read(dir)?) } else { None };
         self.subdirs.lock().insert(name.to_owned(), identity);
         Ok(())
     }
@@ -239,11 +243,11 @@ impl PinnedDirectory {
 
 impl<'a> ResolvedPath<'a> {
     /// Wraps a path that is outside the data directory.
-    pub(super) fn outside(path: &'a Path) -> Self {
+    pub(super) fn outside_data_dir(path: &'a Path) -> Self {
         ResolvedPath { base: BaseDir::WorkingDir, name: path }
     }
 
-    pub(super) fn is_outside(&self) -> bool {
+    pub(super) fn is_outside_data_dir(&self) -> bool {
         matches!(self.base, BaseDir::WorkingDir)
     }
 
@@ -271,7 +275,7 @@ pub(super) fn open_dir(start: BorrowedFd<'_>, name: &Path) -> io::Result<File> {
 
 /// Returns whether the file system keeps a directory's inode number stable for the directory's lifetime.
 #[cfg(target_os = "linux")]
-fn has_lasting_numbers(dir: &File) -> bool {
+fn has_stable_inodes(dir: &File) -> bool {
     const BCACHEFS: u32 = 0xca45_1a4e;
     const BTRFS: u32 = 0x9123_683e;
     const EXT4: u32 = 0xef53;
@@ -285,8 +289,8 @@ fn has_lasting_numbers(dir: &File) -> bool {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn has_lasting_numbers(_dir: &File) -> bool {
+fn has_stable_inodes(_dir: &File) -> bool {
     false
 }
 
-const REPLACED: &str = "another directory was put in the place of the one that was opened";
+const DIRECTORY_REPLACED_MESSAGE: &str = "another directory was put in the place of the one that was opened";

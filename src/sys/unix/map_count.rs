@@ -8,41 +8,46 @@ use rustix::process::{Resource, getrlimit};
 use crate::sync::{AtomicUsize, OnceLock, Ordering};
 
 /// The maps of log files in this process, over all its brokers.
-static MAPS: MapTotals = MapTotals::new();
+static PROCESS_MMAP_TOTALS: MmapTotals = MmapTotals::new();
 
 /// Totals that any thread updates when it maps or unmaps a file. They synchronize no other memory; a stale value at
 /// worst rejects a map that would fit.
 #[derive(Debug)]
-struct MapTotals {
+struct MmapTotals {
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
 
-impl MapTotals {
+impl MmapTotals {
     const fn new() -> Self {
-        MapTotals { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0) }
+        MmapTotals { count: AtomicUsize::new(0), bytes: AtomicUsize::new(0) }
     }
 }
 
 /// A permit for one map, which counts against the budget until it is dropped.
 #[derive(Debug)]
-pub(super) struct MapPermit {
-    maps: &'static MapTotals,
+pub(super) struct MmapPermit {
+    maps: &'static MmapTotals,
     len: usize,
 }
 
-impl MapPermit {
+impl MmapPermit {
     /// Acquires a permit for a map of `len` bytes. Returns `None` if that would exceed three quarters of the system's
-    /// map limit, or the [address space budget](bytes_allowed).
-    pub(super) fn take(len: usize) -> Option<Self> {
-        MapPermit::take_from(&MAPS, len, allowed(), bytes_allowed(MAPS.bytes.load(Ordering::Relaxed)))
+    /// map limit, or the [address space budget](mmap_bytes_limit).
+    pub(super) fn try_acquire(len: usize) -> Option<Self> {
+        MmapPermit::try_acquire_from(
+            &PROCESS_MMAP_TOTALS,
+            len,
+            max_map_count(),
+            mmap_bytes_limit(PROCESS_MMAP_TOTALS.bytes.load(Ordering::Relaxed)),
+        )
     }
 
-    fn take_from(maps: &'static MapTotals, len: usize, allowed: usize, bytes_allowed: usize) -> Option<Self> {
+    fn try_acquire_from(maps: &'static MmapTotals, len: usize, allowed: usize, bytes_allowed: usize) -> Option<Self> {
         if !try_increment(&maps.count, allowed) {
             return None;
         }
-        let counted = MapPermit { maps, len }; // dropping it undoes both additions
+        let counted = MmapPermit { maps, len }; // dropping it undoes both additions
         (maps.bytes.fetch_add(len, Ordering::Relaxed) + len <= bytes_allowed).then_some(counted)
     }
 }
@@ -50,8 +55,8 @@ impl MapPermit {
 /// Returns the bytes of address space that all maps of log files may use, given that they currently use `mapped` bytes.
 /// With an `RLIMIT_AS` limit, this is a quarter of what the rest of the process leaves unused. Without a limit, it is
 /// half of the address space. The limit is read on each call, because a process can lower it.
-fn bytes_allowed(mapped: usize) -> usize {
-    let unlimited = address_space() / 2;
+fn mmap_bytes_limit(mapped: usize) -> usize {
+    let unlimited = user_address_space_bytes() / 2;
     let Some(limit) = getrlimit(LIMIT).current else { return unlimited };
     let others = address_space_used().unwrap_or(0).saturating_sub(mapped);
     (usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(others) / 4).min(unlimited)
@@ -69,7 +74,7 @@ fn address_space_used() -> Option<usize> {
 }
 
 /// Returns the size of the user address space. Some Linux kernels for ARM and RISC-V have only 39 bits.
-fn address_space() -> usize {
+fn user_address_space_bytes() -> usize {
     // The kernel puts the program's name at the top of the initial stack, which is at the top of the address space.
     #[cfg(target_os = "linux")]
     let top = rustix::param::linux_execfn().as_ptr().addr();
@@ -86,7 +91,7 @@ fn try_increment(count: &AtomicUsize, allowed: usize) -> bool {
     is_within_limit
 }
 
-impl Drop for MapPermit {
+impl Drop for MmapPermit {
     fn drop(&mut self) {
         self.maps.count.fetch_sub(1, Ordering::Relaxed);
         self.maps.bytes.fetch_sub(self.len, Ordering::Relaxed);
@@ -94,9 +99,9 @@ impl Drop for MapPermit {
 }
 
 /// Returns the per-process map limit: `vm.max_map_count`, or Linux's default if that cannot be read.
-pub(crate) fn allowed() -> usize {
-    static ALLOWED: OnceLock<usize> = OnceLock::new();
-    *ALLOWED.get_or_init(|| {
+pub(crate) fn max_map_count() -> usize {
+    static MAX_MAP_COUNT: OnceLock<usize> = OnceLock::new();
+    *MAX_MAP_COUNT.get_or_init(|| {
         let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").ok();
         text.and_then(|text| text.trim().parse().ok()).unwrap_or(65_530)
     })
@@ -108,10 +113,13 @@ mod tests {
 
     #[test]
     fn mmap_denied_by_the_budget_does_not_count_against_the_budget() {
-        static MAPS: MapTotals = MapTotals::new();
-        let totals = || (MAPS.count.load(Ordering::Relaxed), MAPS.bytes.load(Ordering::Relaxed));
+        static PROCESS_MMAP_TOTALS: MmapTotals = MmapTotals::new();
+        let totals =
+            || (PROCESS_MMAP_TOTALS.count.load(Ordering::Relaxed), PROCESS_MMAP_TOTALS.bytes.load(Ordering::Relaxed));
         for (bytes_allowed, granted) in [(1000, 30), (125, 12)] {
-            let taken: Vec<_> = (0..100).filter_map(|_| MapPermit::take_from(&MAPS, 10, 40, bytes_allowed)).collect();
+            let taken: Vec<_> = (0..100)
+                .filter_map(|_| MmapPermit::try_acquire_from(&PROCESS_MMAP_TOTALS, 10, 40, bytes_allowed))
+                .collect();
             assert_eq!((taken.len(), totals()), (granted, (granted, granted * 10)));
             drop(taken);
             assert_eq!(totals(), (0, 0));

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
-use super::map_count::MapPermit;
+use super::map_count::MmapPermit;
 #[cfg(target_os = "linux")]
 use super::page_cache::CacheProbe;
 use crate::sync::{Arc, AtomicU32, Ordering};
@@ -33,14 +33,14 @@ use crate::types::FilePos;
 pub(crate) struct Mapping {
     map: Mmap,
     #[cfg(feature = "server")]
-    identity: Option<(u64, u64)>,
+    device_and_inode: Option<(u64, u64)>,
     #[cfg(target_os = "linux")]
-    probe: CacheProbe,
+    page_cache_probe: CacheProbe,
     /// Number of readable bytes, shared by all maps of an active file. The writer stores it with release ordering after
     /// its write returns, and readers load it with acquire ordering. A stale value only hides the newest bytes.
     published: Arc<AtomicU32>,
     /// Declared after `map`, so that the permit is released only after the file is unmapped.
-    _permit: MapPermit,
+    _permit: MmapPermit,
 }
 
 /// Starts write-back of a range of `file` without waiting for it.
@@ -65,7 +65,7 @@ impl Mapping {
     pub(crate) fn new(file: &File, capacity: FilePos, published: &Arc<AtomicU32>) -> io::Result<Self> {
         debug_assert!(published.load(Ordering::Relaxed) <= capacity);
         let len = capacity.max(1) as usize; // every system rejects an empty map
-        let count = MapPermit::take(len).ok_or(io::ErrorKind::OutOfMemory)?;
+        let permit = MmapPermit::try_acquire(len).ok_or(io::ErrorKind::OutOfMemory)?;
         // SAFETY: the map is private to this struct, and `slice` is the only access to its bytes. The type's
         // documentation explains why the borrowed bytes never change. Bytes beyond the end of the file are never
         // accessed, because `published` never exceeds what was written.
@@ -73,18 +73,18 @@ impl Mapping {
         Ok(Mapping {
             map,
             #[cfg(feature = "server")]
-            identity: identity(file),
+            device_and_inode: identity(file),
             #[cfg(target_os = "linux")]
-            probe: CacheProbe::new(file),
+            page_cache_probe: CacheProbe::new(file),
             published: Arc::clone(published),
-            _permit: count,
+            _permit: permit,
         })
     }
 
     /// Returns whether this is a map of `file`. The inode number cannot be reused while the map exists.
     #[cfg(feature = "server")]
     pub(crate) fn is_of(&self, file: &File) -> bool {
-        self.identity.is_some() && self.identity == identity(file)
+        self.device_and_inode.is_some() && self.device_and_inode == identity(file)
     }
 
     /// Returns the length of the map in bytes.
@@ -118,7 +118,7 @@ impl Mapping {
     #[cfg(target_os = "linux")]
     pub(crate) fn is_resident(&self, range: Range<FilePos>) -> bool {
         let start = u64::from(range.start);
-        self.slice(range).is_some_and(|bytes| self.probe.is_resident(bytes, start))
+        self.slice(range).is_some_and(|bytes| self.page_cache_probe.is_resident(bytes, start))
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -130,7 +130,7 @@ impl Mapping {
     #[cfg(all(target_os = "linux", feature = "server"))]
     pub(crate) fn are_samples_resident(&self, range: Range<FilePos>, step: usize) -> bool {
         let start = u64::from(range.start);
-        self.slice(range).is_some_and(|bytes| self.probe.are_samples_resident(bytes, start, step))
+        self.slice(range).is_some_and(|bytes| self.page_cache_probe.are_samples_resident(bytes, start, step))
     }
 
     /// Advises the kernel that `range` will be read soon. Does not wait for the read.

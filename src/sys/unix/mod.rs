@@ -22,7 +22,7 @@ mod record_lock;
 mod write_map;
 
 pub(crate) use held_directory::PinnedDirectory;
-pub(super) use map_count::allowed as maps_allowed;
+pub(super) use map_count::max_map_count as maps_allowed;
 pub(super) use mapping::Mapping;
 pub(super) use overlay::map_follows_writes;
 pub(crate) use process::ForkGuard;

@@ -38,7 +38,7 @@ impl CacheProbe {
         if !is_owner && accessat(CWD, &link, Access::WRITE_OK, AtFlags::EACCESS).is_err() {
             return CacheProbe::Forbidden;
         }
-        if is_in_memory_only(file) {
+        if is_on_tmpfs(file) {
             return CacheProbe::InMemory;
         }
         let identity = metadata.map(|found| (found.dev(), found.ino()));
@@ -49,9 +49,9 @@ impl CacheProbe {
     /// device.
     pub(super) fn is_resident(&self, mapped: &[u8], pos: u64) -> bool {
         // For a long range, checking the page table is faster than probing the range with reads, which copy its bytes.
-        let is_long = SCRATCH_LEN < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
+        let is_long = PROBE_BUFFER_BYTES < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
         (is_long && is_in_page_table(mapped))
-            || self.probe(mapped, |file| reads_without_waiting(file, pos, mapped.len()))
+            || self.probe(mapped, |file| can_read_without_blocking(file, pos, mapped.len()))
     }
 
     /// Like [`is_resident`](CacheProbe::is_resident), but tests one byte in every `step` bytes, and the last one.
@@ -59,7 +59,7 @@ impl CacheProbe {
     pub(super) fn are_samples_resident(&self, mapped: &[u8], pos: u64, step: usize) -> bool {
         let samples = (0..mapped.len()).step_by(step).chain(mapped.len().checked_sub(1));
         self.probe(mapped, |file| {
-            let mut found = samples.map(|at| reads_without_waiting(file, pos + at as u64, 1));
+            let mut found = samples.map(|at| can_read_without_blocking(file, pos + at as u64, 1));
             found.find(|found| *found != Some(true)).unwrap_or(Some(true))
         })
     }
@@ -80,7 +80,7 @@ impl CacheProbe {
 }
 
 /// Bytes that a probe copies at a time.
-const SCRATCH_LEN: usize = 32 << 10;
+const PROBE_BUFFER_BYTES: usize = 32 << 10;
 
 fn descriptor_path(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
@@ -88,10 +88,10 @@ fn descriptor_path(file: &File) -> String {
 
 /// Returns whether `len` bytes at `pos` are in the page cache, or `None` if the file system cannot report that. A miss
 /// starts an asynchronous read.
-fn reads_without_waiting(file: &File, mut pos: u64, mut len: usize) -> Option<bool> {
-    let scratch: &mut [u8] = if len == 1 { &mut [0] } else { &mut [0; SCRATCH_LEN] };
+fn can_read_without_blocking(file: &File, mut pos: u64, mut len: usize) -> Option<bool> {
+    let scratch: &mut [u8] = if len == 1 { &mut [0] } else { &mut [0; PROBE_BUFFER_BYTES] };
     while 0 < len {
-        let buffer = scratch.get_mut(..len.min(SCRATCH_LEN))?;
+        let buffer = scratch.get_mut(..len.min(PROBE_BUFFER_BYTES))?;
         let wanted = buffer.len();
         match preadv2(file, &mut [IoSliceMut::new(buffer)], pos, ReadWriteFlags::NOWAIT) {
             Ok(read) if read == wanted => (pos, len) = (pos + read as u64, len - read),
@@ -104,7 +104,7 @@ fn reads_without_waiting(file: &File, mut pos: u64, mut len: usize) -> Option<bo
 
 /// Returns whether `mapped` can be accessed without a page fault.
 fn is_in_page_table(mapped: &[u8]) -> bool {
-    const PRESENT: u64 = 1 << 63;
+    const PAGEMAP_PRESENT_BIT: u64 = 1 << 63;
     let Ok(pagemap) = File::open("/proc/self/pagemap") else { return false };
     let start = mapped.as_ptr().addr();
     let (first, end) = (start / page_size(), (start + mapped.len()).div_ceil(page_size()));
@@ -113,12 +113,12 @@ fn is_in_page_table(mapped: &[u8]) -> bool {
         let count = entries.len().min(end - page);
         let entries = entries.get_mut(..count).unwrap_or_default();
         pagemap.read_exact_at(zerocopy::IntoBytes::as_mut_bytes(entries), (page * size_of::<u64>()) as u64).is_ok()
-            && entries.iter().all(|entry| entry & PRESENT != 0)
+            && entries.iter().all(|entry| entry & PAGEMAP_PRESENT_BIT != 0)
     })
 }
 
 /// Returns whether the file is on tmpfs, where the page cache is the only copy.
-pub(super) fn is_in_memory_only(file: &File) -> bool {
+pub(super) fn is_on_tmpfs(file: &File) -> bool {
     const TMPFS: i64 = 0x0102_1994;
     #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
     fstatfs(file).is_ok_and(|found| found.f_type as i64 == TMPFS)
@@ -126,14 +126,14 @@ pub(super) fn is_in_memory_only(file: &File) -> bool {
 
 /// Returns whether most of a few evenly spaced pages are missing from the page cache. May block, because it evicts the
 /// pages that the probe loaded.
-pub(super) fn is_cold(file: &File) -> bool {
-    const SAMPLES: u64 = 7;
+pub(super) fn is_mostly_uncached(file: &File) -> bool {
+    const SAMPLED_PAGE_COUNT: u64 = 7;
     let page = page_size() as u64;
     let pages = file.metadata().map_or(0, |found| found.len() / page);
-    let samples = pages.min(SAMPLES);
+    let samples = pages.min(SAMPLED_PAGE_COUNT);
     let _ = fadvise(file, 0, None, Advice::Random); // a miss then loads one page only
     let positions = (0..samples).map(|sample| (2 * sample + 1) * pages / (2 * samples) * page);
-    let missing: Vec<_> = positions.filter(|pos| reads_without_waiting(file, *pos, 1) == Some(false)).collect();
+    let missing: Vec<_> = positions.filter(|pos| can_read_without_blocking(file, *pos, 1) == Some(false)).collect();
     for pos in &missing {
         let _ = file.read_at(&mut [0], *pos); // a page cannot be dropped while it is being read
         let _ = fadvise(file, *pos, page.try_into().ok(), Advice::DontNeed);
@@ -144,13 +144,13 @@ pub(super) fn is_cold(file: &File) -> bool {
 
 /// Returns whether the page cache and the device hold the same bytes in `range`. They can differ after a failed
 /// write-back.
-pub(super) fn matches_device(file: &File, range: Range<u64>) -> io::Result<bool> {
-    const CHUNK: u64 = 256 << 10;
+pub(super) fn page_cache_matches_disk(file: &File, range: Range<u64>) -> io::Result<bool> {
+    const COMPARE_CHUNK_BYTES: u64 = 256 << 10;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::DIRECT;
     let direct = File::from(open(descriptor_path(file), flags, Mode::empty())?);
     let (mut reader, mut cached, mut stored) = (DirectReader::default(), Vec::new(), Vec::new());
-    for pos in range.clone().step_by(CHUNK as usize) {
-        let len = (range.end - pos).min(CHUNK) as usize;
+    for pos in range.clone().step_by(COMPARE_CHUNK_BYTES as usize) {
+        let len = (range.end - pos).min(COMPARE_CHUNK_BYTES) as usize;
         crate::types::resize_with_zeros(&mut cached, len);
         crate::types::resize_with_zeros(&mut stored, len);
         file.read_exact_at(&mut cached, pos)?;
@@ -172,7 +172,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&vec![7; LEN], 0).unwrap();
         file.sync_all().unwrap();
-        if is_in_memory_only(&file) || reads_without_waiting(&file, 0, LEN).is_none() {
+        if is_on_tmpfs(&file) || can_read_without_blocking(&file, 0, LEN).is_none() {
             println!("skipped: the page cache of this file system cannot be probed");
             return None;
         }
@@ -182,15 +182,15 @@ mod tests {
     #[test]
     fn checking_whether_file_is_cached_does_not_leave_it_in_page_cache() {
         let Some(file) = synced_file() else { return };
-        assert!(!is_cold(&file));
+        assert!(!is_mostly_uncached(&file));
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
-        assert!(is_cold(&file) && is_cold(&file));
+        assert!(is_mostly_uncached(&file) && is_mostly_uncached(&file));
     }
 
     #[test]
     fn comparing_page_cache_with_device_succeeds_for_synced_bytes_and_fails_past_eof() {
         let Some(file) = synced_file() else { return };
-        assert!(matches_device(&file, 1001..LEN as u64).unwrap());
-        assert!(matches_device(&file, 1001..LEN as u64 + 1).is_err());
+        assert!(page_cache_matches_disk(&file, 1001..LEN as u64).unwrap());
+        assert!(page_cache_matches_disk(&file, 1001..LEN as u64 + 1).is_err());
     }
 }

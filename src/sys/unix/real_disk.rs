@@ -16,7 +16,7 @@ use rustix::io::{Errno, retry_on_intr};
 use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::barrier::barrier_sync;
-use super::cache_identity::{mount, whereabouts};
+use super::cache_identity::{mount_id, read_cache_identity};
 use super::direct_read::{DIRECT, DirectReader};
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{WriteMap, overwrites_in_place};
@@ -26,7 +26,7 @@ use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::file::full_io::{read_full, write_full};
 use crate::sys::sync::sync_many::{SyncMany, SyncMethod};
 use crate::sys::sync::sync_point::SyncPoint;
-use crate::sys::sync::sync_pool::SyncFile;
+use crate::sys::sync::sync_pool::SyncFileFn;
 use crate::types::{FilePos, ReadMode, Timestamp};
 
 /// The real file system.
@@ -55,14 +55,14 @@ impl RealDisk {
     /// Resolves `path` relative to the pinned data directory if it lies inside it.
     fn resolve<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
         let data_dir = self.data_dir.get().map_or(Ok(None), |data_dir| data_dir.resolve(path))?;
-        Ok(data_dir.unwrap_or_else(|| ResolvedPath::outside(path)))
+        Ok(data_dir.unwrap_or_else(|| ResolvedPath::outside_data_dir(path)))
     }
 
     /// Like [`resolve`](RealDisk::resolve), but also checks ownership of the data directory. Used before changing a directory
     /// entry.
-    fn resolve_for_change<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
+    fn resolve_for_modification<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
         let resolved = self.resolve(path)?;
-        if !resolved.is_outside() {
+        if !resolved.is_outside_data_dir() {
             self.check_ownership()?;
         }
         Ok(resolved)
@@ -83,19 +83,19 @@ impl Disk for RealDisk {
         self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check_ownership())
     }
 
-    fn cache_identity(&self, path: &Path) -> Option<String> {
+    fn page_cache_identity(&self, path: &Path) -> Option<String> {
         let resolved = self.resolve(path).ok()?;
-        whereabouts(resolved.dir(), resolved.name)
+        read_cache_identity(resolved.dir(), resolved.name)
     }
 
     fn is_on_mount_of_parent(&self, dir: &Path) -> bool {
-        let mount = |path: &Path| self.resolve(path).ok().and_then(|resolved| mount(resolved.dir(), resolved.name));
+        let mount = |path: &Path| self.resolve(path).ok().and_then(|resolved| mount_id(resolved.dir(), resolved.name));
         mount(dir).is_some_and(|found| dir.parent().and_then(mount) == Some(found))
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        let resolved = self.resolve_for_change(dir)?;
-        if resolved.is_outside() {
+        let resolved = self.resolve_for_modification(dir)?;
+        if resolved.is_outside_data_dir() {
             return fs::create_dir_all(dir);
         }
         match mkdirat(resolved.dir(), resolved.name, Mode::from_raw_mode(0o777)) {
@@ -143,29 +143,30 @@ impl Disk for RealDisk {
             OpenMode::Create => OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC,
             OpenMode::Direct => OFlags::RDONLY | DIRECT,
         };
-        let resolved = if mode == OpenMode::Create { self.resolve_for_change(path)? } else { self.resolve(path)? };
+        let resolved =
+            if mode == OpenMode::Create { self.resolve_for_modification(path)? } else { self.resolve(path)? };
         let open = || openat(resolved.dir(), resolved.name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
         let file = File::from(retry_on_intr(open)?);
-        let data_dir = self.data_dir.get().filter(|_| !resolved.is_outside()).map(Arc::clone);
+        let data_dir = self.data_dir.get().filter(|_| !resolved.is_outside_data_dir()).map(Arc::clone);
         let device = (mode == OpenMode::Direct).then(Mutex::default);
         let sync_file = self.syncer.sync_file;
         Ok(Arc::new(RealFile { file, read_mode: self.read_mode, sync_file, data_dir, direct_reader: device }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (old, new) = (self.resolve_for_change(from)?, self.resolve_for_change(to)?);
+        let (old, new) = (self.resolve_for_modification(from)?, self.resolve_for_modification(to)?);
         let rename = || Ok(renameat(old.dir(), old.name, new.dir(), new.name)?);
         self.data_dir.get().map_or_else(rename, |data_dir| data_dir.rename_or_remove(from, rename))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let resolved = self.resolve_for_change(path)?;
+        let resolved = self.resolve_for_modification(path)?;
         Ok(unlinkat(resolved.dir(), resolved.name, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        let resolved = self.resolve_for_change(dir)?;
-        if resolved.is_outside() {
+        let resolved = self.resolve_for_modification(dir)?;
+        if resolved.is_outside_data_dir() {
             return fs::remove_dir_all(dir);
         }
         let remove = || remove_all(resolved.dir(), resolved.name);
@@ -173,13 +174,13 @@ impl Disk for RealDisk {
     }
 
     fn hard_link(&self, file: &Path, name: &Path) -> io::Result<()> {
-        let (file, name) = (self.resolve(file)?, self.resolve_for_change(name)?);
+        let (file, name) = (self.resolve(file)?, self.resolve_for_modification(name)?);
         Ok(linkat(file.dir(), file.name, name.dir(), name.name, AtFlags::empty())?)
     }
 
     fn sync_together(&self, files: &[&dyn DiskFile], _point: SyncPoint) -> Vec<io::Result<()>> {
         let fail_all = |error: io::Error| files.iter().map(|_| Err(io::Error::other(error.to_string()))).collect();
-        if let Err(error) = self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check()) {
+        if let Err(error) = self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check_not_lost_or_forked()) {
             return fail_all(error);
         }
         let results = self.syncer.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>());
@@ -246,7 +247,7 @@ struct RealFile {
     file: File,
     read_mode: ReadMode,
     /// The function that syncs the file.
-    sync_file: SyncFile,
+    sync_file: SyncFileFn,
     /// The pinned data directory, if the file is inside it.
     data_dir: Option<Arc<PinnedDirectory>>,
     /// The read buffer, if the file was opened for direct reads.
@@ -256,8 +257,8 @@ struct RealFile {
 impl RealFile {
     /// Fails if ownership of the data directory was lost, or if the caller is a forked child.
     #[inline]
-    fn check(&self) -> io::Result<()> {
-        self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check())
+    fn check_not_lost_or_forked(&self) -> io::Result<()> {
+        self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_not_lost_or_forked())
     }
 }
 
@@ -272,19 +273,19 @@ impl DiskFile for RealFile {
     }
 
     fn set_modified(&self, at: Timestamp) -> io::Result<()> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         self.file.set_modified(UNIX_EPOCH + Duration::from_millis(u64::try_from(at).unwrap_or(0)))
     }
 
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
-        if let Some(window) = &self.direct_reader {
-            return window.lock().read(&self.file, buffer, pos);
+        if let Some(reader) = &self.direct_reader {
+            return reader.lock().read(&self.file, buffer, pos);
         }
         read_full(buffer, pos, |rest, pos| self.file.read_at(rest, pos))
     }
 
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         write_full(bytes, pos, |rest, pos| self.file.write_at(rest, pos))
     }
 
@@ -296,7 +297,7 @@ impl DiskFile for RealFile {
         use crate::sys::file::full_io::check_retryable;
         use std::io::IoSlice;
 
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         let pieces = [IoSlice::new(&ZEROS); 4];
         let (mut pos, mut retries) = (range.start, 0);
         while pos < range.end {
@@ -315,7 +316,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self, _point: SyncPoint) -> io::Result<()> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         (self.sync_file)(&self.file)?;
         self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_ownership())
     }
@@ -326,7 +327,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         self.file.set_len(len)
     }
 
@@ -335,7 +336,7 @@ impl DiskFile for RealFile {
         use rustix::fs::{FallocateFlags, fallocate};
         use std::os::unix::fs::MetadataExt;
 
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         if len == 0 {
             return Ok(false); // `fallocate` rejects a length of 0
         }
@@ -360,12 +361,12 @@ impl DiskFile for RealFile {
     #[cfg(target_os = "linux")]
     fn drop_cache(&self) -> io::Result<bool> {
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
-        Ok(page_cache::is_in_memory_only(&self.file))
+        Ok(page_cache::is_on_tmpfs(&self.file))
     }
 
     #[cfg(target_os = "linux")]
-    fn matches_device(&self, range: Range<u64>) -> bool {
-        page_cache::matches_device(&self.file, range).unwrap_or(false)
+    fn page_cache_matches_disk(&self, range: Range<u64>) -> bool {
+        page_cache::page_cache_matches_disk(&self.file, range).unwrap_or(false)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -378,13 +379,13 @@ impl DiskFile for RealFile {
     }
 
     fn map_for_writing(&self, range: Range<FilePos>) -> io::Result<WriteMap> {
-        self.check()?;
+        self.check_not_lost_or_forked()?;
         WriteMap::open(&self.file, range, self.data_dir.as_ref())
     }
 
     #[cfg(target_os = "linux")]
-    fn is_cold(&self) -> bool {
-        page_cache::is_cold(&self.file)
+    fn is_mostly_uncached(&self) -> bool {
+        page_cache::is_mostly_uncached(&self.file)
     }
 
     fn as_file(&self) -> &File {

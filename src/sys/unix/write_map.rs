@@ -7,7 +7,7 @@ use std::ops::Range;
 use memmap2::{MmapMut, MmapOptions};
 
 use super::held_directory::PinnedDirectory;
-use super::map_count::MapPermit;
+use super::map_count::MmapPermit;
 use crate::sync::Arc;
 use crate::types::FilePos;
 
@@ -23,7 +23,7 @@ pub(crate) struct WriteMap {
     start: FilePos,
     /// The pinned data directory. Writes are rejected once its ownership is lost.
     data_dir: Option<Arc<PinnedDirectory>>,
-    _permit: MapPermit,
+    _permit: MmapPermit,
 }
 
 impl WriteMap {
@@ -33,7 +33,7 @@ impl WriteMap {
         range: Range<FilePos>,
         data_dir: Option<&Arc<PinnedDirectory>>,
     ) -> io::Result<Self> {
-        let count = MapPermit::take(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
+        let permit = MmapPermit::try_acquire(range.len()).ok_or(io::ErrorKind::OutOfMemory)?;
         let mut options = MmapOptions::new();
         options.offset(u64::from(range.start)).len(range.len());
         // SAFETY: `slice_mut` is the only access to the map, and only the file's single appender uses it. It writes
@@ -46,14 +46,14 @@ impl WriteMap {
             Err(error) if error.kind() != io::ErrorKind::InvalidInput => return Err(error), // InvalidInput: before Linux 5.14
             _ => {}
         }
-        Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: count })
+        Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: permit })
     }
 
     /// Returns the `len` bytes at file position `pos` for the appender to fill. `pos` must not be below the published
     /// end. Returns `None` if the bytes are not all mapped, or if the data directory may no longer be changed.
     #[inline]
     pub(crate) fn slice_mut(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
-        if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check().is_err()) {
+        if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check_not_lost_or_forked().is_err()) {
             return None;
         }
         let start = pos.checked_sub(self.start)? as usize;
@@ -66,11 +66,11 @@ impl WriteMap {
 pub(super) fn overwrites_in_place(file: &File) -> bool {
     #[cfg(target_os = "linux")]
     {
-        const EXT: i64 = 0xef53;
+        const EXT_SUPER_MAGIC: i64 = 0xef53;
         const TMPFS: i64 = 0x0102_1994;
         #[allow(clippy::unnecessary_cast, reason = "the field type varies by platform")]
         let found = rustix::fs::fstatfs(file).map(|found| found.f_type as i64);
-        matches!(found, Ok(EXT | TMPFS))
+        matches!(found, Ok(EXT_SUPER_MAGIC | TMPFS))
     }
     #[cfg(not(target_os = "linux"))]
     {

@@ -14,7 +14,7 @@ pub(crate) struct CleanerSignal {
 
 /// The reason why a throttling pause ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PauseOutcome {
+pub(crate) enum ThrottleSleepOutcome {
     Elapsed,
     /// The running compaction should check whether it has been cancelled.
     Interrupted,
@@ -25,29 +25,29 @@ pub(crate) enum PauseOutcome {
 #[derive(Debug, Default)]
 struct CleanerSignalState {
     stopped: bool,
-    /// Whether a compacted log has sealed a segment since the last call to [`CleanerSignal::take_sealed`].
-    sealed: bool,
+    /// Whether a compacted log has sealed a segment since the last call to [`CleanerSignal::take_segment_sealed_flag`].
+    segment_sealed: bool,
     /// Whether the current pause, or the next one, should end immediately.
     interrupted: bool,
 }
 
 impl CleanerSignal {
     /// Wakes the cleaner because a compacted log has sealed a segment.
-    pub(in crate::topic) fn notify_sealed(&self) {
-        self.state.lock().sealed = true;
+    pub(in crate::topic) fn notify_segment_sealed(&self) {
+        self.state.lock().segment_sealed = true;
         self.changed.notify_all();
     }
 
     /// Returns whether a compacted log has sealed a segment since the previous call.
-    pub(crate) fn take_sealed(&self) -> bool {
-        std::mem::take(&mut self.state.lock().sealed)
+    pub(crate) fn take_segment_sealed_flag(&self) -> bool {
+        std::mem::take(&mut self.state.lock().segment_sealed)
     }
 
     /// Sleeps until `deadline`, or indefinitely if it is `None`, but wakes early when a segment is sealed. Returns
     /// false at shutdown.
-    pub(crate) fn sleep_until(&self, deadline: Option<Instant>) -> bool {
+    pub(crate) fn wait_for_sealed_segment_until(&self, deadline: Option<Instant>) -> bool {
         let mut state = self.state.lock();
-        if !state.stopped && !state.sealed {
+        if !state.stopped && !state.segment_sealed {
             match deadline {
                 Some(deadline) => _ = self.changed.wait_until(&mut state, deadline),
                 None => self.changed.wait(&mut state),
@@ -58,15 +58,15 @@ impl CleanerSignal {
 
     /// Pauses until `deadline`, or not at all if it is `None`. Only an [interrupt](CleanerSignal::interrupt) or shutdown ends
     /// the pause early.
-    pub(crate) fn pause_until(&self, deadline: Option<Instant>) -> PauseOutcome {
+    pub(crate) fn throttle_until(&self, deadline: Option<Instant>) -> ThrottleSleepOutcome {
         let mut state = self.state.lock();
         if let Some(deadline) = deadline {
             self.changed.wait_while_until(&mut state, |state| !state.stopped && !state.interrupted, deadline);
         }
         match (state.stopped, std::mem::take(&mut state.interrupted)) {
-            (true, _) => PauseOutcome::Stopped,
-            (false, true) => PauseOutcome::Interrupted,
-            (false, false) => PauseOutcome::Elapsed,
+            (true, _) => ThrottleSleepOutcome::Stopped,
+            (false, true) => ThrottleSleepOutcome::Interrupted,
+            (false, false) => ThrottleSleepOutcome::Elapsed,
         }
     }
 

@@ -23,13 +23,13 @@ use std::time::Duration;
 use super::clock_jump::{ClockHistory, ClockJump, ClockReading};
 use crate::log::DamagedFile;
 use crate::sync::Arc;
-use crate::sys::{Disk, OpenMode, SyncPoint, describe_damage};
+use crate::sys::{Disk, OpenMode, SyncPoint, describe_unparsable_file};
 use crate::topic::directory::file_names::{WALL_CLOCK_FILE, WALL_CLOCK_TEMP};
 use crate::topic::directory::small_file::read_text;
 
 /// Reads and writes the `wall-clock` file of a data directory.
 #[derive(Debug)]
-pub(in crate::topic) struct ClockFile {
+pub(in crate::topic) struct ClockHistoryFile {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     /// The id of the current boot. Stored [`uptime`](crate::clock::Clock::uptime) values are only comparable within one
@@ -37,9 +37,9 @@ pub(in crate::topic) struct ClockFile {
     boot: Option<String>,
 }
 
-impl ClockFile {
-    pub(in crate::topic) fn new(dir: &Path, disk: &Arc<dyn Disk>, boot: Option<String>) -> Self {
-        ClockFile { dir: dir.to_owned(), disk: Arc::clone(disk), boot }
+impl ClockHistoryFile {
+    pub(in crate::topic) fn new(dir: &Path, disk: &Arc<dyn Disk>, boot_id: Option<String>) -> Self {
+        ClockHistoryFile { dir: dir.to_owned(), disk: Arc::clone(disk), boot: boot_id }
     }
 
     /// Loads the previous process's state, adjusted to `now` after a reboot. Returns `None` if the file cannot be read,
@@ -50,7 +50,7 @@ impl ClockFile {
         let damaged = || {
             DamagedFile::new(
                 path,
-                format!("{}: rewritten", describe_damage(&*self.disk, &self.dir.join(WALL_CLOCK_FILE))),
+                format!("{}: rewritten", describe_unparsable_file(&*self.disk, &self.dir.join(WALL_CLOCK_FILE))),
             )
         };
         Some(self.parse(&text, now).ok_or_else(damaged))
@@ -65,7 +65,7 @@ impl ClockFile {
         let uptime = |key| Some(Duration::from_millis(value(key)?.parse().ok()?));
         let last = ClockReading { wall: value("wall-ms")?.parse().ok()?, uptime: uptime("uptime-ms")? };
         let lines = body.lines().filter_map(|line| line.strip_prefix("jump="));
-        let mut jumps = lines.map(parse_jump).collect::<Option<Vec<_>>>()?;
+        let mut jumps = lines.map(parse_clock_jump).collect::<Option<Vec<_>>>()?;
         if jumps.is_empty() {
             let latest = value("jumped-ms").and_then(|at| at.parse().ok()).zip(uptime("believed-ms"));
             jumps.extend(latest.map(|(at, trusted_at)| ClockJump {
@@ -77,11 +77,11 @@ impl ClockFile {
         }
         let history = ClockHistory { last, jumps, last_forward: value("forward-ms").and_then(|at| at.parse().ok()) };
         let is_same_boot = self.boot.is_some() && value("boot") == self.boot.as_deref();
-        Some(if is_same_boot { history } else { history.after_reboot(now) })
+        Some(if is_same_boot { history } else { history.rebase_uptimes_after_reboot(now) })
     }
 
-    /// Replaces the file, durably if `is_synced` is set. A failure is only logged.
-    pub(in crate::topic) fn store(&self, ClockHistory { last, jumps, last_forward }: &ClockHistory, is_synced: bool) {
+    /// Replaces the file, durably if `should_sync` is set. A failure is only logged.
+    pub(in crate::topic) fn store(&self, ClockHistory { last, jumps, last_forward }: &ClockHistory, should_sync: bool) {
         let boot = self.boot.as_deref().unwrap_or_default();
         let mut text =
             format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
@@ -99,11 +99,11 @@ impl ClockFile {
             let temp_path = self.dir.join(WALL_CLOCK_TEMP);
             let file = self.disk.open(&temp_path, OpenMode::Create)?;
             file.write_at(text.as_bytes(), 0)?;
-            if is_synced {
+            if should_sync {
                 file.sync(SyncPoint::Clocks)?;
             }
             self.disk.rename(&temp_path, &self.dir.join(WALL_CLOCK_FILE))?;
-            if is_synced { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
+            if should_sync { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
         };
         if let Err(error) = store() {
             tracing::warn!(
@@ -113,7 +113,7 @@ impl ClockFile {
     }
 }
 
-fn parse_jump(line: &str) -> Option<ClockJump> {
+fn parse_clock_jump(line: &str) -> Option<ClockJump> {
     let mut fields = line.split(',');
     Some(ClockJump {
         before: fields.next()?.parse().ok()?,

@@ -2,7 +2,7 @@
 //!
 //! As in Kafka, an age is the wall clock minus a timestamp, so setting the clock forward would suddenly make all data
 //! old. The broker therefore compares the wall clock with the uptime. Each jump is in *probation* for a day of uptime.
-//! Ages are measured at the [expiry time](ClockState::expiry_time), which stays at the wall time before the jumps that
+//! Ages are measured at the [expiry time](ClockCheckResult::expiry_time), which stays at the wall time before the jumps that
 //! are still in probation. This covers records, tombstones, committed offsets, idle producers and transactional ids,
 //! but not deletion by size or by request.
 //!
@@ -15,7 +15,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::clock_file::ClockFile;
+use super::clock_file::ClockHistoryFile;
 use crate::clock::Clock;
 use crate::log::DamagedFile;
 use crate::sync::{Arc, Mutex};
@@ -26,7 +26,7 @@ use crate::types::Timestamp;
 #[derive(Debug)]
 pub(in crate::topic) struct ClockJumpDetector {
     history: Mutex<ClockHistory>,
-    file: ClockFile,
+    file: ClockHistoryFile,
 }
 
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub(in crate::topic) struct ClockHistory {
 
 /// The result of one comparison of the clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::topic) struct ClockState {
+pub(in crate::topic) struct ClockCheckResult {
     /// The current time as used by retention and expiry to compute ages. It excludes recent forward jumps of the clock,
     /// and is never later than the wall clock.
     pub(in crate::topic) expiry_time: Timestamp,
@@ -94,21 +94,26 @@ impl ClockHistory {
         let passed = i64::try_from(now.uptime.saturating_sub(last.uptime).as_millis()).unwrap_or(i64::MAX);
         let before = last.wall.saturating_add(passed);
         let distance = now.wall.saturating_sub(before);
-        if distance.unsigned_abs() <= CORRECTION_MAX_MS {
+        if distance.unsigned_abs() <= MAX_ROUTINE_CLOCK_CORRECTION_MS {
             return false;
         }
         tracing::warn!(
             seconds = distance / 1000,
             "the wall clock has jumped: time-based retention and expiry are paused for a day"
         );
-        let is_recurring = self.last_forward.is_some_and(|last| before.abs_diff(last) <= RECURRENCE_MS);
-        let restarts_offset_retention = 0 < distance && !(is_recurring && distance <= PAUSE_MAX_MS);
+        let is_recurring =
+            self.last_forward.is_some_and(|last| before.abs_diff(last) <= MAX_GAP_BETWEEN_RECURRING_JUMPS_MS);
+        let restarts_offset_retention = 0 < distance && !(is_recurring && distance <= MAX_MACHINE_SUSPEND_MS);
         if 0 < distance {
             self.last_forward = Some(now.wall);
         }
-        let mut jump =
-            ClockJump { before, at: now.wall, trusted_at: now.uptime + PROBATION, restarts_offset_retention };
-        if JUMPS_MAX <= self.jumps.len()
+        let mut jump = ClockJump {
+            before,
+            at: now.wall,
+            trusted_at: now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
+            restarts_offset_retention,
+        };
+        if MAX_TRACKED_CLOCK_JUMPS <= self.jumps.len()
             && let Some(merged) = self.jumps.pop()
         {
             jump.before = jump.before.min(merged.before);
@@ -118,8 +123,8 @@ impl ClockHistory {
         true
     }
 
-    fn state(&self) -> ClockState {
-        ClockState {
+    fn check_result(&self) -> ClockCheckResult {
+        ClockCheckResult {
             expiry_time: self.jumps.iter().map(|jump| jump.before).fold(self.last.wall, Timestamp::min),
             offset_retention_restart: self
                 .jumps
@@ -131,11 +136,15 @@ impl ClockHistory {
 
     /// Adapts the history to a new boot, in which uptime has restarted. Recomputes the uptime at which each clock jump
     /// becomes trusted, from the wall time that has passed since that jump.
-    pub(super) fn after_reboot(self, now: ClockReading) -> Self {
+    pub(super) fn rebase_uptimes_after_reboot(self, now: ClockReading) -> Self {
         let remaining = |jump: ClockJump| {
             let elapsed = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
             let at = jump.at.min(now.wall); // a probation that starts in the future would never end
-            Some(ClockJump { at, trusted_at: now.uptime + PROBATION.checked_sub(elapsed)?, ..jump })
+            Some(ClockJump {
+                at,
+                trusted_at: now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED.checked_sub(elapsed)?,
+                ..jump
+            })
         };
         ClockHistory { last: now, jumps: self.jumps.into_iter().filter_map(remaining).collect(), ..self }
     }
@@ -145,7 +154,7 @@ impl ClockJumpDetector {
     /// Resumes detection from the state stored in the data directory `dir`. Also returns a report if the state file is
     /// corrupt.
     pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
-        let (now, file) = (ClockReading::read(clock), ClockFile::new(dir, disk, clock.boot_id()));
+        let (now, file) = (ClockReading::read(clock), ClockHistoryFile::new(dir, disk, clock.boot_id()));
         let (mut history, damaged) = match file.load(now) {
             Some(Ok(known)) => (known, None),
             found => (ClockHistory::new(now), found.and_then(Result::err)),
@@ -157,33 +166,33 @@ impl ClockJumpDetector {
 
     /// Compares the clocks. A jump is written to the state file and synced before this returns. A failure to do so is
     /// only logged.
-    pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockState {
+    pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockCheckResult {
         let mut history = self.history.lock();
         if history.update(ClockReading::read(clock)) {
             self.file.store(&history, true); // durable before any decision uses the new time, so the next process agrees
         }
-        history.state()
+        history.check_result()
     }
 }
 
 /// How long a new wall time must persist, in uptime, before it is trusted.
-const PROBATION: Duration = Duration::from_secs(24 * 3600);
+const UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED: Duration = Duration::from_secs(24 * 3600);
 
 /// The largest step in milliseconds that counts as a routine time correction instead of a jump. Retention does not need
 /// to be accurate to the minute.
-const CORRECTION_MAX_MS: u64 = 60_000;
+const MAX_ROUTINE_CLOCK_CORRECTION_MS: u64 = 60_000;
 
 /// The longest forward clock jump, in milliseconds, that can be treated as a regular suspension of the machine: one
 /// week.
-const PAUSE_MAX_MS: i64 = 7 * 24 * 3_600_000;
+const MAX_MACHINE_SUSPEND_MS: i64 = 7 * 24 * 3_600_000;
 
 /// Two forward clock jumps count as recurring, like regular suspensions of the machine, if they are at most this many
 /// milliseconds apart: 30 days.
-const RECURRENCE_MS: u64 = 30 * 24 * 3_600_000;
+const MAX_GAP_BETWEEN_RECURRING_JUMPS_MS: u64 = 30 * 24 * 3_600_000;
 
 /// Maximum number of recent, not yet trusted clock jumps that are tracked separately. A further jump is merged with the
 /// newest one, which delays expiry by at most another day.
-const JUMPS_MAX: usize = 16;
+const MAX_TRACKED_CLOCK_JUMPS: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -276,19 +285,23 @@ mod tests {
                 history.push(now);
                 now.wall += asleep as i64;
                 assert!(tracked.update(now));
-                let ClockState { expiry_time, offset_retention_restart } = tracked.state();
-                let first_in_probation =
-                    history.iter().skip(1).find(|then| now.uptime < then.uptime + PROBATION).unwrap();
-                let two_days_ago = history.iter().rfind(|then| then.uptime + 2 * PROBATION <= now.uptime);
+                let ClockCheckResult { expiry_time, offset_retention_restart } = tracked.check_result();
+                let first_in_probation = history
+                    .iter()
+                    .skip(1)
+                    .find(|then| now.uptime < then.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED)
+                    .unwrap();
+                let two_days_ago =
+                    history.iter().rfind(|then| then.uptime + 2 * UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED <= now.uptime);
                 assert!(
                     two_days_ago.map_or(0, |then| then.wall) <= expiry_time && expiry_time <= first_in_probation.wall
                 );
                 assert_eq!(
                     offset_retention_restart.is_some(),
-                    now.uptime < history[1].uptime + PROBATION,
+                    now.uptime < history[1].uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED,
                     "only the first jump should restart offset retention"
                 );
-                assert!(tracked.jumps.len() <= JUMPS_MAX);
+                assert!(tracked.jumps.len() <= MAX_TRACKED_CLOCK_JUMPS);
             }
         }
     }
@@ -303,7 +316,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(
                 watch(dir.path(), &clock).check(&clock),
-                ClockState { expiry_time: 0, offset_retention_restart: Some(5000) }
+                ClockCheckResult { expiry_time: 0, offset_retention_restart: Some(5000) }
             );
         }
     }

@@ -6,39 +6,39 @@ use std::time::{Duration, Instant};
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
-use crate::log::{CleanableRange, CleanerMemory, CleanerStats, CleanerThrottle};
+use crate::log::{CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::topic::partition::Partition;
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
 
 /// Maximum backoff before a failed compaction is retried.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(3600);
 
 /// How long the ranking of logs by dirty ratio is reused. With many small logs, ranking them can take longer than
 /// compacting one.
-const RANKING_LIFETIME: Duration = Duration::from_secs(1);
+const DIRTY_RATIO_RANKING_TTL: Duration = Duration::from_secs(1);
 
 /// The broker-wide state of compaction. Only one compaction runs at a time, because they share one memory budget.
 #[derive(Debug)]
 pub(crate) struct CompactionManager {
-    memory: CleanerMemory,
+    memory: CleanerMemoryLimit,
     /// `log.cleaner.backoff.ms`, which is the base of the retry backoff.
     backoff: Duration,
     /// Held for the duration of a compaction.
-    running: Mutex<()>,
+    compaction_lock: Mutex<()>,
     state: Mutex<CompactionState>,
     /// Bytes that the current compaction has read and written. The compacting thread updates it, and only statistics
     /// read it.
-    bytes_done: AtomicU64,
+    current_compaction_io_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct CompactionState {
-    runs: u64,
+    compaction_count: u64,
     total: CleanerStats,
     last_run: Option<Instant>,
-    current: Option<TopicPartition>,
+    partition_being_compacted: Option<TopicPartition>,
     failed: BTreeMap<TopicPartition, CompactionFailure>,
 }
 
@@ -90,27 +90,34 @@ pub struct FailedCompaction {
 
 impl CompactionManager {
     pub(crate) fn new(config: &BrokerConfig) -> Self {
-        let memory = CleanerMemory {
-            bytes: config.get_log_cleaner_dedupe_buffer_size(),
+        let memory = CleanerMemoryLimit {
+            dedupe_buffer_bytes: config.get_log_cleaner_dedupe_buffer_size(),
             load_factor: config.get_log_cleaner_io_buffer_load_factor(),
         };
-        let (running, state, bytes_done) = (Mutex::default(), Mutex::default(), AtomicU64::new(0));
-        CompactionManager { memory, backoff: config.get_log_cleaner_backoff(), running, state, bytes_done }
+        let (compaction_lock, state, current_compaction_io_bytes) =
+            (Mutex::default(), Mutex::default(), AtomicU64::new(0));
+        CompactionManager {
+            memory,
+            backoff: config.get_log_cleaner_backoff(),
+            compaction_lock,
+            state,
+            current_compaction_io_bytes,
+        }
     }
 
     /// Compacts one partition and records the outcome. The caller must hold `running`.
-    fn run(&self, partition: &Partition, clock: &dyn Clock, pace: &CleanerThrottle<'_>) -> Result<CleanerStats> {
-        self.bytes_done.store(0, Ordering::Relaxed);
-        self.state.lock().current = Some(partition.name().clone());
+    fn run(&self, partition: &Partition, clock: &dyn Clock, throttle: &CleanerThrottle<'_>) -> Result<CleanerStats> {
+        self.current_compaction_io_bytes.store(0, Ordering::Relaxed);
+        self.state.lock().partition_being_compacted = Some(partition.name().clone());
         let read_dirty_bytes = || {
-            let cleanable = partition.log().ok()?.cleanable(clock.now()).ok()?;
+            let cleanable = partition.log().ok()?.cleanable_range(clock.now()).ok()?;
             Some(cleanable?.dirty_bytes)
         };
         let before = read_dirty_bytes();
         let cleaned = partition.log().and_then(|log| {
             log.clean(self.memory, clock.now(), &|bytes| {
-                self.bytes_done.fetch_add(bytes as u64, Ordering::Relaxed);
-                pace(bytes)
+                self.current_compaction_io_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                throttle(bytes)
             })
         });
         // An error caused by a concurrent deletion of the topic is not a failure.
@@ -130,17 +137,17 @@ impl CompactionManager {
         now: Instant,
     ) {
         let mut state = self.state.lock();
-        state.current = None;
+        state.partition_being_compacted = None;
         match outcome {
             Ok(cleaned) => {
                 state.failed.remove(partition);
-                state.runs += 1;
+                state.compaction_count += 1;
                 state.last_run = Some(now);
                 state.total += *cleaned;
             }
             Err(error) => {
                 let tries = state.failed.get(partition).map_or(1, |failure| failure.tries.saturating_add(1));
-                let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(RETRY_AFTER_MAX);
+                let wait = self.backoff.saturating_mul(1 << tries.min(16)).min(MAX_RETRY_BACKOFF);
                 tracing::error!(
                     "could not compact {partition}, which keeps growing until compaction succeeds; retrying in \
                      {} s: {error}",
@@ -159,7 +166,7 @@ impl CompactionManager {
 
     /// Discards the recorded failures of all partitions except `partitions`, which are those that are still configured
     /// for compaction.
-    fn retain_failures(&self, partitions: &[Arc<Partition>]) {
+    fn retain_failures_only_for(&self, partitions: &[Arc<Partition>]) {
         let is_compacted = |name: &TopicPartition| partitions.iter().any(|partition| partition.name() == name);
         self.state.lock().failed.retain(|name, _| is_compacted(name));
     }
@@ -178,41 +185,45 @@ impl CompactionManager {
             tries: failure.tries,
         });
         CompactionStats {
-            runs: state.runs,
+            runs: state.compaction_count,
             last_run: state.last_run.map(|last| now.saturating_duration_since(last)),
             bytes_read: state.total.bytes_read,
             bytes_written: state.total.bytes_written,
             bytes_removed: state.total.bytes_removed,
             records_removed: state.total.records_removed,
-            current: state.current.clone().map(|partition| (partition, self.bytes_done.load(Ordering::Relaxed))),
+            current: state
+                .partition_being_compacted
+                .clone()
+                .map(|partition| (partition, self.current_compaction_io_bytes.load(Ordering::Relaxed))),
             failed: failed.collect(),
         }
     }
 }
 
 impl Topics {
-    /// Compacts logs in order of decreasing dirty ratio, and stops starting new ones after [`RANKING_LIFETIME`]. Returns
+    /// Compacts logs in order of decreasing dirty ratio, and stops starting new ones after [`DIRTY_RATIO_RANKING_TTL`]. Returns
     /// whether any log needed compaction. Returns false without waiting while [`compact_all`](Topics::compact_all) is
     /// compacting.
     ///
     /// The selection follows Kafka's `LogCleanerManager.grabFilthiestCompactedLog`.
-    pub(crate) fn compact_next(&self, pace: &CleanerThrottle<'_>) -> bool {
-        let Some(_running) = self.compaction.running.try_lock() else { return false };
+    pub(crate) fn compact_dirtiest_logs(&self, throttle: &CleanerThrottle<'_>) -> bool {
+        let Some(_running) = self.compaction.compaction_lock.try_lock() else { return false };
         let now = self.layout.clock.instant();
         let compacted_partitions: Vec<_> = self.compacted_partitions().collect();
-        self.compaction.retain_failures(&compacted_partitions);
+        self.compaction.retain_failures_only_for(&compacted_partitions);
         let candidates =
             compacted_partitions.into_iter().filter(|partition| !self.compaction.is_backing_off(partition.name(), now));
         let dirty = candidates.filter_map(|partition| {
-            let cleanable = self.cleanable(&partition).ok()??; // `cleanable` records its own failures
+            let cleanable = self.cleanable_range(&partition).ok()??; // `cleanable` records its own failures
             let ratio_min = partition.log().ok()?.config().get_min_cleanable_dirty_ratio();
-            (cleanable.is_overdue || ratio_min < cleanable.dirty_ratio()).then_some((partition, cleanable))
+            (cleanable.exceeds_max_compaction_lag || ratio_min < cleanable.dirty_ratio())
+                .then_some((partition, cleanable))
         });
         let mut dirty: Vec<_> = dirty.collect();
         dirty.sort_by(|(_, a), (_, b)| b.dirty_ratio().total_cmp(&a.dirty_ratio()));
         for (partition, _) in &dirty {
-            let _ = self.compact(partition, pace); // a failure is recorded and retried later
-            if RANKING_LIFETIME < self.layout.clock.instant().saturating_duration_since(now) || !pace(0) {
+            let _ = self.compact(partition, throttle); // a failure is recorded and retried later
+            if DIRTY_RATIO_RANKING_TTL < self.layout.clock.instant().saturating_duration_since(now) || !throttle(0) {
                 break;
             }
         }
@@ -224,22 +235,26 @@ impl Topics {
     pub(crate) fn compact_all(&self) -> (CleanerStats, Result<()>) {
         let (mut total, mut outcome) = (CleanerStats::default(), Ok(()));
         for partition in self.compacted_partitions() {
-            outcome = outcome.and(self.compact_to_end(&partition, &mut total));
+            outcome = outcome.and(self.compact_whole_cleanable_range(&partition, &mut total));
         }
-        self.flusher().cleaner_signal.notify_sealed(); // wake the cleaner, which skipped any segments sealed during this call
+        self.flusher().cleaner_signal.notify_segment_sealed(); // wake the cleaner, which skipped any segments sealed during this call
         (total, outcome)
     }
 
     /// Compacts a partition up to its current cleanable end, in several passes if its keys do not fit into memory.
-    fn compact_to_end(&self, partition: &Partition, total: &mut CleanerStats) -> Result<()> {
-        let Some(CleanableRange { end, .. }) = self.cleanable(partition)? else { return Ok(()) };
+    fn compact_whole_cleanable_range(&self, partition: &Partition, total: &mut CleanerStats) -> Result<()> {
+        let Some(CleanableRange { first_uncleanable_offset: end, .. }) = self.cleanable_range(partition)? else {
+            return Ok(());
+        };
         loop {
-            let running = self.compaction.running.lock();
+            let running = self.compaction.compaction_lock.lock();
             *total += self.compact(partition, &|_| true)?;
             drop(running);
             // Segments sealed in the meantime are left for the next call. Retention may also have removed the remaining
             // range.
-            let remaining = self.cleanable(partition)?.filter(|next| next.first_dirty < end.min(next.end));
+            let remaining = self
+                .cleanable_range(partition)?
+                .filter(|next| next.first_dirty_offset < end.min(next.first_uncleanable_offset));
             if remaining.is_none() {
                 return Ok(());
             }
@@ -248,22 +263,22 @@ impl Topics {
 
     fn compacted_partitions(&self) -> impl Iterator<Item = Arc<Partition>> + use<> {
         let topics = self.all().into_iter().filter(|topic| topic.config().get_cleanup_policy().compacts());
-        topics.flat_map(|topic| topic.partitions().to_vec()).filter(|partition| partition.is_materialized())
+        topics.flat_map(|topic| topic.partitions().to_vec()).filter(|partition| partition.has_directory())
     }
 
     /// Returns the range of a partition that can be compacted. An error is recorded as a failed compaction.
-    fn cleanable(&self, partition: &Partition) -> Result<Option<CleanableRange>> {
-        self.expiry_time(); // passes the current expiry time to the logs
+    fn cleanable_range(&self, partition: &Partition) -> Result<Option<CleanableRange>> {
+        self.current_time_for_retention(); // passes the current expiry time to the logs
         let clock = &self.layout.clock;
         let Ok(log) = partition.log() else { return Ok(None) }; // the partition's own users get this error
-        log.cleanable(clock.now()).inspect_err(|error| {
+        log.cleanable_range(clock.now()).inspect_err(|error| {
             self.compaction.record_outcome(partition.name(), 0, &Err(error.clone()), clock.instant());
         })
     }
 
-    fn compact(&self, partition: &Partition, pace: &CleanerThrottle<'_>) -> Result<CleanerStats> {
-        self.expiry_time();
-        self.catch_partition_panic(partition, || self.compaction.run(partition, &*self.layout.clock, pace))
+    fn compact(&self, partition: &Partition, throttle: &CleanerThrottle<'_>) -> Result<CleanerStats> {
+        self.current_time_for_retention();
+        self.catch_partition_panic(partition, || self.compaction.run(partition, &*self.layout.clock, throttle))
     }
 
     /// Returns the current compaction statistics.

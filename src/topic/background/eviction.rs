@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use crate::error::{Error, Result};
-use crate::log::{DiskUsage, Log, ReclaimUrgency, UnfinishedOffsets};
+use crate::log::{DiskUsage, Log, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::Arc;
-use crate::sys::Reserve;
+use crate::sys::DiskSpaceReserve;
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_name::is_internal;
@@ -18,33 +18,33 @@ use crate::topic::topics::Topics;
 
 impl Topics {
     /// Returns the space accounting for all logs.
-    pub(crate) fn usage(&self) -> &DiskUsage {
+    pub(crate) fn disk_usage(&self) -> &DiskUsage {
         &self.layout.usage
     }
 
     /// Returns the disk space reserve: preallocated files that are released so that space can still be freed on a full
     /// disk.
-    pub(crate) fn reserve(&self) -> &Reserve {
-        &self.layout.reserve
+    pub(crate) fn disk_space_reserve(&self) -> &DiskSpaceReserve {
+        &self.layout.disk_space_reserve
     }
 
     /// Returns the partitions of queues, whose space is freed when their records are completed.
-    pub(crate) fn queue_partitions(&self) -> Vec<Arc<Partition>> {
+    pub(crate) fn job_queue_partitions(&self) -> Vec<Arc<Partition>> {
         let topics = self.all().into_iter().filter(|topic| topic.config.get_retention_share_hold());
         let partitions = topics.flat_map(|topic| topic.partitions.to_vec());
-        partitions.filter(|partition| partition.log().is_ok_and(Log::is_queue)).collect()
+        partitions.filter(|partition| partition.log().is_ok_and(Log::is_job_queue)).collect()
     }
 
     /// Frees the space of a queue partition's completed records, and returns the bytes freed. The caller must wake the
     /// partition's waiters after releasing its locks.
-    pub(crate) fn free_finished(
+    pub(crate) fn reclaim_space_of_completed_jobs(
         &self,
         partition: &Partition,
-        unfinished: &UnfinishedOffsets,
-        urgency: ReclaimUrgency,
+        unfinished: &UnfinishedJobOffsets,
+        urgency: SpaceReclaimUrgency,
     ) -> Result<u64> {
-        self.expiry_time(); // passes the current expiry time to the logs
-        match self.catch_partition_panic(partition, || partition.free_finished(unfinished, urgency)) {
+        self.current_time_for_retention(); // passes the current expiry time to the logs
+        match self.catch_partition_panic(partition, || partition.reclaim_space_of_completed_jobs(unfinished, urgency)) {
             Err(_) if partition.log().is_err() => Ok(0), // the topic was deleted
             freed => freed,
         }
@@ -52,36 +52,40 @@ impl Topics {
 
     /// Shrinks the part of the disk space reserve that is set aside for job queues to the size that the largest queue
     /// still needs.
-    pub(crate) fn shrink_workspace(&self) {
-        let needed =
-            self.queue_partitions().iter().filter_map(|partition| partition.log().ok()).map(Log::workspace).max();
-        self.layout.reserve.shrink_workspace(needed.unwrap_or(0));
+    pub(crate) fn shrink_disk_reserve_for_queues(&self) {
+        let needed = self
+            .job_queue_partitions()
+            .iter()
+            .filter_map(|partition| partition.log().ok())
+            .map(Log::required_queue_disk_workspace)
+            .max();
+        self.layout.disk_space_reserve.shrink_queue_disk_workspace(needed.unwrap_or(0));
     }
 
-    /// Evicts the oldest segments until `size` more bytes fit, with some headroom. Segments that cannot be removed are
+    /// Evicts the oldest segments until `bytes_needed` more bytes fit, with some headroom. Segments that cannot be removed are
     /// skipped. Calls are serialized, and a call that had to wait usually finds enough space. The caller must hold no
     /// lock.
     ///
     /// # Errors
     ///
-    /// `StoreFull` if `size` bytes still do not fit. Its source is the first error from removing a segment, if any.
-    pub(crate) fn drop_oldest(&self, size: u64) -> Result<()> {
-        let usage = self.usage();
+    /// `StoreFull` if `bytes_needed` bytes still do not fit. Its source is the first error from removing a segment, if any.
+    pub(crate) fn evict_oldest_segments(&self, bytes_needed: u64) -> Result<()> {
+        let usage = self.disk_usage();
         let (eviction, has_space) = {
             let _guard = usage.lock_eviction();
-            if usage.has_space(size) {
+            if usage.has_space(bytes_needed) {
                 return Ok(());
             }
             let mut eviction = Eviction::new(usage, self.evictable_partitions());
-            eviction.run(size);
-            let has_space = usage.has_space(size); // check under the lock, before other writers use the freed space
+            eviction.run(bytes_needed);
+            let has_space = usage.has_space(bytes_needed); // check under the lock, before other writers use the freed space
             (eviction, has_space)
         };
-        eviction.wake(); // after unlocking: woken tasks may run inline and send records
+        eviction.wake_partition_waiters(); // after unlocking: woken tasks may run inline and send records
         if has_space {
             return Ok(());
         }
-        let full = usage.full_error();
+        let full = usage.reject_as_full();
         Err(match eviction.first_error {
             Some(error) => full.caused_by(error),
             None => full,
@@ -103,45 +107,45 @@ struct Eviction<'a> {
     partitions: Vec<Arc<Partition>>,
     /// Indexes into `partitions` of those whose log start or high watermark may have moved, so that their waiters need
     /// waking.
-    changed: BTreeSet<usize>,
+    partition_indexes_to_wake: BTreeSet<usize>,
     /// The first error from removing or syncing a segment.
     first_error: Option<Error>,
 }
 
 impl<'a> Eviction<'a> {
     fn new(usage: &'a DiskUsage, partitions: Vec<Arc<Partition>>) -> Self {
-        Eviction { usage, partitions, changed: BTreeSet::new(), first_error: None }
+        Eviction { usage, partitions, partition_indexes_to_wake: BTreeSet::new(), first_error: None }
     }
 
-    /// Evicts until `size` bytes fit: first sealed segments, then those that become evictable after a sync, and active
+    /// Evicts until `bytes_needed` bytes fit: first sealed segments, then those that become evictable after a sync, and active
     /// segments only as a last resort.
-    fn run(&mut self, size: u64) {
-        let bytes_to_keep = self.usage.bytes_to_keep(size);
+    fn run(&mut self, bytes_needed: u64) {
+        let bytes_to_keep = self.usage.eviction_target_bytes(bytes_needed);
         self.drop_segments(false, bytes_to_keep);
-        if !self.usage.has_space(size) {
+        if !self.usage.has_space(bytes_needed) {
             self.sync_pending_records();
             self.drop_segments(false, bytes_to_keep);
         }
-        if !self.usage.has_space(size) {
+        if !self.usage.has_space(bytes_needed) {
             self.drop_segments(true, bytes_to_keep);
         }
     }
 
     /// Removes segments, oldest first, until all logs total at most `bytes_to_keep` or no segment is evictable.
-    fn drop_segments(&mut self, is_active: bool, bytes_to_keep: u64) {
-        let Eviction { usage, partitions, changed, first_error } = self;
+    fn drop_segments(&mut self, evict_active_segments: bool, bytes_to_keep: u64) {
+        let Eviction { usage, partitions, partition_indexes_to_wake, first_error } = self;
         let oldest_of = |index: usize| {
-            let oldest = partitions.get(index)?.oldest_segment(is_active)?;
-            Some(Reverse((oldest.timestamp, index, oldest)))
+            let oldest = partitions.get(index)?.oldest_evictable_segment(evict_active_segments)?;
+            Some(Reverse((oldest.largest_timestamp, index, oldest)))
         };
         let mut by_age: BinaryHeap<_> = (0..partitions.len()).filter_map(oldest_of).collect();
         while bytes_to_keep < usage.bytes() {
             let Some(Reverse((_, index, oldest))) = by_age.pop() else { return };
             let Some(partition) = partitions.get(index) else { return };
-            changed.insert(index);
+            partition_indexes_to_wake.insert(index);
             match partition.remove_oldest(oldest) {
                 // Do not requeue the partition, because its new active segment is the newest of all.
-                Ok(_) if is_active => {}
+                Ok(_) if evict_active_segments => {}
                 Ok(_) => by_age.extend(oldest_of(index)),
                 Err(error) => _ = first_error.get_or_insert(error),
             }
@@ -151,14 +155,14 @@ impl<'a> Eviction<'a> {
     /// Syncs all records that are waiting for a sync, which makes them visible and evictable. Otherwise a producer that
     /// outpaces the background sync would find nothing to evict.
     fn sync_pending_records(&mut self) {
-        let Eviction { partitions, changed, first_error, .. } = self;
+        let Eviction { partitions, partition_indexes_to_wake, first_error, .. } = self;
         for (index, partition) in partitions.iter().enumerate() {
             let synced = partition.log().and_then(|log| {
                 let end = log.log_end();
                 if partition.is_acknowledgeable(end)? {
                     return Ok(());
                 }
-                changed.insert(index);
+                partition_indexes_to_wake.insert(index);
                 log.sync_to(end)
             });
             if let Err(error) = synced {
@@ -168,8 +172,8 @@ impl<'a> Eviction<'a> {
     }
 
     /// Wakes the waiters of all changed partitions.
-    fn wake(&self) {
-        for partition in self.changed.iter().filter_map(|index| self.partitions.get(*index)) {
+    fn wake_partition_waiters(&self) {
+        for partition in self.partition_indexes_to_wake.iter().filter_map(|index| self.partitions.get(*index)) {
             partition.wake_all();
         }
     }

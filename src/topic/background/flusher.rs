@@ -20,7 +20,7 @@ pub(crate) struct Flusher {
 
 #[derive(Debug, Default)]
 struct FlusherState {
-    due: DueQueue<FlushRequest>,
+    requests_by_deadline: DueQueue<FlushRequest>,
     stopped: bool,
 }
 
@@ -28,7 +28,7 @@ struct FlusherState {
 #[derive(Debug)]
 pub(crate) struct FlushRequest {
     pub(in crate::topic) partition: Arc<Partition>,
-    pub(in crate::topic) flush: FlushUrgency,
+    pub(in crate::topic) urgency: FlushUrgency,
 }
 
 /// The urgency of a flush request. A partition has at most one pending request of each kind, except that a change of
@@ -42,12 +42,12 @@ pub(in crate::topic) enum FlushUrgency {
 }
 
 impl Flusher {
-    /// Creates the queue for a broker that may have up to `handles_max` files open.
-    pub(crate) fn new(handles_max: usize) -> Self {
+    /// Creates the queue for a broker that may have up to `max_open_files` files open.
+    pub(crate) fn new(max_open_files: usize) -> Self {
         Flusher {
             state: Mutex::default(),
             changed: Condvar::new(),
-            sync_thread: SyncThread::new(handles_max),
+            sync_thread: SyncThread::new(max_open_files),
             cleaner_signal: CleanerSignal::default(),
         }
     }
@@ -58,7 +58,8 @@ impl Flusher {
         if state.stopped {
             return; // the thread has stopped, so the entry would never be removed
         }
-        let is_earliest = state.due.add(deadline, FlushRequest { partition: Arc::clone(partition), flush });
+        let is_earliest =
+            state.requests_by_deadline.add(deadline, FlushRequest { partition: Arc::clone(partition), urgency: flush });
         drop(state);
         if is_earliest {
             self.changed.notify_one();
@@ -66,20 +67,20 @@ impl Flusher {
     }
 
     /// Drops the requests of deleted partitions, so that the queue does not keep them alive.
-    pub(in crate::topic) fn remove_deleted(&self) {
-        self.state.lock().due.retain(|due| due.partition.check_exists().is_ok());
+    pub(in crate::topic) fn drop_requests_of_deleted_partitions(&self) {
+        self.state.lock().requests_by_deadline.retain(|due| due.partition.check_exists().is_ok());
     }
 
     /// Blocks until requests are due, and returns them. Returns `None` after [`stop`](Flusher::stop).
-    pub(crate) fn next(&self, now: impl Fn() -> Instant) -> Option<Vec<FlushRequest>> {
+    pub(crate) fn wait_for_due_requests(&self, now: impl Fn() -> Instant) -> Option<Vec<FlushRequest>> {
         let mut state = self.state.lock();
         while !state.stopped {
             let now = now();
-            let due: Vec<_> = std::iter::from_fn(|| state.due.take(now)).collect();
+            let due: Vec<_> = std::iter::from_fn(|| state.requests_by_deadline.pop_if_due(now)).collect();
             if !due.is_empty() {
                 return Some(due);
             }
-            match state.due.next() {
+            match state.requests_by_deadline.next_due_time() {
                 Some(deadline) => {
                     self.changed.wait_until(&mut state, deadline);
                 }
@@ -92,14 +93,14 @@ impl Flusher {
     /// Takes all requests, regardless of their deadlines.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_all(&self) -> Vec<FlushRequest> {
-        let mut due: Vec<_> = self.state.lock().due.take_all().collect();
+        let mut due: Vec<_> = self.state.lock().requests_by_deadline.take_all().collect();
         due.sort_by(|a, b| a.partition.name().cmp(b.partition.name()));
         due
     }
 
     /// Syncs the partitions of these requests together, and then does the follow-up work of each, such as sealing.
     pub(crate) fn flush(&self, due: &[FlushRequest]) {
-        let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.flush)?));
+        let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.urgency)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
         let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
         // If the combined sync panicked, the logs that it was syncing are already marked as failed. Continue with all
@@ -112,11 +113,11 @@ impl Flusher {
         }
     }
 
-    /// Discards all requests, makes [`next`](Flusher::next) return `None`, and stops the sync thread.
+    /// Discards all requests, makes [`wait_for_due_requests`](Flusher::wait_for_due_requests) return `None`, and stops the sync thread.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
-        state.due = DueQueue::default();
+        state.requests_by_deadline = DueQueue::default();
         drop(state);
         self.changed.notify_all();
         self.sync_thread.stop();

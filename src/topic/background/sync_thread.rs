@@ -9,7 +9,7 @@ use crate::types::Offset;
 use crate::wait::PanicCounter;
 
 /// Maximum number of partitions that are synced together.
-const COMBINED_SYNC_MAX: usize = 64;
+const MAX_PARTITIONS_PER_COMBINED_SYNC: usize = 64;
 
 /// The work queue of the thread that runs fsyncs on behalf of waiting callers. Under sustained load, this thread runs
 /// one group commit after another, so no caller has to be woken just to start the next fsync.
@@ -18,23 +18,28 @@ pub(crate) struct SyncThread {
     state: Mutex<SyncThreadState>,
     changed: Condvar,
     /// Maximum number of partitions per combined sync. Each needs an open file for the duration of the sync.
-    combined_max: usize,
+    max_partitions_per_sync: usize,
     /// Catches and counts the panics of this thread and of other background threads.
     pub(crate) panics: PanicCounter,
 }
 
 #[derive(Debug, Default)]
 struct SyncThreadState {
-    due: Vec<Arc<Partition>>,
+    partitions_to_sync: Vec<Arc<Partition>>,
     /// Whether the thread is running and accepts requests.
     is_running: bool,
 }
 
 impl SyncThread {
-    /// Creates the queue for a broker that may have up to `handles_max` files open.
-    pub(in crate::topic) fn new(handles_max: usize) -> Self {
-        let combined_max = (handles_max / 2).clamp(1, COMBINED_SYNC_MAX); // leaves half of the handles for concurrent writers
-        SyncThread { state: Mutex::default(), changed: Condvar::new(), combined_max, panics: PanicCounter::default() }
+    /// Creates the queue for a broker that may have up to `max_open_files` files open.
+    pub(in crate::topic) fn new(max_open_files: usize) -> Self {
+        let max_partitions_per_sync = (max_open_files / 2).clamp(1, MAX_PARTITIONS_PER_COMBINED_SYNC); // leaves half of the handles for concurrent writers
+        SyncThread {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            max_partitions_per_sync,
+            panics: PanicCounter::default(),
+        }
     }
 
     /// Asks the sync thread to run the next fsync of `partition` for the callers that are waiting for it. Returns false
@@ -42,7 +47,7 @@ impl SyncThread {
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>) -> bool {
         let mut state = self.state.lock();
         if state.is_running {
-            state.due.push(Arc::clone(partition));
+            state.partitions_to_sync.push(Arc::clone(partition));
             self.changed.notify_one();
         }
         state.is_running
@@ -65,17 +70,21 @@ impl SyncThread {
             }
         });
         let mut state = self.state.lock();
-        while state.is_running || !state.due.is_empty() {
-            if state.due.is_empty() {
+        while state.is_running || !state.partitions_to_sync.is_empty() {
+            if state.partitions_to_sync.is_empty() {
                 self.changed.wait(&mut state);
                 continue;
             }
-            let due = std::mem::take(&mut state.due);
+            let due = std::mem::take(&mut state.partitions_to_sync);
             drop(state);
             // Wake waiters on another thread. A woken task could run inline and wait for a sync that only this thread
             // will perform.
-            for due in due.chunks(self.combined_max) {
-                self.sync_combined(due, Log::take_over_sync, Partition::wake_in_background);
+            for due in due.chunks(self.max_partitions_per_sync) {
+                self.sync_partitions_together(
+                    due,
+                    Log::take_over_as_sync_leader,
+                    Partition::wake_waiters_on_flush_thread,
+                );
             }
             state = self.state.lock();
         }
@@ -90,29 +99,32 @@ impl SyncThread {
     /// Syncs each partition at least up to its target offset, and returns the results in the same order. The caller
     /// must hold no lock.
     pub(crate) fn sync_to(&self, targets: &[(Arc<Partition>, Offset)]) -> Vec<Result<()>> {
-        self.sync_to_then(targets, Partition::after_sync)
+        self.sync_to_with_callback(targets, Partition::handle_sync_result)
     }
 
     /// Like [`sync_to`](SyncThread::sync_to), but calls `after` instead of the default handler after each sync.
-    pub(crate) fn sync_to_then(
+    pub(crate) fn sync_to_with_callback(
         &self,
         targets: &[(Arc<Partition>, Offset)],
         after: impl Fn(&Arc<Partition>, Result<()>) -> Result<()>,
     ) -> Vec<Result<()>> {
-        for targets in targets.chunks(self.combined_max).filter(|targets| targets.len() > 1) {
-            let needs_sync = |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable() < target);
+        for targets in targets.chunks(self.max_partitions_per_sync).filter(|targets| targets.len() > 1) {
+            let needs_sync =
+                |partition: &Partition, target| partition.log().is_ok_and(|log| log.durable_offset() < target);
             let unsynced = targets.iter().filter(|(partition, target)| needs_sync(partition, *target));
             let unsynced: Vec<_> = unsynced.map(|(partition, _)| Arc::clone(partition)).collect();
-            self.sync_combined(&unsynced, Log::try_lead_sync, |partition, synced| _ = after(partition, synced)); // the loop below reports errors from the logs
+            self.sync_partitions_together(&unsynced, Log::try_become_sync_leader, |partition, synced| {
+                _ = after(partition, synced)
+            }); // the loop below reports errors from the logs
         }
         // Wait for the partitions that another thread was already syncing, and collect the result of every partition.
-        targets.iter().map(|(partition, target)| partition.sync_to_then(*target, &after)).collect()
+        targets.iter().map(|(partition, target)| partition.sync_to_with_callback(*target, &after)).collect()
     }
 
     /// Syncs together all partitions for which `try_lead` acquires sync leadership. Calls `on_done` for each only after
     /// all leaderships are released, because a woken task may wait for any of these partitions. A panic fails the logs
     /// involved.
-    fn sync_combined(
+    fn sync_partitions_together(
         &self,
         partitions: &[Arc<Partition>],
         try_lead: impl for<'a> Fn(&'a Log) -> Option<SyncLeader<'a>>,
@@ -121,14 +133,14 @@ impl SyncThread {
         let (mut started, mut panicked) = (Vec::with_capacity(partitions.len()), Vec::new());
         for partition in partitions {
             let Some(leadership) = partition.opened_log().and_then(&try_lead) else { continue };
-            match self.panics.catch("the writing of queued batches", || partition.write_queued()) {
+            match self.panics.catch("the writing of queued batches", || partition.write_queued_batches()) {
                 Some(()) => started.push((partition, leadership)),
                 None => panicked.push(partition), // dropping its leadership fails the log
             }
         }
         let (partitions, leaderships): (Vec<_>, Vec<_>) = started.into_iter().unzip();
         let mut ended = Vec::with_capacity(partitions.len());
-        match self.panics.catch("a sync", || Log::sync_together(&leaderships)) {
+        match self.panics.catch("a sync", || Log::sync_concurrently(&leaderships)) {
             Some(synced) => {
                 for ((partition, leadership), synced) in partitions.into_iter().zip(leaderships).zip(synced) {
                     leadership.finish(&synced, || self.request(partition));
@@ -143,7 +155,7 @@ impl SyncThread {
         for (partition, synced) in ended {
             on_done(partition, synced);
         }
-        let failure = |partition: &Partition| partition.opened_log().map_or(Ok(()), Log::check_failure);
+        let failure = |partition: &Partition| partition.opened_log().map_or(Ok(()), Log::check_not_failed);
         for partition in panicked {
             on_done(partition, failure(partition));
         }

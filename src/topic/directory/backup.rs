@@ -3,13 +3,13 @@
 use std::io;
 use std::path::Path;
 
-use super::file_names::{LEADER_EPOCHS, PARTITION_METADATA, TOPIC_FILE_EXTENSION};
+use super::file_names::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION};
 use super::report::CheckpointReport;
 use super::topic_file::partition_metadata;
-use super::topic_file_copy::topic_copy_path;
+use super::topic_file_copy::topic_file_copy_path;
 use crate::error::{Error, Result};
 use crate::log::copy_file;
-use crate::sys::{OpenMode, SyncPoint, write_copy};
+use crate::sys::{OpenMode, SyncPoint, write_redundant_copy};
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_name::{
@@ -52,7 +52,7 @@ impl Topics {
             );
             return Err(Error::illegal_state(reason));
         }
-        if let Some(error) = self.unreadable.values().next() {
+        if let Some(error) = self.unreadable_topics.values().next() {
             return Err(error.clone());
         }
         let mut report = CheckpointReport::default();
@@ -73,16 +73,16 @@ impl Topics {
     }
 
     fn copy_topic(&self, topic: &Topic, target: &Path, report: &mut CheckpointReport) -> Result<()> {
-        let file = topic.file(); // partitions that are materialized after this point are not copied
+        let file = topic.to_topic_file(); // partitions that are materialized after this point are not copied
         for partition in
-            topic.partitions().iter().filter(|partition| file.is_materialized(partition.name().partition()))
+            topic.partitions().iter().filter(|partition| file.has_partition_directory(partition.name().partition()))
         {
             self.copy_partition(topic, partition, target, report)?;
         }
         let path = target.join(format!("{}{TOPIC_FILE_EXTENSION}", topic.name()));
         self.write_synced(&path, &file.to_text()).map_err(|error| Error::io("write the topic file", &path, error))?;
-        if let Some(copy) = topic_copy_path(target, topic.name(), &file) {
-            let _ = write_copy(&*self.layout.disk, &copy, file.to_text().as_bytes());
+        if let Some(copy) = topic_file_copy_path(target, topic.name(), &file) {
+            let _ = write_redundant_copy(&*self.layout.disk, &copy, file.to_text().as_bytes());
         }
         report.topics += 1;
         Ok(())
@@ -99,18 +99,18 @@ impl Topics {
         let dir = target.join(partition.name().to_string());
         let prepare = || -> io::Result<()> {
             disk.create_dir(&dir)?;
-            self.write_synced(&dir.join(PARTITION_METADATA), &partition_metadata(topic.id))?;
-            let epochs = dir.join(LEADER_EPOCHS);
-            if copy_file(disk, &self.layout.partition_dir(partition.name()).join(LEADER_EPOCHS), &epochs)? {
+            self.write_synced(&dir.join(PARTITION_METADATA_FILE), &partition_metadata(topic.id))?;
+            let epochs = dir.join(LEADER_EPOCH_FILE);
+            if copy_file(disk, &self.layout.partition_dir(partition.name()).join(LEADER_EPOCH_FILE), &epochs)? {
                 disk.open(&epochs, OpenMode::Write)?.sync(SyncPoint::Backup)?;
             }
             Ok(())
         };
         prepare().map_err(|error| Error::io("copy the partition", &dir, error).in_partition(partition.name()))?;
-        let copied = log.copy_to(&dir)?; // also syncs the directory
+        let copied = log.back_up_to(&dir)?; // also syncs the directory
         report.partitions += 1;
-        report.linked_segments += copied.linked;
-        report.copied_segments += copied.copied;
+        report.linked_segments += copied.linked_segments;
+        report.copied_segments += copied.copied_segments;
         report.linked_bytes += copied.linked_bytes;
         report.copied_bytes += copied.copied_bytes;
         Ok(())
@@ -137,18 +137,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();
         let topics = &broker.engine().topics;
-        let syncs_before = faults.syncs.load(Ordering::SeqCst);
-        faults.hold_syncs();
+        let syncs_before = faults.sync_count.load(Ordering::SeqCst);
+        faults.block_syncs();
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| broker.checkpoint(dir.path().join("copy")).unwrap());
-            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
+            while faults.sync_count.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
             let is_held = topics.admin.try_lock().is_none();
-            faults.release();
+            faults.unblock_all();
             assert!(is_held, "the backup does not hold the lock, so a topic could be deleted during it");
             assert_eq!(copying.join().unwrap().topics, 1);
         });
@@ -162,20 +163,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();
         let faults = disk.faults();
-        let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         drop(broker.queue("mails").unwrap()); // creates share group state
         let topics = &broker.engine().topics;
         let letters = topics.get_or_create_on_demand("dlq.mails", 1, Some(0), TopicConfig::new()).unwrap();
-        topics.publish("dlq.mails", None);
-        let syncs_before = faults.syncs.load(Ordering::SeqCst);
-        faults.hold_syncs();
+        topics.update_topic_map("dlq.mails", None);
+        let syncs_before = faults.sync_count.load(Ordering::SeqCst);
+        faults.block_syncs();
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| broker.checkpoint(dir.path().join("copy")).unwrap());
-            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
+            while faults.sync_count.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
-            topics.publish("dlq.mails", Some(&letters));
-            faults.release();
+            topics.update_topic_map("dlq.mails", Some(&letters));
+            faults.unblock_all();
             assert_eq!(
                 copying.join().unwrap().topics,
                 5,

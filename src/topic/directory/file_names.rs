@@ -1,7 +1,7 @@
 //! The names of the files in a data directory and its partition directories.
 
-pub(crate) use crate::log::{LEADER_EPOCHS, PARTITION_METADATA};
-pub(crate) use crate::sys::TEMPORARY;
+pub(crate) use crate::log::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
+pub(crate) use crate::sys::TEMP_FILE_NAME;
 use crate::topic::topic_name::check_topic_name;
 
 /// The lock file, which is locked while a broker has the directory open.
@@ -10,7 +10,7 @@ pub(crate) const LOCK: &str = ".lock";
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
 /// The file that records which producer ids have been allocated.
 pub(crate) const PRODUCER_IDS: &str = "producer-ids";
-/// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMPORARY`] cannot be used, because while the broker is running
+/// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMP_FILE_NAME`] cannot be used, because while the broker is running
 /// only the holder of the topic admin lock may write it.
 pub(crate) const PRODUCER_IDS_TEMP: &str = "producer-ids.tmp";
 /// The temporary file for replacing the topic file of a topic with on-demand partitions, which is done without the
@@ -33,10 +33,10 @@ pub(crate) const TOPIC_FILE_EXTENSION: &str = ".topic";
 
 /// The redundant copy of the topic file, in the topic's first partition directory. It cannot be next to the original,
 /// whose name may be too long for a suffix.
-pub(crate) const TOPIC_COPY: &str = "thalweg-topic.copy";
+pub(crate) const TOPIC_FILE_REDUNDANT_COPY: &str = "thalweg-topic.copy";
 
 /// Returns the topic name if `name` is the name of a topic file.
-pub(crate) fn topic_of_file(name: &str) -> Option<&str> {
+pub(crate) fn topic_name_from_file_name(name: &str) -> Option<&str> {
     name.strip_suffix(TOPIC_FILE_EXTENSION).filter(|topic| check_topic_name(topic).is_ok())
 }
 
@@ -46,6 +46,6 @@ pub(crate) fn is_meta_properties(text: &str) -> bool {
 }
 
 /// Returns whether a file with this name identifies its directory as a data directory of thalweg or Kafka.
-pub(crate) fn marks_data_directory(name: &str) -> bool {
-    [META_PROPERTIES, CLEAN_SHUTDOWN].contains(&name) || topic_of_file(name).is_some()
+pub(crate) fn identifies_data_directory(name: &str) -> bool {
+    [META_PROPERTIES, CLEAN_SHUTDOWN].contains(&name) || topic_name_from_file_name(name).is_some()
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
-use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
+use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
-use super::topic_file_copy::count_partitions;
+use super::topic_file_copy::infer_partition_count;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::CHECKPOINT_FILE;
 use crate::segment::SegmentFile;
@@ -34,22 +34,29 @@ impl DirectoryLayout {
             let dir = self.partition_dir(&partition);
             let content = self.disk.list(&dir);
             let content = content.map_err(|error| Error::io("list", &dir, error).in_partition(&partition))?;
-            is_log |= content.iter().any(|entry| !entry.is_dir && SegmentFile::Log.base_of(&entry.name).is_some());
+            is_log |=
+                content.iter().any(|entry| !entry.is_dir && SegmentFile::Log.parse_base_offset(&entry.name).is_some());
         }
         if !is_log {
             return Ok(None);
         }
-        let (count, materialized) = count_partitions(&*self.disk, &self.dir, name, existing);
+        let (count, materialized) = infer_partition_count(&*self.disk, &self.dir, name, existing);
         if count > MAX_PARTITIONS {
             return Err(Error::new(ErrorKind::InvalidPartitions { requested: count }));
         }
         let id_of = |number: &i32| {
             let dir = self.partition_dir(&TopicPartition::new(name, *number));
-            id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+            id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
         };
         let id = existing.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
         let config = imported_topic_config(name); // Kafka does not store topic settings in the log directory
-        Ok(Some(TopicFile { state: TopicState::Live, id, partitions: count, materialized, config }))
+        Ok(Some(TopicFile {
+            state: TopicState::Live,
+            id,
+            partitions: count,
+            partitions_with_directory: materialized,
+            config,
+        }))
     }
 
     /// Frees the name of one of Kafka's internal topics by renaming its directories with Kafka's `-stray` suffix. No
@@ -67,10 +74,10 @@ impl DirectoryLayout {
 
     /// Returns whether the `existing` partition directories of a topic without a topic file are the empty remains of an
     /// interrupted [on-demand](crate::topic::internal) creation.
-    pub(super) fn is_unfinished_creation(&self, name: &str, existing: &[i32]) -> bool {
+    pub(super) fn is_interrupted_topic_creation(&self, name: &str, existing: &[i32]) -> bool {
         let dirs = || existing.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
         let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
-        let matches_creation = if is_created_before_its_file(name) {
+        let matches_creation = if is_partition_created_before_topic_file(name) {
             // At most one directory may lack its checkpoint: the one whose creation was interrupted. Earlier attempts
             // that failed only when writing the topic file left complete directories. Directories written by Kafka have
             // no checkpoint.
@@ -78,14 +85,14 @@ impl DirectoryLayout {
         } else {
             // Earlier releases also created the partition of a dead-letter topic before its topic file. If that
             // creation had finished, the partition would contain the redundant copy of the topic file.
-            name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_COPY) == 1
+            name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_FILE_REDUNDANT_COPY) == 1
         };
-        matches_creation && dirs().all(|dir| self.is_leftover(&dir, None).unwrap_or(false))
+        matches_creation && dirs().all(|dir| self.is_partially_created_partition_dir(&dir, None).unwrap_or(false))
     }
 }
 
 /// Returns whether the first partition of this topic is created before the topic's file.
-pub(in crate::topic) fn is_created_before_its_file(name: &str) -> bool {
+pub(in crate::topic) fn is_partition_created_before_topic_file(name: &str) -> bool {
     [OFFSETS_TOPIC, SHARE_STATE_TOPIC, SCHEDULE_TOPIC, TRANSACTION_STATE_TOPIC].contains(&name)
 }
 

@@ -18,12 +18,12 @@ use crate::log::{Checkpoint, DamagedFile};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{Offset, TopicPartition};
 
-const LOG_START: &str = "log-start-offset-checkpoint";
-const RECOVERY_POINT: &str = "recovery-point-offset-checkpoint";
-const CLEANER: &str = "cleaner-offset-checkpoint";
+const LOG_START_CHECKPOINT_FILE: &str = "log-start-offset-checkpoint";
+const RECOVERY_POINT_CHECKPOINT_FILE: &str = "recovery-point-offset-checkpoint";
+const CLEANER_CHECKPOINT_FILE: &str = "cleaner-offset-checkpoint";
 
 /// Maximum number of bytes read from a file, which is enough for more than a million partitions.
-const LEN_MAX: u64 = 1 << 28;
+const MAX_FILE_BYTES: u64 = 1 << 28;
 
 /// The entries of one checkpoint file.
 type PartitionOffsets = HashMap<TopicPartition, Offset>;
@@ -54,15 +54,18 @@ impl KafkaCheckpoints {
         };
         KafkaCheckpoints {
             log_start: load(
-                LOG_START,
+                LOG_START_CHECKPOINT_FILE,
                 "without Kafka's log start offsets, each imported log starts at its first segment, so deleted \
              records may reappear",
             ),
             recovery_point: load(
-                RECOVERY_POINT,
+                RECOVERY_POINT_CHECKPOINT_FILE,
                 "without Kafka's recovery points, each imported log ends at its last intact batch",
             ),
-            cleaner: load(CLEANER, "without Kafka's cleaner offsets, compaction restarts from the log start"),
+            cleaner: load(
+                CLEANER_CHECKPOINT_FILE,
+                "without Kafka's cleaner offsets, compaction restarts from the log start",
+            ),
         }
     }
 
@@ -71,13 +74,14 @@ impl KafkaCheckpoints {
     pub(in crate::topic) fn for_partition(&self, partition: &TopicPartition) -> Option<Checkpoint> {
         let [log_start, recovery_point, cleaner] = [&self.log_start, &self.recovery_point, &self.cleaner]
             .map(|offsets| offsets.get(partition).copied().unwrap_or(0));
-        (0 < log_start.max(recovery_point)).then(|| Checkpoint::imported(log_start, recovery_point, cleaner))
+        (0 < log_start.max(recovery_point))
+            .then(|| Checkpoint::from_imported_offsets(log_start, recovery_point, cleaner))
     }
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
     let file = disk.open(path, OpenMode::Read)?;
-    let mut content = vec![0; usize::try_from(file.len()?.min(LEN_MAX)).unwrap_or_default()];
+    let mut content = vec![0; usize::try_from(file.len()?.min(MAX_FILE_BYTES)).unwrap_or_default()];
     let read = file.read_at(&mut content, 0)?;
     content.truncate(read);
     Ok(String::from_utf8_lossy(&content).into_owned())

@@ -8,19 +8,23 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::file_names::{
-    LEADER_EPOCHS, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA, TEMPORARY, TOPIC_COPY, TOPIC_FILE_EXTENSION,
+    LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
+    TOPIC_FILE_REDUNDANT_COPY,
 };
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, partition_metadata};
-use super::topic_file_copy::{read_topic_copy, topic_copy_path};
+use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_COPY, CHECKPOINT_FILE, Checkpoint, DamagedFile, DiskUsage, LastShutdown, Log, LogContext};
+use crate::log::{
+    CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint, DamagedFile, DiskUsage, LastShutdown, Log, LogContext,
+};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskEntry, OpenFiles, OpenMode, Reserve, SyncPoint, describe_damage, write_copy, write_via_temporary,
+    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, OpenMode, SyncPoint, describe_unparsable_file, write_redundant_copy,
+    write_via_temporary,
 };
 use crate::topic::background::flusher::Flusher;
 use crate::topic::fetch::delayed_fetch::FetchLimits;
@@ -35,12 +39,12 @@ pub(crate) struct DirectoryLayout {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) open_files: Arc<OpenFiles>,
     pub(crate) usage: Arc<DiskUsage>,
-    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) disk_space_reserve: Arc<DiskSpaceReserve>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
     /// Whether new topic names must be valid on every supported operating system.
-    pub(crate) portable_names: bool,
+    pub(crate) require_portable_topic_names: bool,
 }
 
 impl DirectoryLayout {
@@ -62,7 +66,7 @@ impl DirectoryLayout {
             Err(reason) => reason,
         };
         if TopicFile::unsupported_version(&text).is_none()
-            && let Some(file) = read_topic_copy(&*self.disk, &self.dir, name)
+            && let Some(file) = read_topic_file_copy(&*self.disk, &self.dir, name)
         {
             return Ok((
                 file,
@@ -74,17 +78,17 @@ impl DirectoryLayout {
 
     /// Detects a topic file that was replaced from outside the broker. Returns the topic file's redundant copy if both
     /// that copy and `partition.metadata` have a different topic id than `file`.
-    pub(super) fn contradicting_copy(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
-        let path = topic_copy_path(&self.dir, name, file)?;
+    pub(super) fn topic_file_copy_with_conflicting_id(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
+        let path = topic_file_copy_path(&self.dir, name, file)?;
         let copy = TopicFile::from_text(&self.read_text(&path).ok()?).ok().filter(|copy| copy.id != file.id)?;
-        let metadata = self.read_text(&path.with_file_name(PARTITION_METADATA)).ok()?;
+        let metadata = self.read_text(&path.with_file_name(PARTITION_METADATA_FILE)).ok()?;
         (id_in_partition_metadata(&metadata) == Some(copy.id)).then_some(copy)
     }
 
     /// Updates the redundant copy of a topic file. It is not synced, because the original is already durable. A topic
     /// that is being created gets no copy, since it has no data to lose. Returns a report if the old copy was corrupt.
     pub(super) fn update_topic_file_copy(&self, name: &str, file: &TopicFile) -> Option<DamagedFile> {
-        let (path, text) = (topic_copy_path(&self.dir, name, file)?, file.to_text());
+        let (path, text) = (topic_file_copy_path(&self.dir, name, file)?, file.to_text());
         let found = self.read_text(&path).ok();
         if file.state == TopicState::Creating || found.as_ref() == Some(&text) {
             return None;
@@ -93,8 +97,8 @@ impl DirectoryLayout {
             return None; // do not add files to a partition directory that was emptied from outside
         }
         let is_damaged = found.is_some_and(|found| TopicFile::from_text(&found).is_err());
-        let damage = is_damaged.then(|| describe_damage(&*self.disk, &path));
-        let _ = write_copy(&*self.disk, &path, text.as_bytes());
+        let damage = is_damaged.then(|| describe_unparsable_file(&*self.disk, &path));
+        let _ = write_redundant_copy(&*self.disk, &path, text.as_bytes());
         damage.map(|damage| DamagedFile::new(path, format!("{damage}: rewritten")))
     }
 
@@ -105,21 +109,21 @@ impl DirectoryLayout {
     /// Atomically and durably creates or replaces a topic file. After an error, either the old or the new version may
     /// be on disk.
     pub(in crate::topic) fn write_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
-        self.write_topic_file_via(TEMPORARY, name, file)
+        self.write_topic_file_via_temp(TEMP_FILE_NAME, name, file)
     }
 
     /// Like [`write_topic_file`](DirectoryLayout::write_topic_file), but with a separate temporary file, so that
     /// [materializing a partition](crate::topic::Topics::create_partition) can run concurrently with changes of other topics.
     pub(in crate::topic) fn write_on_demand_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
-        self.write_topic_file_via(ON_DEMAND_TOPIC_TEMP, name, file)
+        self.write_topic_file_via_temp(ON_DEMAND_TOPIC_TEMP, name, file)
     }
 
-    fn write_topic_file_via(&self, temp_name: &str, name: &str, file: &TopicFile) -> Result<()> {
+    fn write_topic_file_via_temp(&self, temp_name: &str, name: &str, file: &TopicFile) -> Result<()> {
         let path = self.topic_file_path(name);
         let points = [SyncPoint::TopicFile, SyncPoint::TopicFileName];
         let text = file.to_text();
-        self.reserve
-            .with_io(|| write_via_temporary(&*self.disk, temp_name, &path, text.as_bytes(), points))
+        self.disk_space_reserve
+            .retry_io_releasing_space(|| write_via_temporary(&*self.disk, temp_name, &path, text.as_bytes(), points))
             .map_err(|error| Error::io("write the topic file", &path, error))?;
         self.update_topic_file_copy(name, file);
         Ok(())
@@ -148,7 +152,7 @@ impl DirectoryLayout {
         file: &TopicFile,
         numbers: Range<i32>,
     ) -> Result<Vec<Arc<Partition>>> {
-        let _ = self.reserve.reacquire(); // refill the reserve first, so that new partitions cannot use up its inodes
+        let _ = self.disk_space_reserve.reacquire(); // refill the reserve first, so that new partitions cannot use up its inodes
         let partitions = numbers
             .map(|number| self.create_partition(&TopicPartition::new(Arc::clone(name), number), file))
             .collect::<Result<Vec<_>>>()?;
@@ -158,12 +162,16 @@ impl DirectoryLayout {
 
     fn create_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<Arc<Partition>> {
         let partition = self.partition(name, file.id, Ok(self.create_log(name, file)?));
-        partition.mark_unpublished();
+        partition.mark_not_yet_in_topic_map();
         Ok(partition)
     }
 
     /// Durably creates the directory of an on-demand partition that so far exists only in memory.
-    pub(in crate::topic) fn materialize_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<()> {
+    pub(in crate::topic) fn create_on_demand_partition_files(
+        &self,
+        name: &TopicPartition,
+        file: &TopicFile,
+    ) -> Result<()> {
         self.create_log(name, file)?;
         self.sync(SyncPoint::PartitionName)
     }
@@ -182,8 +190,8 @@ impl DirectoryLayout {
                 let file = self.disk.open(&dir.join(name), OpenMode::Create)?;
                 file.write_at(content.as_bytes(), 0).map(|()| file)
             };
-            let metadata = write(PARTITION_METADATA, partition_metadata(file.id))?;
-            let epochs = write(LEADER_EPOCHS, "0\n1\n0 0\n".to_owned())?;
+            let metadata = write(PARTITION_METADATA_FILE, partition_metadata(file.id))?;
+            let epochs = write(LEADER_EPOCH_FILE, "0\n1\n0 0\n".to_owned())?;
             let synced = self.disk.sync_together(&[&*metadata, &*epochs], SyncPoint::PartitionFile);
             synced.into_iter().collect::<io::Result<()>>()?;
             // Write the checkpoint last, because a checkpoint without a segment means that segments were lost. This
@@ -197,23 +205,25 @@ impl DirectoryLayout {
     /// Returns the existing directories of the partitions `numbers` of topic `name`, which must be leftovers of an
     /// interrupted creation. If `id` is given, they must belong to that topic id. Fails for any other existing entry,
     /// and changes nothing.
-    pub(in crate::topic) fn find_creation_leftovers(
+    pub(in crate::topic) fn find_partially_created_partition_dirs(
         &self,
         name: &str,
         numbers: Range<i32>,
         id: Option<Uuid>,
     ) -> Result<Vec<PathBuf>> {
         let io_error = |dir: &Path, error| Error::io("create the partition", dir, error);
-        let mut find_creation_leftovers = Vec::new();
+        let mut leftovers = Vec::new();
         for number in numbers {
             let dir = self.partition_dir(&TopicPartition::new(name, number));
             let Some(entry) = self.find_entry(&dir).map_err(|error| io_error(&dir, error))? else { continue };
-            if !entry.is_dir || !self.is_leftover(&dir, id).map_err(|error| io_error(&dir, error))? {
+            if !entry.is_dir
+                || !self.is_partially_created_partition_dir(&dir, id).map_err(|error| io_error(&dir, error))?
+            {
                 return Err(io_error(&dir, io::ErrorKind::AlreadyExists.into()));
             }
-            find_creation_leftovers.push(dir);
+            leftovers.push(dir);
         }
-        Ok(find_creation_leftovers)
+        Ok(leftovers)
     }
 
     /// Returns the directory entry at `path`, or `None` if it does not exist.
@@ -225,7 +235,7 @@ impl DirectoryLayout {
     }
 
     /// Returns the path of a partition's directory, or `None` if it does not exist.
-    fn find_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
+    fn find_partition_dir(&self, name: &str, number: i32) -> Result<Option<PathBuf>> {
         let dir = self.partition_dir(&TopicPartition::new(name, number));
         let found = self.find_entry(&dir).map_err(|error| Error::io("check for", &dir, error))?;
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
@@ -234,8 +244,12 @@ impl DirectoryLayout {
     /// Returns whether a directory contains only files that an interrupted
     /// [`create_partition`](DirectoryLayout::create_partition) can leave. If `id` is given, it must not have a different
     /// topic id.
-    pub(in crate::topic) fn is_leftover(&self, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
-        is_leftover(&*self.disk, dir, id)
+    pub(in crate::topic) fn is_partially_created_partition_dir(
+        &self,
+        dir: &Path,
+        id: Option<Uuid>,
+    ) -> io::Result<bool> {
+        is_partially_created_partition_dir(&*self.disk, dir, id)
     }
 
     /// Removes directories recursively.
@@ -251,7 +265,7 @@ impl DirectoryLayout {
     /// topic.
     pub(in crate::topic) fn roll_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file(name, file)?;
-        self.remove_dirs(&self.find_creation_leftovers(name, 0..file.partitions, None)?)?;
+        self.remove_dirs(&self.find_partially_created_partition_dirs(name, 0..file.partitions, None)?)?;
         self.sync(SyncPoint::CreationTakenBack)?;
         self.remove_topic_file(name)
     }
@@ -260,7 +274,7 @@ impl DirectoryLayout {
     /// attempt.
     pub(in crate::topic) fn roll_back_added_partitions(&self, name: &str, file: &TopicFile, count: i32) -> Result<()> {
         self.write_topic_file(name, file)?; // first, because the file must never list missing partitions
-        self.remove_dirs(&self.find_creation_leftovers(name, file.partitions..count, Some(file.id))?)
+        self.remove_dirs(&self.find_partially_created_partition_dirs(name, file.partitions..count, Some(file.id))?)
     }
 
     /// Durably renames the partition directories of a deleted topic, so that its name can be reused. `strays` are the
@@ -276,11 +290,13 @@ impl DirectoryLayout {
     ) -> Result<Vec<(String, Option<PathBuf>)>> {
         let mut cleared = Vec::new();
         for number in (0..file.partitions).chain(strays.range(file.partitions..).copied()) {
-            let Some(from) = self.find_dir(name, number)? else { continue };
-            if number < file.partitions || self.is_leftover(&from, Some(file.id)).unwrap_or(false) {
+            let Some(from) = self.find_partition_dir(name, number)? else { continue };
+            if number < file.partitions
+                || self.is_partially_created_partition_dir(&from, Some(file.id)).unwrap_or(false)
+            {
                 let partition = TopicPartition::new(name, number);
                 let to = self.dir.join(deleted_dir_name(&partition, Uuid::new_v4()));
-                let to = match self.reserve.with_io(|| self.disk.rename(&from, &to)) {
+                let to = match self.disk_space_reserve.retry_io_releasing_space(|| self.disk.rename(&from, &to)) {
                     // overlayfs cannot rename a directory of a lower layer, such as a container image, and Windows
                     // cannot rename one with an open file. Remove it in place instead. A crash during the removal
                     // leaves the topic file, so the next open resumes the deletion.
@@ -302,9 +318,14 @@ impl DirectoryLayout {
 
     /// Looks for directories numbered consecutively after the topic's last partition, and adds their numbers to
     /// `strays`. Such directories may have been copied in since the broker was opened.
-    pub(in crate::topic) fn find_strays(&self, name: &str, file: &TopicFile, strays: &mut BTreeSet<i32>) -> Result<()> {
+    pub(in crate::topic) fn find_stray_partition_dirs(
+        &self,
+        name: &str,
+        file: &TopicFile,
+        strays: &mut BTreeSet<i32>,
+    ) -> Result<()> {
         for number in file.partitions.. {
-            if self.find_dir(name, number)?.is_none() {
+            if self.find_partition_dir(name, number)?.is_none() {
                 break;
             }
             strays.insert(number);
@@ -314,7 +335,7 @@ impl DirectoryLayout {
 
     /// Returns the names of the directories in `strays` that lie beyond the topic's partition count and contain a log.
     /// Directories left by an interrupted attempt to add partitions are excluded.
-    pub(in crate::topic) fn foreign_logs(
+    pub(in crate::topic) fn logs_beyond_partition_count(
         &self,
         name: &str,
         file: &TopicFile,
@@ -322,11 +343,11 @@ impl DirectoryLayout {
     ) -> Result<Vec<String>> {
         let mut logs = Vec::new();
         for number in strays.range(file.partitions..) {
-            let Some(dir) = self.find_dir(name, *number)? else { continue };
+            let Some(dir) = self.find_partition_dir(name, *number)? else { continue };
             let io_error = |error| Error::io("check for other logs in", &dir, error);
             let names = self.disk.names(&dir).map_err(io_error)?;
-            let is_log = names.iter().any(|name| SegmentFile::Log.base_of(name).is_some());
-            if is_log && !self.is_leftover(&dir, Some(file.id)).map_err(io_error)? {
+            let is_log = names.iter().any(|name| SegmentFile::Log.parse_base_offset(name).is_some());
+            if is_log && !self.is_partially_created_partition_dir(&dir, Some(file.id)).map_err(io_error)? {
                 logs.push(TopicPartition::new(name, *number).to_string());
             }
         }
@@ -339,11 +360,11 @@ impl DirectoryLayout {
             dir: self.partition_dir(name).into(),
             disk: Arc::clone(&self.disk),
             open_files: Arc::clone(&self.open_files),
-            usage: Arc::clone(&self.usage),
-            reserve: Arc::clone(&self.reserve),
-            uses_reserve: stores_broker_state(name.topic()),
+            disk_usage: Arc::clone(&self.usage),
+            disk_space_reserve: Arc::clone(&self.disk_space_reserve),
+            may_use_disk_space_reserve: stores_broker_state(name.topic()),
             config: config.clone(),
-            gaps_below: Offset::MAX,
+            offset_gaps_allowed_below: Offset::MAX,
         }
     }
 
@@ -353,9 +374,13 @@ impl DirectoryLayout {
     }
 
     /// Creates an empty in-memory partition that has no directory yet. The directory is created on first use.
-    pub(in crate::topic) fn unmaterialized_partition(&self, name: &TopicPartition, file: &TopicFile) -> Arc<Partition> {
-        let log = Log::without_files(self.log_context(name, &file.config));
-        Arc::new(self.new_partition(name, file.id, Ok(log)).unmaterialized())
+    pub(in crate::topic) fn partition_without_directory(
+        &self,
+        name: &TopicPartition,
+        file: &TopicFile,
+    ) -> Arc<Partition> {
+        let log = Log::empty_without_directory(self.log_context(name, &file.config));
+        Arc::new(self.new_partition(name, file.id, Ok(log)).without_directory())
     }
 
     fn new_partition(&self, name: &TopicPartition, id: Uuid, log: Result<Log>) -> Partition {
@@ -366,20 +391,26 @@ impl DirectoryLayout {
 
 /// Returns whether a directory contains only files that an interrupted partition creation can leave. If `id` is given,
 /// it must not have a different topic id.
-pub(crate) fn is_leftover(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
-    if !disk.list(dir)?.iter().all(is_creation_artifact) {
+pub(crate) fn is_partially_created_partition_dir(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
+    if !disk.list(dir)?.iter().all(is_written_by_partition_creation) {
         return Ok(false);
     }
-    let found = read_text(disk, &dir.join(PARTITION_METADATA)).ok();
+    let found = read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok();
     let found = found.and_then(|text| id_in_partition_metadata(&text));
     Ok(id.is_none() || found.is_none() || found == id)
 }
 
 /// Returns whether an interrupted [`DirectoryLayout::create_partition`] can have left this entry.
-pub(super) fn is_creation_artifact(entry: &DiskEntry) -> bool {
-    const OWN_NAMES: [&str; 6] =
-        [PARTITION_METADATA, LEADER_EPOCHS, CHECKPOINT_FILE, CHECKPOINT_COPY, TOPIC_COPY, TEMPORARY];
-    let is_own_name = OWN_NAMES.contains(&entry.name.as_str());
+pub(super) fn is_written_by_partition_creation(entry: &DiskEntry) -> bool {
+    const PARTITION_CREATION_FILE_NAMES: [&str; 6] = [
+        PARTITION_METADATA_FILE,
+        LEADER_EPOCH_FILE,
+        CHECKPOINT_FILE,
+        CHECKPOINT_COPY_FILE,
+        TOPIC_FILE_REDUNDANT_COPY,
+        TEMP_FILE_NAME,
+    ];
+    let is_own_name = PARTITION_CREATION_FILE_NAMES.contains(&entry.name.as_str());
     let is_index = entry.name.ends_with(".index") || entry.name.ends_with(".timeindex");
     !entry.is_dir
         && (is_own_name || (is_index && entry.len == 0) || (entry.name == "00000000000000000000.log" && entry.len == 0))

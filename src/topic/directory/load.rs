@@ -5,7 +5,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use super::file_names::{PARTITION_METADATA, topic_of_file};
+use super::file_names::{PARTITION_METADATA_FILE, topic_name_from_file_name};
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
@@ -16,10 +16,10 @@ use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamagedFile, LastShutdown, Log};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{DiskEntry, write_copy};
+use crate::sys::{DiskEntry, write_redundant_copy};
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
-use crate::topic::topic_name::{deleted_partition, is_deleted_dir, is_kafka_future_or_stray_dir};
+use crate::topic::topic_name::{is_deleted_dir, is_kafka_future_or_stray_dir, parse_deleted_partition_dir};
 use crate::topic::topics::PendingDeletion;
 use crate::types::TopicPartition;
 
@@ -61,17 +61,18 @@ impl<'a> TopicLoader<'a> {
             kafka_checkpoints: None,
         };
         let entries = layout.disk.list(&layout.dir).map_err(|error| Error::io("list", &layout.dir, error))?;
-        loader.handle_retired_directories(&entries);
+        loader.handle_deleted_and_stray_directories(&entries);
         let mut directories = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
-            let Some(name) = topic_of_file(&entry.name) else { continue };
+            let Some(name) = topic_name_from_file_name(&entry.name) else { continue };
             let existing = directories.remove(name).unwrap_or_default();
-            let opened =
-                loader.read_and_repair_topic_file(name).and_then(|file| loader.open_with_file(name, file, &existing));
+            let opened = loader
+                .read_and_repair_topic_file(name)
+                .and_then(|file| loader.open_from_topic_file(name, file, &existing));
             loader.record_result(name, opened);
         }
         for (name, existing) in directories {
-            let opened = loader.open_without_file(name, &existing);
+            let opened = loader.open_without_topic_file(name, &existing);
             loader.record_result(name, opened);
         }
         Ok(loader)
@@ -92,9 +93,9 @@ impl<'a> TopicLoader<'a> {
 
     /// Handles directories that are no longer partitions. Removes those of deleted topics, and ignores Kafka's
     /// `-future` and `-stray` directories.
-    fn handle_retired_directories(&mut self, entries: &[DiskEntry]) {
+    fn handle_deleted_and_stray_directories(&mut self, entries: &[DiskEntry]) {
         for DiskEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
-            if self.is_only_copy(name, entries) {
+            if self.holds_only_copy_of_live_partition(name, entries) {
                 let what = "this directory is marked as deleted, but it holds the only copy of a partition of an \
                  existing topic, so it was kept; to restore the records, rename it to <topic>-<partition>";
                 self.report.damaged_files.push(DamagedFile::new(self.layout.dir.join(name), what));
@@ -108,15 +109,15 @@ impl<'a> TopicLoader<'a> {
     }
 
     /// Returns whether a directory with the name of a deleted partition holds the only copy of a live partition.
-    fn is_only_copy(&self, name: &str, entries: &[DiskEntry]) -> bool {
-        let Some((prefix, number)) = deleted_partition(name) else { return false };
+    fn holds_only_copy_of_live_partition(&self, name: &str, entries: &[DiskEntry]) -> bool {
+        let Some((prefix, number)) = parse_deleted_partition_dir(name) else { return false };
         let dir = self.layout.dir.join(name);
-        if self.layout.is_leftover(&dir, None).unwrap_or(false) {
+        if self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
             return false;
         }
         let id = self.topic_id_in(&dir);
         // A long topic name is truncated in the name of the directory.
-        let topics = entries.iter().filter_map(|entry| topic_of_file(&entry.name));
+        let topics = entries.iter().filter_map(|entry| topic_name_from_file_name(&entry.name));
         topics.filter(|topic| topic.starts_with(prefix)).any(|topic| {
             let is_live = match self.layout.read_topic_file(topic) {
                 Ok((file, _)) => file.state == TopicState::Live && id.map_or(topic == prefix, |id| id == file.id),
@@ -128,15 +129,15 @@ impl<'a> TopicLoader<'a> {
 
     /// Reads the topic id from the `partition.metadata` in `dir`.
     fn topic_id_in(&self, dir: &Path) -> Option<Uuid> {
-        id_in_partition_metadata(&self.layout.read_text(&dir.join(PARTITION_METADATA)).ok()?)
+        id_in_partition_metadata(&self.layout.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
     }
 
     /// Fails if completing the deletion in `file` would remove the records of a different topic with the same name.
-    fn check_deletion(&self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<()> {
+    fn check_deletion_affects_no_other_topic(&self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<()> {
         for number in existing.iter().filter(|number| **number < file.partitions) {
             let dir = self.layout.partition_dir(&TopicPartition::new(name, *number));
             let is_foreign = self.topic_id_in(&dir).is_some_and(|id| id != file.id);
-            if is_foreign && !self.layout.is_leftover(&dir, None).unwrap_or(false) {
+            if is_foreign && !self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
                 let reason = format!(
                     "topic {name} is marked as deleted, but {} holds a log with a different topic id: remove the topic file \
                      to keep that log, or remove the directory to finish the deletion",
@@ -153,7 +154,7 @@ impl<'a> TopicLoader<'a> {
     fn read_and_repair_topic_file(&mut self, name: &str) -> Result<TopicFile> {
         let (mut file, mut damaged) = self.layout.read_topic_file(name)?;
         if damaged.is_none()
-            && let Some(own) = self.layout.contradicting_copy(name, &file)
+            && let Some(own) = self.layout.topic_file_copy_with_conflicting_id(name, &file)
         {
             let what = "the topic file belongs to a different topic, so it was restored from its redundant copy";
             damaged = Some(DamagedFile::new(self.layout.topic_file_path(name), what));
@@ -169,21 +170,21 @@ impl<'a> TopicLoader<'a> {
         Ok(file)
     }
 
-    fn open_with_file(&mut self, name: &str, file: TopicFile, existing: &[i32]) -> Result<Option<Topic>> {
+    fn open_from_topic_file(&mut self, name: &str, file: TopicFile, existing: &[i32]) -> Result<Option<Topic>> {
         if file.state != TopicState::Live {
             self.strays.insert(name.to_owned(), existing.iter().copied().collect());
         }
         match file.state {
             TopicState::Live => {
                 let topic = self.open_topic(name, &file, existing, TopicOrigin::Native);
-                let found = topic.file();
-                if found.materialized != file.materialized {
+                let found = topic.to_topic_file();
+                if found.partitions_with_directory != file.partitions_with_directory {
                     self.layout.write_topic_file(name, &found)?; // list newly found partitions before anything is appended to them
                 }
                 return Ok(Some(topic));
             }
             TopicState::Deleting => {
-                self.check_deletion(name, &file, existing)?;
+                self.check_deletion_affects_no_other_topic(name, &file, existing)?;
                 self.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
             }
             TopicState::Creating => {
@@ -206,9 +207,10 @@ impl<'a> TopicLoader<'a> {
             .map(|number| {
                 let partition = TopicPartition::new(Arc::clone(&name), number);
                 let exists = existing.contains(&number);
-                let is_materialized = file.is_materialized(number) || exists && self.has_external_log(&partition);
+                let is_materialized =
+                    file.has_partition_directory(number) || exists && self.has_externally_added_log(&partition);
                 if !is_materialized {
-                    return self.layout.unmaterialized_partition(&partition, file);
+                    return self.layout.partition_without_directory(&partition, file);
                 }
                 let log = self.open_log(&partition, &file.config, exists, origin);
                 if origin == TopicOrigin::Native && log.is_ok() {
@@ -226,9 +228,9 @@ impl<'a> TopicLoader<'a> {
     /// Checks the directory of an on-demand partition that the topic file does not list as created. Returns `true` if
     /// it contains a log that was copied in from outside, which is then used. Removes the files of an interrupted
     /// creation. Any other content is left in place, and makes creating the partition fail later.
-    fn has_external_log(&mut self, partition: &TopicPartition) -> bool {
+    fn has_externally_added_log(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.layout.partition_dir(partition);
-        if self.layout.is_leftover(&dir, None).unwrap_or(false) {
+        if self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
             if self.layout.disk.remove_dir(&dir).is_ok() {
                 self.report.removed.push(partition.to_string());
             }
@@ -244,14 +246,14 @@ impl<'a> TopicLoader<'a> {
     /// Rewrites `partition.metadata` if it has the wrong topic id. A missing file is accepted, because only Kafka needs
     /// it and an imported log may lack it.
     fn repair_partition_metadata(&mut self, partition: &TopicPartition, id: Uuid) {
-        let path = self.layout.partition_dir(partition).join(PARTITION_METADATA);
+        let path = self.layout.partition_dir(partition).join(PARTITION_METADATA_FILE);
         let Ok(text) = self.layout.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
             // Update the topic id in the log's checkpoint first. Once `partition.metadata` has the new id, a checkpoint
             // with the old id would appear to belong to another partition.
             let (disk, dir) = (&*self.layout.disk, self.layout.partition_dir(partition));
-            if Checkpoint::reassign(disk, &dir, &encode_topic_id(id)).is_ok() {
-                let _ = write_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
+            if Checkpoint::rewrite_with_topic_id(disk, &dir, &encode_topic_id(id)).is_ok() {
+                let _ = write_redundant_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
             }
             self.report
                 .damaged_files
@@ -263,7 +265,7 @@ impl<'a> TopicLoader<'a> {
     /// partitions left it, and ignored otherwise.
     fn handle_stray_directory(&mut self, partition: &TopicPartition, id: Uuid) {
         let dir = self.layout.partition_dir(partition);
-        let is_leftover = self.layout.is_leftover(&dir, Some(id)).unwrap_or(false);
+        let is_leftover = self.layout.is_partially_created_partition_dir(&dir, Some(id)).unwrap_or(false);
         if is_leftover && self.layout.disk.remove_dir(&dir).is_ok() {
             self.report.removed.push(partition.to_string());
         } else {
@@ -284,12 +286,12 @@ impl<'a> TopicLoader<'a> {
             |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&log_context.dir).in_partition(partition));
         let opened = if !exists {
             missing("the directory of the partition is missing: restore it, or its records are lost")
-        } else if origin == TopicOrigin::Native && self.has_lost_all_files(partition) {
+        } else if origin == TopicOrigin::Native && self.has_lost_segments_and_checkpoint(partition) {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
             let TopicLoader { layout: DirectoryLayout { disk, dir, .. }, kafka_checkpoints, report, .. } = self;
             let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
-            Log::open_with_imported(log_context, self.previous_exit, || {
+            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, || {
                 kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
             })
         };
@@ -307,7 +309,7 @@ impl<'a> TopicLoader<'a> {
 
     /// Returns whether a log has lost both its segments and its checkpoint, so that opening it would not detect the
     /// loss. Returns false on I/O errors, which opening the log reports.
-    fn has_lost_all_files(&self, partition: &TopicPartition) -> bool {
+    fn has_lost_segments_and_checkpoint(&self, partition: &TopicPartition) -> bool {
         let has_checkpoint = || {
             let loaded = Checkpoint::load(&*self.layout.disk, &self.layout.partition_dir(partition));
             !matches!(loaded, Ok((None, _)))
@@ -325,7 +327,7 @@ impl<'a> TopicLoader<'a> {
         let names = disk.names(&dir).map_err(|error| Error::io("list", &dir, error).in_partition(partition))?;
         let is_segment = |name: &String| {
             let name = name.strip_suffix(".swap").unwrap_or(name);
-            SegmentFile::Log.base_of(name).is_some()
+            SegmentFile::Log.parse_base_offset(name).is_some()
         };
         Ok(names.iter().any(is_segment))
     }
@@ -333,8 +335,8 @@ impl<'a> TopicLoader<'a> {
     /// Handles partition directories without a topic file. It removes the empty remains of an interrupted on-demand
     /// creation, imports directories that contain logs, and ignores the rest. `Topics::create` cannot have left them,
     /// because it writes the topic file before the first directory, and a rollback removes that file last.
-    fn open_without_file(&mut self, name: &str, existing: &[i32]) -> Result<Option<Topic>> {
-        if self.layout.is_unfinished_creation(name, existing) {
+    fn open_without_topic_file(&mut self, name: &str, existing: &[i32]) -> Result<Option<Topic>> {
+        if self.layout.is_interrupted_topic_creation(name, existing) {
             for partition in existing.iter().map(|number| TopicPartition::new(name, *number)) {
                 // A directory that cannot be removed is not imported either. The next creation replaces it.
                 let is_removed = self.layout.disk.remove_dir(&self.layout.partition_dir(&partition)).is_ok();

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use uuid::Uuid;
 
-use super::file_names::topic_of_file;
+use super::file_names::topic_name_from_file_name;
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
@@ -21,21 +21,21 @@ use crate::types::TopicPartition;
 
 impl DirectoryLayout {
     /// Describes the current topics, sorted by name. Topics that are being created or deleted are omitted.
-    pub(crate) fn describe_all(&self) -> Result<Vec<TopicDescription>> {
-        let found = self.find_all()?.into_iter();
+    pub(crate) fn describe_all_topics(&self) -> Result<Vec<TopicDescription>> {
+        let found = self.find_all_topics()?.into_iter();
         let described = found.map(|(name, found)| Ok(found?.map(|found| found.describe(&name))));
         described.filter_map(Result::transpose).collect()
     }
 
     /// Returns the sorted names of the current topics.
-    pub(crate) fn names(&self) -> Result<Vec<String>> {
-        let found = self.find_all()?.into_iter().filter(|(_, found)| !matches!(found, Ok(None)));
+    pub(crate) fn topic_names(&self) -> Result<Vec<String>> {
+        let found = self.find_all_topics()?.into_iter().filter(|(_, found)| !matches!(found, Ok(None)));
         Ok(found.map(|(name, _)| name).collect())
     }
 
     /// Returns the names of the current topics, keyed by topic id. Topics with an unreadable topic file are omitted.
-    pub(crate) fn names_by_id(&self) -> Result<HashMap<Uuid, Arc<str>>> {
-        let found = self.find_all()?.into_iter();
+    pub(crate) fn topic_names_by_id(&self) -> Result<HashMap<Uuid, Arc<str>>> {
+        let found = self.find_all_topics()?.into_iter();
         Ok(found.filter_map(|(name, found)| Some((found.ok()??.file.id, name.into()))).collect())
     }
 
@@ -46,29 +46,29 @@ impl DirectoryLayout {
 
     /// Opens a partition for reading.
     pub(crate) fn open_read_only(&self, name: &TopicPartition) -> Result<Arc<Partition>> {
-        let DiscoveredTopic { file, has_file } = self.find_topic(name.topic())?;
+        let DiscoveredTopic { file, has_topic_file_on_disk: has_file } = self.find_topic(name.topic())?;
         if !(0..file.partitions).contains(&name.partition()) {
             let (topic, partition) = (name.topic().to_owned(), Some(name.partition()));
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition }));
         }
-        if !file.is_materialized(name.partition()) {
-            return Ok(self.unmaterialized_partition(name, &file));
+        if !file.has_partition_directory(name.partition()) {
+            return Ok(self.partition_without_directory(name, &file));
         }
         let log = Log::open_read_only(self.log_context(name, &file.config))?;
         if !has_file
             && let Some(known) = KafkaCheckpoints::load(&*self.disk, &self.dir, &mut Vec::new()).for_partition(name)
         {
-            log.hide_below(known.log_start);
+            log.hide_records_below(known.log_start);
         }
         Ok(self.partition(name, file.id, Ok(log)))
     }
 
     fn find_topic(&self, name: &str) -> Result<DiscoveredTopic> {
         let unknown = || Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None });
-        if topic_of_file(&format!("{name}.topic")) != Some(name) {
+        if topic_name_from_file_name(&format!("{name}.topic")) != Some(name) {
             return Err(unknown()); // an invalid topic name must not be used in a path
         }
-        if self.matches_other_case(name)? {
+        if self.differs_only_in_case_from_existing_topic(name)? {
             return Err(unknown());
         }
         let existing = || {
@@ -80,21 +80,21 @@ impl DirectoryLayout {
 
     /// Returns whether `name` would open a different topic's file on a case-insensitive file system, as "orders" opens
     /// the file of the topic "Orders".
-    fn matches_other_case(&self, name: &str) -> Result<bool> {
+    fn differs_only_in_case_from_existing_topic(&self, name: &str) -> Result<bool> {
         if self.disk.entry(&self.dir.join(format!("{name}.TOPIC"))).is_err() {
             return Ok(false); // no case-insensitive match, so skip the directory listing
         }
         let names = self.disk.names(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
-        let topics = || names.iter().filter_map(|name| topic_of_file(name));
+        let topics = || names.iter().filter_map(|name| topic_name_from_file_name(name));
         Ok(topics().all(|topic| topic != name) && topics().any(|topic| topic.eq_ignore_ascii_case(name)))
     }
 
     /// Returns each candidate topic name in the directory with the result of looking it up, sorted by name.
-    fn find_all(&self) -> Result<Vec<(String, Result<Option<DiscoveredTopic>>)>> {
+    fn find_all_topics(&self) -> Result<Vec<(String, Result<Option<DiscoveredTopic>>)>> {
         let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
         let mut names = partition_directories(&entries);
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
-            names.extend(topic_of_file(&entry.name).map(|name| (name, Vec::new())));
+            names.extend(topic_name_from_file_name(&entry.name).map(|name| (name, Vec::new())));
         }
         Ok(names
             .into_iter()
@@ -113,13 +113,14 @@ impl DirectoryLayout {
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         };
-        let live =
-            |file: TopicFile| (file.state == TopicState::Live).then_some(DiscoveredTopic { file, has_file: true });
+        let live = |file: TopicFile| {
+            (file.state == TopicState::Live).then_some(DiscoveredTopic { file, has_topic_file_on_disk: true })
+        };
         if let Some(file) = by_file()? {
             return Ok(live(file));
         }
         let existing = existing()?;
-        if existing.is_empty() || self.is_unfinished_creation(name, &existing) {
+        if existing.is_empty() || self.is_interrupted_topic_creation(name, &existing) {
             return Ok(None);
         }
         let file = self.infer_topic_file(name, &existing);
@@ -128,7 +129,7 @@ impl DirectoryLayout {
         match (by_file()?, file) {
             (Some(file), _) => Ok(live(file)),
             (None, Err(error)) if error.is_not_found() => Ok(None), // deleted concurrently
-            (None, file) => Ok(file?.map(|file| DiscoveredTopic { file, has_file: false })),
+            (None, file) => Ok(file?.map(|file| DiscoveredTopic { file, has_topic_file_on_disk: false })),
         }
     }
 }
@@ -137,7 +138,7 @@ impl DirectoryLayout {
 struct DiscoveredTopic {
     file: TopicFile,
     /// Whether `file` was read from disk, as opposed to inferred from the partition directories.
-    has_file: bool,
+    has_topic_file_on_disk: bool,
 }
 
 impl DiscoveredTopic {

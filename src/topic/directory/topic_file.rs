@@ -37,7 +37,7 @@ pub(crate) struct TopicFile {
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
     /// The partitions that have a directory, or `None` if all do. An unlisted partition has never had a record.
-    pub(crate) materialized: Option<BTreeSet<i32>>,
+    pub(crate) partitions_with_directory: Option<BTreeSet<i32>>,
     pub(crate) config: TopicConfig,
 }
 
@@ -55,18 +55,26 @@ pub(crate) enum TopicState {
 impl TopicFile {
     /// Returns whether `partition` exists in this topic and its directory has been created. If so, a missing directory
     /// means that its records are lost.
-    pub(crate) fn is_materialized(&self, partition: i32) -> bool {
+    pub(crate) fn has_partition_directory(&self, partition: i32) -> bool {
         (0..self.partitions).contains(&partition)
-            && self.materialized.as_ref().is_none_or(|materialized| materialized.contains(&partition))
+            && self
+                .partitions_with_directory
+                .as_ref()
+                .is_none_or(|partitions_with_directory| partitions_with_directory.contains(&partition))
     }
 
     /// Returns this topic file with `partition` added to the list of partitions whose directory has been created.
-    pub(in crate::topic) fn with_materialized(mut self, partition: i32) -> Self {
-        if let Some(materialized) = &mut self.materialized {
-            materialized.insert(partition);
+    pub(in crate::topic) fn with_partition_directory(mut self, partition: i32) -> Self {
+        if let Some(partitions_with_directory) = &mut self.partitions_with_directory {
+            partitions_with_directory.insert(partition);
         }
-        let is_all = |materialized: &BTreeSet<i32>| i32::try_from(materialized.len()) == Ok(self.partitions);
-        self.materialized = self.materialized.take().filter(|materialized| !is_all(materialized));
+        let is_all = |partitions_with_directory: &BTreeSet<i32>| {
+            i32::try_from(partitions_with_directory.len()) == Ok(self.partitions)
+        };
+        self.partitions_with_directory = self
+            .partitions_with_directory
+            .take()
+            .filter(|partitions_with_directory| !is_all(partitions_with_directory));
         self
     }
 
@@ -79,9 +87,9 @@ impl TopicFile {
         };
         let id = encode_topic_id(self.id);
         let mut text = format!("version=1\n{state}topic.id={id}\npartitions={}\n", self.partitions);
-        if let Some(materialized) = &self.materialized {
-            text += MATERIALIZED_PREFIX;
-            for partition in materialized {
+        if let Some(partitions_with_directory) = &self.partitions_with_directory {
+            text += CREATED_PARTITIONS_PREFIX;
+            for partition in partitions_with_directory {
                 _ = write!(text, " {partition}");
             }
             text.push('\n');
@@ -96,7 +104,7 @@ impl TopicFile {
 
     /// Parses a topic file. The error describes why it is invalid.
     pub(crate) fn from_text(text: &str) -> Result<Self, String> {
-        let body = verified_body(text)?;
+        let body = verify_and_strip_checksum(text)?;
         let properties: Vec<_> = body.lines().filter_map(|line| line.split_once('=')).collect();
         let value = |key: &str| properties.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
         match value("version") {
@@ -108,7 +116,7 @@ impl TopicFile {
                 ));
             }
         }
-        let settings = properties.iter().copied().filter(|(key, _)| !OWN_KEYS.contains(key));
+        let settings = properties.iter().copied().filter(|(key, _)| !NON_CONFIG_KEYS.contains(key));
         let state = match value("state") {
             None => TopicState::Live,
             Some("creating") => TopicState::Creating,
@@ -119,16 +127,20 @@ impl TopicFile {
             .and_then(|count| count.parse().ok())
             .filter(|count| (1..=MAX_PARTITIONS).contains(count))
             .ok_or("the number of partitions is missing or out of range")?;
-        let materialized = body.lines().find_map(|line| line.strip_prefix(MATERIALIZED_PREFIX)).map(|materialized| {
-            let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
-            materialized.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
-        });
+        let partitions_with_directory = body.lines().find_map(|line| line.strip_prefix(CREATED_PARTITIONS_PREFIX)).map(
+            |partitions_with_directory| {
+                let number = |text: &str| text.parse().ok().filter(|number| (0..partitions).contains(number));
+                partitions_with_directory.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
+            },
+        );
         Ok(TopicFile {
             state,
-            id: value("topic.id").and_then(parse_id).ok_or("the topic id is missing")?,
+            id: value("topic.id").and_then(parse_topic_id).ok_or("the topic id is missing")?,
             partitions,
-            materialized: materialized
-                .map(|materialized| materialized.ok_or("the list of materialized partitions is invalid"))
+            partitions_with_directory: partitions_with_directory
+                .map(|partitions_with_directory| {
+                    partitions_with_directory.ok_or("the list of materialized partitions is invalid")
+                })
                 .transpose()?,
             config: TopicConfig::from_properties(settings).map_err(|error| error.to_string())?,
         })
@@ -136,13 +148,13 @@ impl TopicFile {
 
     /// Returns the version of a file that has a valid checksum but an unsupported version. Such a file is not corrupt.
     pub(crate) fn unsupported_version(text: &str) -> Option<&str> {
-        let mut lines = verified_body(text).ok()?.lines();
+        let mut lines = verify_and_strip_checksum(text).ok()?.lines();
         lines.find_map(|line| line.strip_prefix("version=")).filter(|version| *version != "1")
     }
 }
 
 /// Verifies the checksum line, and returns the text before it.
-fn verified_body(text: &str) -> Result<&str, String> {
+fn verify_and_strip_checksum(text: &str) -> Result<&str, String> {
     let (body, crc) = text.rsplit_once("crc32=").ok_or("the checksum is missing")?;
     let crc = crc.strip_suffix('\n').filter(|crc| crc.len() == 8).and_then(|crc| u32::from_str_radix(crc, 16).ok());
     if crc != Some(crc32fast::hash(body.as_bytes())) {
@@ -152,24 +164,25 @@ fn verified_body(text: &str) -> Result<&str, String> {
 }
 
 /// The prefix of the line in a topic file that lists the partitions whose directory has been created.
-const MATERIALIZED_PREFIX: &str = "made:";
+const CREATED_PARTITIONS_PREFIX: &str = "made:";
 
-const OWN_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
+const NON_CONFIG_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const BASE64_URL_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Encodes a topic id as 22 characters of URL-safe base64 without padding, like Kafka's `Uuid.toString`.
 pub(crate) fn encode_topic_id(id: Uuid) -> String {
     // 22 characters hold 132 bits, so the 128 bits of the id are followed by four zero bits.
     let bits = id.as_u128();
     let sextet = |index: u32| if index == 21 { bits << 4 } else { bits >> (122 - 6 * index) } & 63;
-    (0..22).filter_map(|index| ALPHABET.get(sextet(index) as usize)).map(|byte| char::from(*byte)).collect()
+    (0..22).filter_map(|index| BASE64_URL_ALPHABET.get(sextet(index) as usize)).map(|byte| char::from(*byte)).collect()
 }
 
 /// Parses the output of [`encode_topic_id`]. The nil UUID is rejected.
-pub(crate) fn parse_id(text: &str) -> Option<Uuid> {
-    let sextets =
-        text.bytes().map(|byte| ALPHABET.iter().position(|letter| *letter == byte).map(|index| index as u128));
+pub(crate) fn parse_topic_id(text: &str) -> Option<Uuid> {
+    let sextets = text
+        .bytes()
+        .map(|byte| BASE64_URL_ALPHABET.iter().position(|letter| *letter == byte).map(|index| index as u128));
     let bits = sextets.enumerate().try_fold(0u128, |bits, (index, sextet)| match index {
         0..=20 => Some(bits << 6 | sextet?),
         21 => sextet.filter(|sextet| sextet & 15 == 0).map(|sextet| bits << 2 | sextet >> 4),
@@ -185,7 +198,7 @@ pub(crate) fn partition_metadata(id: Uuid) -> String {
 
 /// Parses the topic id from the content of a `partition.metadata` file.
 pub(crate) fn id_in_partition_metadata(text: &str) -> Option<Uuid> {
-    text.lines().find_map(|line| parse_id(line.strip_prefix("topic_id:")?.trim()))
+    text.lines().find_map(|line| parse_topic_id(line.strip_prefix("topic_id:")?.trim()))
 }
 
 #[cfg(test)]
@@ -196,7 +209,7 @@ mod tests {
     fn sample() -> TopicFile {
         let id = Uuid::from_u128(0x00112233_4455_6677_8899_aabbccddeeff);
         let config = TopicConfig::new().segment_bytes(1 << 20).flush_interval(Duration::from_millis(77));
-        TopicFile { state: TopicState::Live, id, partitions: 4, materialized: None, config }
+        TopicFile { state: TopicState::Live, id, partitions: 4, partitions_with_directory: None, config }
     }
 
     #[test]
@@ -212,11 +225,11 @@ mod tests {
 
     #[test]
     fn list_of_created_partitions_round_trips_and_invalid_numbers_are_rejected() {
-        let mut file = TopicFile { materialized: Some(BTreeSet::new()), ..sample() };
+        let mut file = TopicFile { partitions_with_directory: Some(BTreeSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
-            assert!(!file.is_materialized(1));
-            file = TopicFile::from_text(&file.with_materialized(number).to_text()).unwrap();
-            assert!(file.is_materialized(number));
+            assert!(!file.has_partition_directory(1));
+            file = TopicFile::from_text(&file.with_partition_directory(number).to_text()).unwrap();
+            assert!(file.has_partition_directory(number));
         }
         let text = file.to_text();
         assert!(text.contains("\npartitions=4\nmade: 0 2 3\n"), "{text}");
@@ -226,7 +239,7 @@ mod tests {
             assert!(TopicFile::from_text(&text).unwrap_err().contains("materialized partitions"), "{other}");
         }
         assert_eq!(
-            file.with_materialized(1).to_text(),
+            file.with_partition_directory(1).to_text(),
             sample().to_text(),
             "a fully materialized topic should use the first release's format"
         );
@@ -266,11 +279,11 @@ mod tests {
     fn topic_id_encoding_matches_kafka() {
         // Computed with Java: new Uuid(0x0011223344556677L, 0x8899aabbccddeeffL).toString()
         assert_eq!(encode_topic_id(sample().id), "ABEiM0RVZneImaq7zN3u_w");
-        assert_eq!(parse_id("ABEiM0RVZneImaq7zN3u_w"), Some(sample().id));
+        assert_eq!(parse_topic_id("ABEiM0RVZneImaq7zN3u_w"), Some(sample().id));
         for wrong in
             ["", "AAAAAAAAAAAAAAAAAAAAAA", "ABEiM0RVZneImaq7zN3u_x", "ABEiM0RVZneImaq7zN3u_", "ABEiM0RVZneImaq7zN3u/w"]
         {
-            assert_eq!(parse_id(wrong), None, "{wrong}");
+            assert_eq!(parse_topic_id(wrong), None, "{wrong}");
         }
         assert_eq!(id_in_partition_metadata(&partition_metadata(sample().id)), Some(sample().id));
     }

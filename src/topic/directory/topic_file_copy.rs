@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::file_names::{PARTITION_METADATA, TOPIC_COPY};
-use super::layout::is_leftover;
+use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
+use super::layout::is_partially_created_partition_dir;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, id_in_partition_metadata};
 use crate::sys::Disk;
@@ -14,14 +14,14 @@ use crate::types::TopicPartition;
 
 /// Returns the path of the redundant copy of the topic file `file`, or `None` if no partition of the topic has a
 /// directory yet.
-pub(crate) fn topic_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
-    let first = (0..file.partitions).find(|number| file.is_materialized(*number))?;
+pub(crate) fn topic_file_copy_path(directory: &Path, topic: &str, file: &TopicFile) -> Option<PathBuf> {
+    let first = (0..file.partitions).find(|number| file.has_partition_directory(*number))?;
     Some(copy_path_in_partition(directory, topic, first))
 }
 
 /// Reads the redundant copy, for use when the topic file is unreadable. Older releases add partitions without updating
 /// the copy, so partitions of this topic that contain records are added to the result.
-pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
+pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
     let numbers: BTreeSet<_> = found.filter(|(name, _)| *name == topic).map(|(_, number)| number).collect();
@@ -31,13 +31,15 @@ pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) ->
     let mut file = numbers.iter().find_map(read)?;
     for number in numbers {
         let dir = directory.join(TopicPartition::new(topic, number).to_string());
-        let id = read_text(disk, &dir.join(PARTITION_METADATA)).ok().and_then(|text| id_in_partition_metadata(&text));
-        if !file.is_materialized(number)
+        let id =
+            read_text(disk, &dir.join(PARTITION_METADATA_FILE)).ok().and_then(|text| id_in_partition_metadata(&text));
+        if !file.has_partition_directory(number)
             && id == Some(file.id)
-            && is_leftover(disk, &dir, None).is_ok_and(|is_creation_leftover| !is_creation_leftover)
+            && is_partially_created_partition_dir(disk, &dir, None)
+                .is_ok_and(|is_creation_leftover| !is_creation_leftover)
         {
             file.partitions = file.partitions.max(number.saturating_add(1).min(MAX_PARTITIONS));
-            file = file.with_materialized(number);
+            file = file.with_partition_directory(number);
         }
     }
     Some(file)
@@ -46,7 +48,7 @@ pub(crate) fn read_topic_copy(disk: &dyn Disk, directory: &Path, topic: &str) ->
 /// Infers the partition count and the materialized partitions of a topic without a topic file, from its `existing`
 /// directories. An internal topic can have more partitions than directories. Its exact count matters, because groups
 /// are assigned to partitions by it.
-pub(crate) fn count_partitions(
+pub(crate) fn infer_partition_count(
     disk: &dyn Disk,
     directory: &Path,
     topic: &str,
@@ -56,18 +58,18 @@ pub(crate) fn count_partitions(
     if !is_internal(topic) || existing.is_empty() {
         return (count, None);
     }
-    let known = match read_topic_copy(disk, directory, topic) {
+    let known = match read_topic_file_copy(disk, directory, topic) {
         Some(copy) => copy.partitions,
         _ if topic == SCHEDULE_TOPIC => SCHEDULE_PARTITIONS,
-        None if existing.len() < usize::try_from(count).unwrap_or(0) => OFFSETS_PARTITIONS,
+        None if existing.len() < usize::try_from(count).unwrap_or(0) => DEFAULT_OFFSETS_TOPIC_PARTITIONS,
         None => 0,
     };
     (count.max(known), Some(existing.iter().copied().collect()))
 }
 
 /// The default partition count of the offsets topic, as in Kafka.
-const OFFSETS_PARTITIONS: i32 = 50;
+const DEFAULT_OFFSETS_TOPIC_PARTITIONS: i32 = 50;
 
 fn copy_path_in_partition(directory: &Path, topic: &str, partition: i32) -> PathBuf {
-    directory.join(TopicPartition::new(topic, partition).to_string()).join(TOPIC_COPY)
+    directory.join(TopicPartition::new(topic, partition).to_string()).join(TOPIC_FILE_REDUNDANT_COPY)
 }

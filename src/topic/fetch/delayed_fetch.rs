@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::options::FetchOptions;
 use crate::config::IsolationLevel;
 use crate::error::Result;
-use crate::log::{FetchBudget, FetchStop, Fetched};
+use crate::log::{FetchBudget, FetchStopReason, Fetched};
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::topic::partition::Partition;
 use crate::types::Offset;
@@ -18,18 +18,18 @@ pub(crate) struct FetchLimits {
     /// Maximum number of bytes that any fetch returns.
     pub(crate) bytes_max: usize,
     /// Whether a fetch result may span several segments.
-    pub(crate) crosses_segments: bool,
+    pub(crate) may_span_segments: bool,
     /// Wakes async fetches at their deadlines. It is `None` in a read-only broker, which has no timer thread.
-    pub(crate) deadlines: Option<Arc<Deadlines>>,
+    pub(crate) async_wait_deadlines: Option<Arc<Deadlines>>,
     /// Number of consumer positions that were reset because they were past the log end. Consumers increment it, and
     /// only statistics read it.
-    pub(crate) positions_above_end: AtomicU64,
+    pub(crate) resets_past_log_end_count: AtomicU64,
 }
 
 impl FetchLimits {
     /// Counts a consumer position that was reset because it was past the log end.
-    pub(crate) fn record_position_above_end(&self) {
-        self.positions_above_end.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn count_position_reset_past_log_end(&self) {
+        self.resets_past_log_end_count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -37,62 +37,71 @@ impl FetchLimits {
 ///
 /// The rules follow Kafka's `ReplicaManager.readFromLog`.
 #[derive(Debug)]
-pub(crate) struct FetchPass {
+pub(crate) struct FetchAttempt {
     /// The remaining budget in bytes.
-    remaining: usize,
+    remaining_budget_bytes: usize,
     /// Whether the next batch is returned even if it exceeds the budget. This holds until the pass has returned data.
-    at_least_one: bool,
+    allow_oversized_first_batch: bool,
     /// Bytes still needed to reach `min_bytes`.
-    missing: usize,
+    bytes_short_of_min: usize,
     /// Whether the fetch must complete without waiting, because of an error or corrupt data.
-    is_final: bool,
+    must_complete_now: bool,
 }
 
-impl FetchPass {
+impl FetchAttempt {
     pub(crate) fn new(options: &FetchOptions, limits: &FetchLimits) -> Self {
-        let remaining = options.max_bytes.min(limits.bytes_max);
-        FetchPass { remaining, at_least_one: true, missing: options.min_bytes.min(remaining), is_final: false }
+        let remaining_budget_bytes = options.max_bytes.min(limits.bytes_max);
+        FetchAttempt {
+            remaining_budget_bytes,
+            allow_oversized_first_batch: true,
+            bytes_short_of_min: options.min_bytes.min(remaining_budget_bytes),
+            must_complete_now: false,
+        }
     }
 
     /// Reads one partition, and charges the result to the budget.
     #[inline]
     pub(crate) fn read(&mut self, partition: &Partition, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
-        self.read_within(options.max_partition_bytes, partition, offset, options.isolation_level)
+        self.read_with_partition_limit(options.max_partition_bytes, partition, offset, options.isolation_level)
     }
 
-    /// Like [`read`](FetchPass::read), but with `bytes_max` as the limit for this partition.
+    /// Like [`read`](FetchAttempt::read), but with `bytes_max` as the limit for this partition.
     #[inline]
-    pub(super) fn read_within(
+    pub(super) fn read_with_partition_limit(
         &mut self,
         bytes_max: usize,
         partition: &Partition,
         offset: Offset,
         level: IsolationLevel,
     ) -> Result<Fetched> {
-        let limit = bytes_max.min(self.remaining);
-        let crosses_segments = partition.fetch_limits().crosses_segments;
-        let budget = FetchBudget { bytes_max: limit, at_least_one: self.at_least_one, crosses_segments };
+        let limit = bytes_max.min(self.remaining_budget_bytes);
+        let crosses_segments = partition.fetch_limits().may_span_segments;
+        let budget = FetchBudget {
+            bytes_max: limit,
+            at_least_one_batch: self.allow_oversized_first_batch,
+            may_cross_segments: crosses_segments,
+        };
         let fetched = partition.fetch_now(offset, level, budget);
         match &fetched {
             Ok(fetched) => {
                 let len = fetched.len();
-                self.at_least_one &= len == 0;
-                self.remaining = self.remaining.saturating_sub(len);
+                self.allow_oversized_first_batch &= len == 0;
+                self.remaining_budget_bytes = self.remaining_budget_bytes.saturating_sub(len);
                 // If the read stopped at the size limit, count the full limit toward `min_bytes`, because waiting would
                 // not make the result larger.
-                let counted = if fetched.stop() == FetchStop::Budget { len.max(limit) } else { len };
-                self.missing = self.missing.saturating_sub(counted);
-                self.is_final |= fetched.stop() == FetchStop::Damage;
+                let counted = if fetched.stop_reason() == FetchStopReason::Budget { len.max(limit) } else { len };
+                self.bytes_short_of_min = self.bytes_short_of_min.saturating_sub(counted);
+                self.must_complete_now |= fetched.stop_reason() == FetchStopReason::Damage;
             }
-            Err(_) => self.is_final = true,
+            Err(_) => self.must_complete_now = true,
         }
         fetched
     }
 
     /// Returns the number of bytes to wait for, or `None` if the fetch should complete now.
     #[inline]
-    pub(crate) fn missing(&self) -> Option<usize> {
-        (0 < self.missing && !self.is_final).then_some(self.missing)
+    pub(crate) fn bytes_short_of_min(&self) -> Option<usize> {
+        (0 < self.bytes_short_of_min && !self.must_complete_now).then_some(self.bytes_short_of_min)
     }
 }
 
@@ -104,7 +113,7 @@ pub(crate) struct DelayedFetch<P: Borrow<Partition>> {
 }
 
 impl<P: Borrow<Partition>> DelayedFetch<P> {
-    /// Registers `waiter` to be woken when `missing` more bytes are visible after the results in `found`, or when a
+    /// Registers `waiter` to be woken when `missing_bytes` more bytes are visible after the results in `found`, or when a
     /// partition fails, closes, or deletes the fetch offset.
     ///
     /// The conditions are checked again after registering, and the waiter is woken immediately if one already holds. No
@@ -112,25 +121,25 @@ impl<P: Borrow<Partition>> DelayedFetch<P> {
     pub(crate) fn new<'a>(
         waiter: &Arc<Waiter>,
         found: impl IntoIterator<Item = (P, Option<&'a Fetched>)>,
-        missing: usize,
+        missing_bytes: usize,
     ) -> Self {
-        let missing = i64::try_from(missing).unwrap_or(i64::MAX);
+        let missing_bytes = i64::try_from(missing_bytes).unwrap_or(i64::MAX);
         let waits: Vec<_> = found.into_iter().map(|(partition, found)| PartitionWait::new(partition, found)).collect();
-        waiter.expect_progress(missing);
+        waiter.set_progress_needed_to_wake(missing_bytes);
         let is_single_partition = waits.len() == 1;
         for wait in &waits {
-            let waiters = wait.partition.borrow().fetches();
-            match wait.from {
+            let waiters = wait.partition.borrow().fetch_waiters();
+            match wait.new_bytes_start_position {
                 // Wake on any progress, because a small transaction marker can make any amount of data readable.
                 Some(from) if wait.is_blocked_by_transaction => waiters.add(from.saturating_add(1), waiter),
-                Some(from) if is_single_partition => waiters.add(from.saturating_add(missing), waiter),
-                Some(from) => waiters.add_cumulative(from, waiter),
+                Some(from) if is_single_partition => waiters.add(from.saturating_add(missing_bytes), waiter),
+                Some(from) => waiters.add_with_cross_list_progress(from, waiter),
                 None => waiters.add_without_target(waiter),
             }
         }
         // Bytes may have arrived between the read and the registration. Report them to the waiter as an append would,
-        // so that they add up with later appends to other partitions toward `missing`.
-        waits.iter().for_each(PartitionWait::report_visible_end);
+        // so that they add up with later appends to other partitions toward `missing_bytes`.
+        waits.iter().for_each(PartitionWait::notify_fetches_of_readable_end);
         if waits.iter().any(PartitionWait::must_complete) {
             waiter.wake();
         }
@@ -145,9 +154,9 @@ impl<P: Borrow<Partition>> DelayedFetch<P> {
 impl<P: Borrow<Partition>> Drop for DelayedFetch<P> {
     fn drop(&mut self) {
         let partitions =
-            self.partitions.iter().map(Borrow::borrow).filter(|partition| partition.check_process().is_ok());
+            self.partitions.iter().map(Borrow::borrow).filter(|partition| partition.check_not_forked().is_ok());
         for partition in partitions {
-            partition.fetches().remove(&self.waiter);
+            partition.fetch_waiters().remove(&self.waiter);
         }
     }
 }
@@ -158,7 +167,7 @@ struct PartitionWait<P> {
     offset: Offset,
     /// The byte position in the log after the data already read. Bytes beyond it count toward `min_bytes`. It is `None`
     /// if the fetch would not return new data from this partition.
-    from: Option<i64>,
+    new_bytes_start_position: Option<i64>,
     /// Whether the read stopped at an open transaction.
     is_blocked_by_transaction: bool,
 }
@@ -166,18 +175,24 @@ struct PartitionWait<P> {
 impl<P: Borrow<Partition>> PartitionWait<P> {
     fn new(partition: P, found: Option<&Fetched>) -> Self {
         let Some(found) = found else {
-            return PartitionWait { partition, offset: Offset::MAX, from: None, is_blocked_by_transaction: false };
+            return PartitionWait {
+                partition,
+                offset: Offset::MAX,
+                new_bytes_start_position: None,
+                is_blocked_by_transaction: false,
+            };
         };
-        let is_blocked_by_transaction = found.stop() == FetchStop::Transaction;
-        let from = Some(found.position()).filter(|_| is_blocked_by_transaction || found.stop() == FetchStop::End);
-        PartitionWait { partition, offset: found.offset(), from, is_blocked_by_transaction }
+        let is_blocked_by_transaction = found.stop_reason() == FetchStopReason::Transaction;
+        let new_bytes_start_position = Some(found.high_watermark_byte_position())
+            .filter(|_| is_blocked_by_transaction || found.stop_reason() == FetchStopReason::End);
+        PartitionWait { partition, offset: found.offset(), new_bytes_start_position, is_blocked_by_transaction }
     }
 
     /// Reports the partition's current visible end to its waiting fetches, as an append does.
-    fn report_visible_end(&self) {
+    fn notify_fetches_of_readable_end(&self) {
         let partition = self.partition.borrow();
-        if let Some(log) = partition.opened_log().filter(|_| self.from.is_some()) {
-            partition.fetches().wake(log.visible_end().position);
+        if let Some(log) = partition.opened_log().filter(|_| self.new_bytes_start_position.is_some()) {
+            partition.fetch_waiters().wake(log.high_watermark_position().byte_position);
         }
     }
 
@@ -186,7 +201,7 @@ impl<P: Borrow<Partition>> PartitionWait<P> {
     fn must_complete(&self) -> bool {
         let partition = self.partition.borrow();
         let is_below_start = |log: &crate::log::Log| self.offset < log.log_start();
-        partition.check_active().is_err() || partition.opened_log().is_some_and(is_below_start)
+        partition.check_can_receive_records().is_err() || partition.opened_log().is_some_and(is_below_start)
     }
 }
 
@@ -213,10 +228,12 @@ impl Partition {
     /// If nothing is left to read and no more records can arrive, the call fails instead of waiting. It returns
     /// [`Closed`](crate::ErrorKind::Closed) if the broker is closed, or the error that prevents appends to the log.
     pub fn fetch(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
-        let mut pass = FetchPass::new(options, self.fetch_limits());
+        let mut pass = FetchAttempt::new(options, self.fetch_limits());
         let fetched = pass.read(self, offset, options)?;
-        match pass.missing() {
-            Some(missing) if !options.max_wait.is_zero() => self.wait_for_more(fetched, missing, offset, options),
+        match pass.bytes_short_of_min() {
+            Some(missing_bytes) if !options.max_wait.is_zero() => {
+                self.wait_for_min_bytes(fetched, missing_bytes, offset, options)
+            }
             _ => Ok(fetched),
         }
     }
@@ -236,7 +253,7 @@ impl Partition {
     /// [`OffsetOutOfRange`](crate::ErrorKind::OffsetOutOfRange) as in [`fetch`](Partition::fetch), and the errors of
     /// [`log_start`](Partition::log_start).
     pub fn is_cached(&self, offset: Offset, bytes: usize) -> Result<bool> {
-        self.log()?.is_cached(offset, bytes)
+        self.log()?.is_in_page_cache(offset, bytes)
     }
 
     /// Loads the existing data for a fetch of `bytes` bytes from `offset` into memory, and blocks until it is loaded.
@@ -248,32 +265,32 @@ impl Partition {
     /// The errors of [`is_cached`](Partition::is_cached), and [`Io`](crate::ErrorKind::Io) if the device cannot read the data.
     /// Accessing such data through a memory map would kill the process with SIGBUS.
     pub fn warm_up(&self, offset: Offset, bytes: usize) -> Result<()> {
-        self.log()?.warm_up(offset, bytes)
+        self.log()?.load_into_page_cache(offset, bytes)
     }
 
     #[cold]
-    fn wait_for_more(
+    fn wait_for_min_bytes(
         &self,
         mut fetched: Fetched,
-        mut missing: usize,
+        mut missing_bytes: usize,
         offset: Offset,
         options: &FetchOptions,
     ) -> Result<Fetched> {
         let deadline = self.clock().instant().checked_add(options.max_wait);
         let waiter = Arc::new(Waiter::default());
         loop {
-            if let Err(error) = self.check_active() {
+            if let Err(error) = self.check_can_receive_records() {
                 return if fetched.is_empty() { Err(error) } else { Ok(fetched) };
             }
-            let parked = DelayedFetch::new(&waiter, [(self, Some(&fetched))], missing);
+            let parked = DelayedFetch::new(&waiter, [(self, Some(&fetched))], missing_bytes);
             let until = self.next_poll_time(deadline);
             waiter.wait_until(until);
             drop(parked);
             let is_expired = deadline.is_some_and(|deadline| deadline <= self.clock().instant());
-            let mut pass = FetchPass::new(options, self.fetch_limits());
+            let mut pass = FetchAttempt::new(options, self.fetch_limits());
             fetched = pass.read(self, offset, options)?;
-            match pass.missing() {
-                Some(still_missing) if !is_expired => missing = still_missing,
+            match pass.bytes_short_of_min() {
+                Some(still_missing) if !is_expired => missing_bytes = still_missing,
                 _ => return Ok(fetched),
             }
         }
@@ -283,7 +300,7 @@ impl Partition {
     /// another process writes, which has to be polled.
     pub(crate) fn next_poll_time(&self, deadline: Option<Instant>) -> Option<Instant> {
         match self.opened_log() {
-            Some(log) if log.is_externally_written() => {
+            Some(log) if log.is_written_by_other_process() => {
                 let next = self.clock().instant() + POLL_INTERVAL;
                 Some(deadline.map_or(next, |deadline| deadline.min(next)))
             }
@@ -348,10 +365,10 @@ mod tests {
         append(full);
         let options = FetchOptions::new().max_partition_bytes(BATCH);
         let pass = partitions.each_ref().map(|partition| partition.fetch(0, &options).unwrap());
-        assert_eq!(pass[0].stop(), FetchStop::Budget);
+        assert_eq!(pass[0].stop_reason(), FetchStopReason::Budget);
         let waiter = Arc::new(Waiter::default());
         let parked = DelayedFetch::new(&waiter, [(&**full, Some(&pass[0])), (&**empty, Some(&pass[1]))], BATCH);
-        full.log().unwrap().fail(crate::error::Error::storage("injected disk failure"));
+        full.log().unwrap().mark_failed(crate::error::Error::storage("injected disk failure"));
         full.wake_waiters(); // as a failed append does
         assert!(waiter.wait_until(Some(full.clock().instant())));
         drop(parked);

@@ -22,7 +22,8 @@ use crate::types::{Compression, Durability, TopicPartition};
 fn pending_fetch(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>, Arc<Partition>, FetchFuture) {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
-    let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+    let broker =
+        Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
     let config = TopicConfig::new().durability(Durability::Os).retention_bytes(Some(0));
     let config = config.internal_segment_bytes(segment_bytes);
     broker.create_topic("t", 1, config).unwrap();
@@ -31,7 +32,7 @@ fn pending_fetch(segment_bytes: u64) -> (tempfile::TempDir, Broker, Arc<Faults>,
         append(&partition, 100);
     }
     partition.sync_to(3).unwrap();
-    while partition.log().unwrap().has_unsealed() {
+    while partition.log().unwrap().has_unsealed_rolled_segments() {
         std::thread::yield_now(); // the background thread is still sealing
     }
     let options = FetchOptions::new().min_bytes(usize::MAX).max_partition_bytes(usize::MAX).max_wait(Duration::MAX);
@@ -54,7 +55,7 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
 #[test]
 fn waiting_fetch_is_woken_when_log_start_passes_it_even_if_file_removal_fails() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
-    *faults.next_remove.lock() = Some(io::ErrorKind::Other);
+    *faults.next_remove_error.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
     assert_eq!(partition.log_start().unwrap(), 3);
     let Poll::Ready(outcome) = poll(&mut future) else { panic!("the fetch at offset 0 was not woken") };
@@ -65,9 +66,9 @@ fn waiting_fetch_is_woken_when_log_start_passes_it_even_if_file_removal_fails() 
 #[test]
 fn waiting_fetch_is_woken_when_a_retention_error_marks_the_log_failed() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
-    *faults.next_rename.lock() = Some(io::ErrorKind::Other);
+    *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
-    partition.log().unwrap().check_failure().unwrap_err();
+    partition.log().unwrap().check_not_failed().unwrap_err();
     assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }
 
@@ -77,8 +78,8 @@ fn waiting_fetch_is_woken_when_a_checkpoint_error_marks_the_log_failed() {
     for _ in 0..40 {
         append(&partition, 1_000_000);
     }
-    *faults.next_rename.lock() = Some(io::ErrorKind::Other);
+    *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
     broker.engine().topics.run_maintenance();
-    partition.log().unwrap().check_failure().unwrap_err();
+    partition.log().unwrap().check_not_failed().unwrap_err();
     assert!(poll(&mut future).is_ready(), "the fetch was not woken by the log's failure");
 }

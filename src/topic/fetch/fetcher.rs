@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use super::delayed_fetch::{DelayedFetch, FetchLimits, FetchPass};
+use super::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
 use crate::error::{Error, ErrorKind, Result};
@@ -77,7 +77,7 @@ impl Fetcher {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the partition was already added.
     pub fn add(&mut self, partition: Arc<Partition>, offset: Offset) -> Result<()> {
-        if self.find(partition.name()).is_some() {
+        if self.partition_index(partition.name()).is_some() {
             let reason = "the partition was already added to this fetcher";
             return Err(Error::illegal_argument(reason).in_partition(partition.name()));
         }
@@ -96,7 +96,7 @@ impl Fetcher {
 
     /// Removes a partition. Returns whether the fetcher had it.
     pub fn remove(&mut self, partition: &TopicPartition) -> bool {
-        let found = self.find(partition);
+        let found = self.partition_index(partition);
         found.is_some_and(|index| self.partitions.remove(index).partition.name() == partition)
     }
 
@@ -106,7 +106,7 @@ impl Fetcher {
     ///
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) for a partition that was not added.
     pub fn seek(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()> {
-        let index = self.find(partition);
+        let index = self.partition_index(partition);
         let Some(entry) = index.and_then(|index| self.partitions.get_mut(index)) else {
             let (topic, number) = (partition.topic().to_owned(), Some(partition.partition()));
             return Err(Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: number }));
@@ -144,7 +144,7 @@ impl Fetcher {
             let clock = first.partition.clock();
             let deadline = *deadline.get_or_insert_with(|| clock.instant().checked_add(self.options.max_wait));
             let until = self.partitions.iter().fold(deadline, |until, entry| entry.partition.next_poll_time(until));
-            let parked = self.park(&results, missing);
+            let parked = self.register_delayed_fetch(&results, missing);
             self.waiter.wait_until(until);
             drop(parked);
             let is_expired = deadline.is_some_and(|deadline| deadline <= clock.instant());
@@ -159,23 +159,23 @@ impl Fetcher {
         FetcherFuture { fetcher: self, wait: AsyncFetchWait::default() }
     }
 
-    fn find(&self, partition: &TopicPartition) -> Option<usize> {
+    fn partition_index(&self, partition: &TopicPartition) -> Option<usize> {
         self.partitions.iter().position(|entry| entry.partition.name() == partition)
     }
 
     /// Reads every partition once. Returns the results, and the number of bytes to wait for, if any.
     fn read_all(&self) -> (Vec<Result<Fetched>>, Option<usize>) {
-        let Some(limits) = self.limits() else { return (Vec::new(), None) };
-        let mut pass = FetchPass::new(&self.options, limits);
+        let Some(limits) = self.broker_fetch_limits() else { return (Vec::new(), None) };
+        let mut pass = FetchAttempt::new(&self.options, limits);
         let read = |entry: &FetchPosition| {
             let bytes_max = entry.bytes_max.unwrap_or(self.options.max_partition_bytes);
-            pass.read_within(bytes_max, &entry.partition, entry.offset, self.options.isolation_level)
+            pass.read_with_partition_limit(bytes_max, &entry.partition, entry.offset, self.options.isolation_level)
         };
         let mut results: Vec<_> = self.partitions.iter().map(read).collect();
-        let mut missing = pass.missing();
+        let mut missing = pass.bytes_short_of_min();
         if missing.is_some() && !self.options.max_wait.is_zero() {
             for (entry, result) in self.partitions.iter().zip(&mut results) {
-                if let Err(error) = entry.partition.check_active() {
+                if let Err(error) = entry.partition.check_can_receive_records() {
                     missing = None; // no more data can arrive, so report the error instead of waiting
                     if result.as_ref().is_ok_and(Fetched::is_empty) {
                         *result = Err(error);
@@ -186,11 +186,11 @@ impl Fetcher {
         (results, missing)
     }
 
-    fn limits(&self) -> Option<&FetchLimits> {
+    fn broker_fetch_limits(&self) -> Option<&FetchLimits> {
         self.partitions.first().map(|entry| entry.partition.fetch_limits())
     }
 
-    fn park(&self, results: &[Result<Fetched>], missing: usize) -> DelayedFetch<Arc<Partition>> {
+    fn register_delayed_fetch(&self, results: &[Result<Fetched>], missing: usize) -> DelayedFetch<Arc<Partition>> {
         let found = self.partitions.iter().zip(results);
         let found = found.map(|(entry, result)| (Arc::clone(&entry.partition), result.as_ref().ok()));
         DelayedFetch::new(&self.waiter, found, missing)
@@ -241,11 +241,13 @@ impl Future for FetcherFuture<'_> {
             let Some(missing) = missing.filter(|_| !is_expired && !fetcher.waiter.take_interruption()) else {
                 return Poll::Ready(fetcher.finish_fetch(results));
             };
-            let parked = fetcher.park(&results, missing);
+            let parked = fetcher.register_delayed_fetch(&results, missing);
             // An async wait relies on every partition notifying it of appends. A partition of a read-only broker sends
             // no notifications, so the wait fails if there is one.
-            let read_only_index =
-                fetcher.partitions.iter().position(|entry| entry.partition.fetch_limits().deadlines.is_none());
+            let read_only_index = fetcher
+                .partitions
+                .iter()
+                .position(|entry| entry.partition.fetch_limits().async_wait_deadlines.is_none());
             let read_only_index = read_only_index.unwrap_or(0);
             let partition = fetcher.partitions.get(read_only_index).map_or(&first, |entry| &entry.partition);
             if let Err(error) = wait.park(partition, &fetcher.options, parked) {

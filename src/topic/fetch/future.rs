@@ -5,14 +5,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use super::delayed_fetch::{DelayedFetch, FetchPass};
+use super::delayed_fetch::{DelayedFetch, FetchAttempt};
 use super::options::FetchOptions;
 use crate::error::{Error, Result};
 use crate::log::Fetched;
 use crate::sync::Arc;
 use crate::topic::partition::Partition;
 use crate::types::Offset;
-use crate::wait::DeadlineTicket;
+use crate::wait::DeadlineRegistration;
 
 /// The future of [`Partition::fetch_async`]. It works with any runtime. Dropping it cancels the wait.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(in crate::topic) struct AsyncFetchWait {
     /// The registration with the partitions, while the fetch is waiting.
     parked: Option<DelayedFetch<Arc<Partition>>>,
     /// The registration that wakes the task at the deadline, while the fetch is waiting.
-    ticket: Option<Arc<DeadlineTicket>>,
+    ticket: Option<Arc<DeadlineRegistration>>,
 }
 
 impl AsyncFetchWait {
@@ -69,7 +69,7 @@ impl AsyncFetchWait {
         options: &FetchOptions,
         parked: DelayedFetch<Arc<Partition>>,
     ) -> Result<()> {
-        let Some(deadlines) = &partition.fetch_limits().deadlines else {
+        let Some(deadlines) = &partition.fetch_limits().async_wait_deadlines else {
             let reason = "an async fetch cannot wait for records that another process writes: fetch without waiting, or use \
              a blocking fetch";
             return Err(Error::illegal_state(reason).in_partition(partition.name()));
@@ -110,10 +110,12 @@ impl Future for FetchFuture {
                 return Poll::Pending;
             }
             let is_last_pass = wait.is_expired(partition) || options.max_wait.is_zero();
-            let mut pass = FetchPass::new(options, partition.fetch_limits());
+            let mut pass = FetchAttempt::new(options, partition.fetch_limits());
             let fetched = pass.read(partition, *offset, options)?;
-            let Some(missing) = pass.missing().filter(|_| !is_last_pass) else { return Poll::Ready(Ok(fetched)) };
-            if let Err(error) = partition.check_active() {
+            let Some(missing) = pass.bytes_short_of_min().filter(|_| !is_last_pass) else {
+                return Poll::Ready(Ok(fetched));
+            };
+            if let Err(error) = partition.check_can_receive_records() {
                 return Poll::Ready(if fetched.is_empty() { Err(error) } else { Ok(fetched) });
             }
             let parked = DelayedFetch::new(&Arc::default(), [(Arc::clone(partition), Some(&fetched))], missing);

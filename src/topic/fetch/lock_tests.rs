@@ -27,7 +27,8 @@ impl Fixture {
     fn new(durability: Durability) -> Self {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
         let faults = disk.faults();
-        let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().durability(durability)).unwrap();
         let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
         append(&partition);
@@ -68,35 +69,35 @@ fn spin_until(condition: impl Fn() -> bool) {
 #[test]
 fn fetch_is_not_blocked_by_a_stalled_write() {
     let fixture = Fixture::new(Durability::Os);
-    let count_before = fixture.faults.writes.load(Ordering::SeqCst);
-    fixture.faults.hold_writes();
+    let count_before = fixture.faults.write_count.load(Ordering::SeqCst);
+    fixture.faults.block_writes();
     let partition = Arc::clone(&fixture.partition);
     let appends = thread::spawn(move || append(&partition)); // holds the writer lock during the stalled write
-    spin_until(|| fixture.faults.writes.load(Ordering::SeqCst) > count_before);
+    spin_until(|| fixture.faults.write_count.load(Ordering::SeqCst) > count_before);
     fixture.assert_fetches();
     assert!(!appends.is_finished());
-    fixture.faults.release();
+    fixture.faults.unblock_all();
     appends.join().unwrap();
 }
 
 #[test]
 fn fetch_is_not_blocked_by_a_stalled_sync() {
     let fixture = Fixture::new(Durability::Fsync);
-    let count_before = fixture.faults.syncs.load(Ordering::SeqCst);
-    fixture.faults.hold_syncs();
+    let count_before = fixture.faults.sync_count.load(Ordering::SeqCst);
+    fixture.faults.block_syncs();
     append(&fixture.partition);
     let partition = Arc::clone(&fixture.partition);
     let syncs = thread::spawn(move || partition.sync_to(2).unwrap());
-    spin_until(|| fixture.faults.syncs.load(Ordering::SeqCst) > count_before);
+    spin_until(|| fixture.faults.sync_count.load(Ordering::SeqCst) > count_before);
     fixture.assert_fetches();
     assert!(!syncs.is_finished());
-    fixture.faults.release();
+    fixture.faults.unblock_all();
     syncs.join().unwrap();
 }
 
 #[test]
 fn fetch_does_not_lock_the_waiter_lists() {
     let fixture = Fixture::new(Durability::Os);
-    let _held = (fixture.partition.waiters().lock_for_test(), fixture.partition.fetches().lock_for_test());
+    let _held = (fixture.partition.waiters().lock_for_test(), fixture.partition.fetch_waiters().lock_for_test());
     fixture.assert_fetches();
 }

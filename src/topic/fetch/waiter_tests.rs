@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::delayed_fetch::{DelayedFetch, FetchPass};
+use super::delayed_fetch::{DelayedFetch, FetchAttempt};
 use super::fetcher::Fetcher;
 use super::options::FetchOptions;
 use crate::broker::Broker;
@@ -41,7 +41,7 @@ fn wait_forever() -> FetchOptions {
 }
 
 fn waiter_counts(partitions: &[Arc<Partition>]) -> Vec<usize> {
-    partitions.iter().map(|partition| partition.fetches().count()).collect()
+    partitions.iter().map(|partition| partition.fetch_waiters().count()).collect()
 }
 
 /// Covers cancellation, timeout, new data and shutdown.
@@ -123,7 +123,7 @@ fn append_or_close_between_read_and_wait_wakes_the_fetch_immediately() {
     let limits = partitions[0].fetch_limits();
     let now = Some(partitions[0].clock().instant());
     let read = |partition: &Arc<Partition>, offset| {
-        FetchPass::new(&wait_forever(), limits).read(partition, offset, &wait_forever()).unwrap()
+        FetchAttempt::new(&wait_forever(), limits).read(partition, offset, &wait_forever()).unwrap()
     };
     let events: [(PartitionEvent, bool); 3] =
         [(|_| {}, false), (append, true), (|partition| partition.close().unwrap(), true)];
@@ -170,9 +170,9 @@ fn read_error_while_fetch_starts_waiting_does_not_extend_the_wait() {
         let total_len = 12 * 69;
         let len = partition.fetch(0, &FetchOptions::new()).unwrap().len();
         let mut future = partition.fetch_async(0, &wait_forever().min_bytes(len + 1));
-        *faults.reads_left.lock() = Some(reads);
+        *faults.reads_until_failure.lock() = Some(reads);
         let first = poll(&mut future);
-        let was_hit = faults.reads_left.lock().take().is_none();
+        let was_hit = faults.reads_until_failure.lock().take().is_none();
         if first.is_ready() {
             continue;
         }

@@ -35,17 +35,22 @@ enum TopicLayout {
 
 impl InternalTopic {
     /// Defines a topic whose partitions are created when they are first written.
-    pub(crate) fn on_demand(topics: &Arc<Topics>, name: &'static str, partitions: i32, config: TopicConfig) -> Self {
+    pub(crate) fn with_on_demand_partitions(
+        topics: &Arc<Topics>,
+        name: &'static str,
+        partitions: i32,
+        config: TopicConfig,
+    ) -> Self {
         InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::OnDemand { partitions }, config }
     }
 
     /// Defines a topic with one partition.
-    pub(crate) fn single(topics: &Arc<Topics>, name: &'static str, config: TopicConfig) -> Self {
+    pub(crate) fn with_single_partition(topics: &Arc<Topics>, name: &'static str, config: TopicConfig) -> Self {
         InternalTopic { topics: Arc::clone(topics), name, layout: TopicLayout::Single, config }
     }
 
     /// Returns the topic, or `None` if it has not been created.
-    pub(crate) fn existing(&self) -> Result<Option<Arc<Topic>>> {
+    pub(crate) fn get_if_exists(&self) -> Result<Option<Arc<Topic>>> {
         match self.topics.get(self.name) {
             Ok(topic) => Ok(Some(topic)),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
@@ -59,8 +64,8 @@ impl InternalTopic {
     /// # Errors
     ///
     /// An I/O error or a full disk, after which the next open may succeed.
-    pub(crate) fn existing_for_replay(&self) -> Result<Option<Arc<Topic>>> {
-        match self.existing() {
+    pub(crate) fn get_for_replay_if_readable(&self) -> Result<Option<Arc<Topic>>> {
+        match self.get_if_exists() {
             Err(error) if !matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => Ok(None),
             found => found,
         }
@@ -68,9 +73,9 @@ impl InternalTopic {
 
     /// Returns partition `number`, after durably creating the topic and the partition if necessary.
     pub(crate) fn partition(&self, number: i32) -> Result<Arc<Partition>> {
-        let topic = match (self.existing()?, self.layout) {
+        let topic = match (self.get_if_exists()?, self.layout) {
             (Some(topic), _) => topic,
-            (None, TopicLayout::OnDemand { partitions }) => self.create_on_demand(partitions, Some(number))?,
+            (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(number))?,
             (None, TopicLayout::Single) => match self.topics.create(self.name, 1, self.config.clone()) {
                 // Another thread created it first.
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
@@ -86,10 +91,10 @@ impl InternalTopic {
 
     /// Returns the partition that stores the records of `key`, after durably creating the topic and the partition if necessary.
     pub(crate) fn partition_for(&self, key: &str) -> Result<Arc<Partition>> {
-        let topic = match (self.existing()?, self.layout) {
+        let topic = match (self.get_if_exists()?, self.layout) {
             (Some(topic), _) => topic,
             (None, TopicLayout::OnDemand { partitions }) => {
-                self.create_on_demand(partitions, Some(partition_for_group(key, partitions)))?
+                self.get_or_create(partitions, Some(partition_for_group(key, partitions)))?
             }
             (None, TopicLayout::Single) => return self.partition(0),
         };
@@ -100,20 +105,20 @@ impl InternalTopic {
 
     /// Returns the topic, after creating it with `partitions` partitions if it does not exist. Only partition `first` gets a
     /// directory.
-    pub(crate) fn create_on_demand(&self, partitions: i32, first: Option<i32>) -> Result<Arc<Topic>> {
+    pub(crate) fn get_or_create(&self, partitions: i32, first: Option<i32>) -> Result<Arc<Topic>> {
         self.topics.get_or_create_on_demand(self.name, partitions, first, self.config.clone())
     }
 
     /// Replaces the settings of the existing internal topic with the ones defined here. They can differ if the topic
     /// was created by Kafka, by another release, or by a repair.
-    pub(crate) fn apply_config(&self) {
-        self.apply_other_config(&self.config);
+    pub(crate) fn apply_own_config(&self) {
+        self.apply_given_config(&self.config);
     }
 
     /// Gives an existing topic `config`. A failure is only logged: the topic works with any configuration, so a full disk must not
     /// prevent the broker from opening.
-    pub(crate) fn apply_other_config(&self, config: &TopicConfig) {
-        if let Ok(Some(topic)) = self.existing()
+    pub(crate) fn apply_given_config(&self, config: &TopicConfig) {
+        if let Ok(Some(topic)) = self.get_if_exists()
             && *topic.config() != *config
             && let Err(error) = self.topics.alter(self.name, config.clone())
         {

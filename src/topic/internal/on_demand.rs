@@ -14,7 +14,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::topic::administration::check_partition_count;
-use crate::topic::directory::import::is_created_before_its_file;
+use crate::topic::directory::import::is_partition_created_before_topic_file;
 use crate::topic::directory::topic_file::{TopicFile, TopicState};
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
@@ -27,7 +27,7 @@ impl Topics {
     /// Returns the topic `name`. If it does not exist, durably creates it with `partitions` partitions, of which only
     /// `first` gets a directory.
     ///
-    /// The first consumer waits for this call. To save a write, the topics in [`is_created_before_its_file`] get their
+    /// The first consumer waits for this call. To save a write, the topics in [`is_partition_created_before_topic_file`] get their
     /// topic file only after the partition. A crash in between leaves an empty directory, which the next open
     /// recognizes by the topic's name. A directory with any other name could be an imported log, so other topics first
     /// write a topic file with the state `creating`, as [`create`](Topics::create) does.
@@ -40,7 +40,7 @@ impl Topics {
     ) -> Result<Arc<Topic>> {
         check_partition_count(partitions, 1)?;
         config.check()?;
-        let creation_guard = self.materialization.lock();
+        let creation_guard = self.on_demand_creation.lock();
         match self.get(name) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
             known => return known,
@@ -51,22 +51,28 @@ impl Topics {
             self.layout.rename_kafka_internal_logs(name)?;
         }
         let created = Some(Default::default());
-        let file = TopicFile { state: TopicState::Live, id: Uuid::new_v4(), partitions, materialized: created, config };
-        let partition = |number| self.layout.unmaterialized_partition(&TopicPartition::new(name, number), &file);
+        let file = TopicFile {
+            state: TopicState::Live,
+            id: Uuid::new_v4(),
+            partitions,
+            partitions_with_directory: created,
+            config,
+        };
+        let partition = |number| self.layout.partition_without_directory(&TopicPartition::new(name, number), &file);
         let partitions = (0..partitions).map(partition).collect();
         let topic = Arc::new(Topic::new(name.into(), file.id, file.config.clone(), partitions));
         match first {
             Some(first) => {
-                if !is_created_before_its_file(name) {
-                    self.layout.find_creation_leftovers(name, 0..file.partitions, None)?; // the file must not claim an imported log
+                if !is_partition_created_before_topic_file(name) {
+                    self.layout.find_partially_created_partition_dirs(name, 0..file.partitions, None)?; // the file must not claim an imported log
                     let creating = TopicFile { state: TopicState::Creating, ..file.clone() };
                     self.layout.write_on_demand_topic_file(name, &creating)?;
                 }
-                self.create_and_list_partition(topic.partition(first)?, file)?;
+                self.create_partition_and_update_topic_file(topic.partition(first)?, file)?;
             }
             None => self.layout.write_on_demand_topic_file(name, &file)?,
         }
-        self.publish(name, Some(&topic));
+        self.update_topic_map(name, Some(&topic));
         Ok(topic)
     }
 
@@ -76,15 +82,15 @@ impl Topics {
     ///
     /// A disk error, or an error if foreign files occupy the directory's path.
     pub(crate) fn create_partition(&self, partition: &Partition) -> Result<()> {
-        if partition.is_materialized() {
+        if partition.has_directory() {
             return Ok(());
         }
-        let creation_guard = self.materialization.lock();
-        if partition.is_materialized() {
+        let creation_guard = self.on_demand_creation.lock();
+        if partition.has_directory() {
             return Ok(());
         }
         creation_guard.check_open()?;
-        self.create_and_list_partition(partition, self.get(partition.name().topic())?.file())
+        self.create_partition_and_update_topic_file(partition, self.get(partition.name().topic())?.to_topic_file())
     }
 
     /// Creates the directory of a partition and then adds the partition to the topic file. Each of these is synced
@@ -95,19 +101,19 @@ impl Topics {
     ///    open would report data loss.
     /// 3. The topic file and its directory entry. This precedes the first append, because an unlisted partition reads
     ///    as empty.
-    fn create_and_list_partition(&self, partition: &Partition, file: TopicFile) -> Result<()> {
+    fn create_partition_and_update_topic_file(&self, partition: &Partition, file: TopicFile) -> Result<()> {
         let (name, number) = (partition.name().topic(), partition.name().partition());
-        let leftovers = self.layout.find_creation_leftovers(name, number..number + 1, None)?;
+        let leftovers = self.layout.find_partially_created_partition_dirs(name, number..number + 1, None)?;
         if !leftovers.is_empty() {
             self.layout.write_on_demand_topic_file(name, &file)?; // A failed attempt may have left a topic file that lists it.
             self.layout.remove_dirs(&leftovers)?;
         }
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
-        let create_partition = || self.layout.materialize_partition(partition.name(), &file);
+        let create_partition = || self.layout.create_on_demand_partition_files(partition.name(), &file);
         // On a full disk, a topic with broker state may use half of the disk space reserve. The other half is needed
         // for operations that free space. Topics with application records may not use the reserve.
         let created = if stores_broker_state(name) {
-            self.layout.reserve.with_half(create_partition, is_full)
+            self.layout.disk_space_reserve.retry_releasing_up_to_half(create_partition, is_full)
         } else {
             create_partition()
         };
@@ -117,8 +123,8 @@ impl Topics {
             let _ = self.layout.disk.remove_dir(&self.layout.partition_dir(partition.name()));
             self.retriable_creation_error(partition, error)
         })?;
-        self.layout.write_on_demand_topic_file(name, &file.with_materialized(number))?;
-        partition.mark_materialized();
+        self.layout.write_on_demand_topic_file(name, &file.with_partition_directory(number))?;
+        partition.mark_directory_created();
         Ok(())
     }
 
@@ -150,21 +156,21 @@ mod tests {
     fn on_demand_creation_fails_during_explicit_creation_of_the_same_topic() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
         let faults = disk.faults();
-        let broker = Broker::open_on(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         let topics = &broker.engine().topics;
-        let syncs_before = faults.syncs.load(Ordering::SeqCst);
-        faults.hold_syncs();
+        let syncs_before = faults.sync_count.load(Ordering::SeqCst);
+        faults.block_syncs();
         std::thread::scope(|scope| {
             let explicit = scope.spawn(|| topics.create("dlq.jobs", 1, TopicConfig::new()).unwrap());
-            while faults.syncs.load(Ordering::SeqCst) == syncs_before {
+            while faults.sync_count.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
-            let syncs_before = faults.syncs.load(Ordering::SeqCst);
+            let syncs_before = faults.sync_count.load(Ordering::SeqCst);
             let on_demand = scope.spawn(|| create_on_demand(topics));
-            while !on_demand.is_finished() && faults.syncs.load(Ordering::SeqCst) == syncs_before {
+            while !on_demand.is_finished() && faults.sync_count.load(Ordering::SeqCst) == syncs_before {
                 std::thread::yield_now();
             }
-            faults.release();
+            faults.unblock_all();
             let id = explicit.join().unwrap().id();
             assert!(on_demand.join().unwrap().ok().is_none_or(|topic| topic.id() == id), "the topic was created twice");
             assert_eq!(create_on_demand(topics).unwrap().id(), id);

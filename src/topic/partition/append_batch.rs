@@ -73,7 +73,7 @@ impl Partition {
     pub fn append_batch(self: &Arc<Self>, batch: &[u8], acks: Acks) -> Result<AppendedBatch> {
         let waits = acks == Acks::All;
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
-        self.log_for_batch(batch.len())?; // reject it before paying for the copy
+        self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
         let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
         let appended = self.validate_and_append(&mut batch.to_vec(), false, usize::MAX, append)?;
         let end = appended.last_offset + 1;
@@ -86,55 +86,55 @@ impl Partition {
     /// Validates `batch` and passes it to `append`. Unlike [`append_batch`](Partition::append_batch), this modifies the
     /// header in place and does not wait for a sync.
     ///
-    /// If `takes_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
-    /// `decompressed_max` limits the decompressed size of the records, in addition to the topic's limit.
+    /// If `allow_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
+    /// `max_decompressed_bytes` limits the decompressed size of the records, in addition to the topic's limit.
     pub(crate) fn validate_and_append(
         &self,
         batch: &mut [u8],
-        takes_transactional: bool,
-        decompressed_max: usize,
+        allow_transactional: bool,
+        max_decompressed_bytes: usize,
         append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
     ) -> Result<AppendedBatch> {
-        let log = self.log_for_batch(batch.len())?;
+        let log = self.log_if_batch_is_acceptable(batch.len())?;
         let rules = ValidationRules::from_config(&log.config(), self.clock().now());
         let rules = ValidationRules {
-            allows_transactional: takes_transactional,
-            decompressed_max: rules.decompressed_max.min(decompressed_max),
+            allows_transactional: allow_transactional,
+            decompressed_bytes_max: rules.decompressed_bytes_max.min(max_decompressed_bytes),
             ..rules
         };
         let rebuilt = validate(batch, &rules, &mut PooledDecompressor::take());
-        let mut rebuilt = rebuilt.map_err(|rejection| self.rejected(rejection))?;
+        let mut rebuilt = rebuilt.map_err(|rejection| self.rejection_to_error(rejection))?;
         let checked = rebuilt.as_deref_mut().unwrap_or(batch);
-        if !log.usage().has_space(checked.len() as u64) {
-            return Err(log.usage().full_error().in_partition(self.name()));
+        if !log.disk_usage().has_space(checked.len() as u64) {
+            return Err(log.disk_usage().reject_as_full().in_partition(self.name()));
         }
         let appended = append(checked);
         self.wake_waiters();
         let appended = appended?;
         Ok(AppendedBatch {
             base_offset: appended.base_offset,
-            last_offset: appended.end - 1,
+            last_offset: appended.end_offset - 1,
             log_append_time: appended.log_append_time,
             is_duplicate: appended.is_duplicate,
         })
     }
 
     /// Returns the log if it can accept an external batch of `size` bytes.
-    fn log_for_batch(&self, size: usize) -> Result<&Log> {
+    fn log_if_batch_is_acceptable(&self, size: usize) -> Result<&Log> {
         if is_internal(self.name().topic()) {
             let (topic, reason) =
                 (self.name().topic().to_owned(), "the topic is an internal topic, which only the broker can write to");
             return Err(Error::new(ErrorKind::InvalidTopic { topic, reason }));
         }
         let log = self.log()?;
-        self.check_active()?;
-        log.check_failure()?;
+        self.check_can_receive_records()?;
+        log.check_not_failed()?;
         let limit = log.config().get_max_message_bytes();
-        if size <= limit { Ok(log) } else { Err(self.rejected(BatchRejection::TooLarge { size, limit })) }
+        if size <= limit { Ok(log) } else { Err(self.rejection_to_error(BatchRejection::TooLarge { size, limit })) }
     }
 
     #[cold]
-    fn rejected(&self, rejection: BatchRejection) -> Error {
+    fn rejection_to_error(&self, rejection: BatchRejection) -> Error {
         let error = match rejection {
             BatchRejection::Corrupt(malformed) => {
                 Error::new(ErrorKind::CorruptMessage { reason: malformed.to_string() })

@@ -1,6 +1,6 @@
 //! The pending flush work of one partition.
 
-use super::OpenBatches;
+use super::UnwrittenProducerBatches;
 use crate::sync::{Arc, AtomicBool, AtomicI64, Mutex, Ordering, Weak};
 use crate::topic::background::flusher::FlushUrgency;
 use crate::types::Offset;
@@ -12,67 +12,67 @@ use crate::types::Offset;
 pub(super) struct FlushState {
     /// Whether an immediate flush is requested and has not started. Appends set it, and the flush thread clears it before
     /// it syncs.
-    immediate_pending: AtomicBool,
-    /// Like `immediate_pending`, for a delayed flush.
-    delayed_pending: AtomicBool,
+    immediate_flush_pending: AtomicBool,
+    /// Like `immediate_flush_pending`, for a delayed flush.
+    delayed_flush_pending: AtomicBool,
     /// The end offset that a delayed flush in `fsync` mode must sync, unless another thread does so first. It is set
     /// before that flush is queued.
-    unawaited_end: AtomicI64,
+    delayed_sync_end_offset: AtomicI64,
     /// The highest end offset of any append that requested more than `Durability::Os`. It only grows.
     requested_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
-    seal_pending: AtomicBool,
+    segment_seal_pending: AtomicBool,
     /// Producer batches that are still accepting records and whose callers are waiting. The thread that runs the next
     /// sync writes them just before it.
-    to_write: Mutex<Vec<Weak<dyn OpenBatches>>>,
+    batches_to_write: Mutex<Vec<Weak<dyn UnwrittenProducerBatches>>>,
     /// Batches that the syncing thread has written. That thread notifies their waiters after it has released its sync
     /// leadership.
-    to_notify: Mutex<Vec<Arc<dyn OpenBatches>>>,
-    /// Whether `to_notify` has entries. This flag is written under the lock of `to_notify`. Reading a stale value is
+    written_batches_to_notify: Mutex<Vec<Arc<dyn UnwrittenProducerBatches>>>,
+    /// Whether `written_batches_to_notify` has entries. This flag is written under the lock of `written_batches_to_notify`. Reading a stale value is
     /// equivalent to having read the flag slightly earlier.
-    has_notifications: AtomicBool,
+    has_batches_to_notify: AtomicBool,
 }
 
 impl FlushState {
     pub(super) fn new() -> Self {
         FlushState {
-            immediate_pending: AtomicBool::new(false),
-            delayed_pending: AtomicBool::new(false),
-            unawaited_end: AtomicI64::new(0),
+            immediate_flush_pending: AtomicBool::new(false),
+            delayed_flush_pending: AtomicBool::new(false),
+            delayed_sync_end_offset: AtomicI64::new(0),
             requested_sync_end: AtomicI64::new(0),
-            seal_pending: AtomicBool::new(false),
-            to_write: Mutex::default(),
-            to_notify: Mutex::default(),
-            has_notifications: AtomicBool::new(false),
+            segment_seal_pending: AtomicBool::new(false),
+            batches_to_write: Mutex::default(),
+            written_batches_to_notify: Mutex::default(),
+            has_batches_to_notify: AtomicBool::new(false),
         }
     }
 
     #[inline]
     fn pending_flag(&self, flush: FlushUrgency) -> &AtomicBool {
         match flush {
-            FlushUrgency::Now => &self.immediate_pending,
-            FlushUrgency::Later => &self.delayed_pending,
+            FlushUrgency::Now => &self.immediate_flush_pending,
+            FlushUrgency::Later => &self.delayed_flush_pending,
         }
     }
 
     /// Marks a flush of this kind as pending. Returns true if none was, in which case the caller must queue it.
     #[inline]
-    pub(super) fn try_request(&self, flush: FlushUrgency) -> bool {
+    pub(super) fn try_mark_flush_pending(&self, flush: FlushUrgency) -> bool {
         !self.pending_flag(flush).swap(true, Ordering::AcqRel)
     }
 
-    /// Like [`try_request`](FlushState::try_request), for a delayed sync of the records below `end`.
+    /// Like [`try_mark_flush_pending`](FlushState::try_mark_flush_pending), for a delayed sync of the records below `end`.
     #[inline]
-    pub(super) fn try_request_unawaited(&self, end: Offset) -> bool {
-        let is_new = self.try_request(FlushUrgency::Later);
+    pub(super) fn try_mark_delayed_sync_pending(&self, end: Offset) -> bool {
+        let is_new = self.try_mark_flush_pending(FlushUrgency::Later);
         if is_new {
-            self.unawaited_end.store(end, Ordering::Release);
+            self.delayed_sync_end_offset.store(end, Ordering::Release);
         }
         is_new
     }
 
     /// Clears the pending request when its flush starts, so that later appends request another.
-    pub(super) fn take_request(&self, flush: FlushUrgency) {
+    pub(super) fn clear_pending_flush(&self, flush: FlushUrgency) {
         // This must be a swap and not a store. It acquires from every append that found the flag already set, so the
         // flush sees the offsets that those appends published.
         self.pending_flag(flush).swap(false, Ordering::AcqRel);
@@ -80,12 +80,12 @@ impl FlushState {
 
     /// Lets the next append request a delayed flush even if one is already queued, after the flush interval has changed.
     pub(super) fn reset_delayed_request(&self) {
-        self.delayed_pending.store(false, Ordering::Release);
+        self.delayed_flush_pending.store(false, Ordering::Release);
     }
 
-    /// Returns the end offset of the latest successful [`try_request_unawaited`](FlushState::try_request_unawaited).
-    pub(super) fn unawaited_end(&self) -> Offset {
-        self.unawaited_end.load(Ordering::Acquire)
+    /// Returns the end offset of the latest successful [`try_mark_delayed_sync_pending`](FlushState::try_mark_delayed_sync_pending).
+    pub(super) fn delayed_sync_end_offset(&self) -> Offset {
+        self.delayed_sync_end_offset.load(Ordering::Acquire)
     }
 
     /// Records that an append which ends at `end` requested a sync, regardless of the topic's durability.
@@ -102,50 +102,50 @@ impl FlushState {
 
     /// Records that the next background flush must seal rolled segments.
     #[inline]
-    pub(super) fn request_seal(&self) {
-        self.seal_pending.store(true, Ordering::Release);
+    pub(super) fn request_segment_seal(&self) {
+        self.segment_seal_pending.store(true, Ordering::Release);
     }
 
     /// Returns whether sealing was requested, and clears the request.
     pub(super) fn take_seal_request(&self) -> bool {
-        self.seal_pending.swap(false, Ordering::AcqRel)
+        self.segment_seal_pending.swap(false, Ordering::AcqRel)
     }
 
     /// Queues `batches` to be written before the next sync, unless they are already last in the queue.
     #[inline]
-    pub(super) fn queue_batches(&self, batches: &Arc<dyn OpenBatches>) {
-        let mut to_write = self.to_write.lock();
-        if !to_write.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
-            to_write.push(Arc::downgrade(batches));
+    pub(super) fn queue_batches(&self, batches: &Arc<dyn UnwrittenProducerBatches>) {
+        let mut batches_to_write = self.batches_to_write.lock();
+        if !batches_to_write.last().is_some_and(|last| std::ptr::addr_eq(last.as_ptr(), Arc::as_ptr(batches))) {
+            batches_to_write.push(Arc::downgrade(batches));
         }
     }
 
     /// Writes the queued batches, and remembers those with waiters for
-    /// [`notify_written`](FlushState::notify_written).
+    /// [`notify_written_batches`](FlushState::notify_written_batches).
     #[inline]
-    pub(super) fn write_queued(&self) {
-        let queued = std::mem::take(&mut *self.to_write.lock());
+    pub(super) fn write_queued_batches(&self) {
+        let queued = std::mem::take(&mut *self.batches_to_write.lock());
         let mut written: Vec<_> = queued.iter().filter_map(Weak::upgrade).filter(|batches| batches.write()).collect();
         if !written.is_empty() {
-            let mut to_notify = self.to_notify.lock();
-            to_notify.append(&mut written);
-            self.has_notifications.store(true, Ordering::Release);
+            let mut written_batches_to_notify = self.written_batches_to_notify.lock();
+            written_batches_to_notify.append(&mut written);
+            self.has_batches_to_notify.store(true, Ordering::Release);
         }
     }
 
     /// Returns whether written batches have waiters that are not notified yet.
     #[inline]
-    pub(super) fn has_notifications(&self) -> bool {
-        self.has_notifications.load(Ordering::Acquire)
+    pub(super) fn has_batches_to_notify(&self) -> bool {
+        self.has_batches_to_notify.load(Ordering::Acquire)
     }
 
     /// Notifies the waiters of written batches. Their tasks may run inline, so the caller must hold no lock.
-    pub(super) fn notify_written(&self) {
-        if self.has_notifications() {
+    pub(super) fn notify_written_batches(&self) {
+        if self.has_batches_to_notify() {
             let written = {
-                let mut to_notify = self.to_notify.lock();
-                self.has_notifications.store(false, Ordering::Release);
-                std::mem::take(&mut *to_notify)
+                let mut written_batches_to_notify = self.written_batches_to_notify.lock();
+                self.has_batches_to_notify.store(false, Ordering::Release);
+                std::mem::take(&mut *written_batches_to_notify)
             };
             for batches in &written {
                 batches.notify_written();

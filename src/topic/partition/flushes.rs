@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Partition, RETRY_AFTER, UNAWAITED_SYNC_DELAY};
+use super::{BACKGROUND_SYNC_DELAY, FLUSH_RETRY_DELAY, Partition};
 use crate::error::Result;
 use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
@@ -12,32 +12,32 @@ impl Partition {
     /// Queues a background flush that is due in `after`. If one with the same urgency is already pending, it keeps its
     /// own deadline, even a later one, and nothing is queued.
     pub(super) fn request_flush(self: &Arc<Self>, flush: FlushUrgency, after: Duration) {
-        if self.flush_state.try_request(flush) {
+        if self.flush_state.try_mark_flush_pending(flush) {
             self.flusher.request(self, flush, self.clock.instant() + after);
         }
     }
 
     /// Schedules a delayed background sync of the records below `end`, which is skipped if a waiting caller syncs them
     /// first.
-    pub(super) fn schedule_unawaited_sync(self: &Arc<Self>, end: Offset) {
-        if self.flush_state.try_request_unawaited(end) {
-            self.flusher.request(self, FlushUrgency::Later, self.clock.instant() + UNAWAITED_SYNC_DELAY);
+    pub(super) fn schedule_delayed_sync(self: &Arc<Self>, end: Offset) {
+        if self.flush_state.try_mark_delayed_sync_pending(end) {
+            self.flusher.request(self, FlushUrgency::Later, self.clock.instant() + BACKGROUND_SYNC_DELAY);
         }
     }
 
     /// Requests an immediate background sync if the topic or `requested` requires fsync and unsynced records exist.
     /// This is for callers that wait for a record without syncing it themselves.
-    pub(crate) fn expedite_sync(self: &Arc<Self>, requested: Durability) {
-        let has_unsynced = self.log().is_ok_and(|log| log.durable() < log.log_end());
+    pub(crate) fn request_immediate_sync_if_needed(self: &Arc<Self>, requested: Durability) {
+        let has_unsynced = self.log().is_ok_and(|log| log.durable_offset() < log.log_end());
         if has_unsynced && self.requires_fsync(requested).is_ok_and(|is_required| is_required) {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
 
-    /// Like [`after_sync`](Partition::after_sync), but leaves waking the waiters to the flush thread, for callers that
+    /// Like [`handle_sync_result`](Partition::handle_sync_result), but leaves waking the waiters to the flush thread, for callers that
     /// must not run application code.
-    pub(in crate::topic) fn wake_in_background(self: &Arc<Self>, outcome: Result<()>) {
-        if outcome.is_err() || !self.has_no_waiters() || self.flush_state.has_notifications() {
+    pub(in crate::topic) fn wake_waiters_on_flush_thread(self: &Arc<Self>, outcome: Result<()>) {
+        if outcome.is_err() || !self.has_no_waiters() || self.flush_state.has_batches_to_notify() {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
@@ -45,18 +45,20 @@ impl Partition {
     /// Starts a background flush, and returns the offset up to which the flusher must sync, or `None` if it has nothing
     /// to do now. The flush also covers appends that found this request already pending.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: FlushUrgency) -> Option<Offset> {
-        self.flush_state.take_request(flush);
+        self.flush_state.clear_pending_flush(flush);
         let log = self.log.as_ref().ok()?;
         if log.is_verifying_tail() {
-            self.request_flush(flush, RETRY_AFTER); // retry later, so that other partitions' flushes are not delayed
+            self.request_flush(flush, FLUSH_RETRY_DELAY); // retry later, so that other partitions' flushes are not delayed
             return None;
         }
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.flush_state.requested_sync_end(),
             // Another thread has already synced the records that this flush was scheduled for. Newer records get a full
             // delay of their own, during which their producers may sync them.
-            (Durability::Fsync, FlushUrgency::Later) if self.flush_state.unawaited_end() <= log.durable() => {
-                log.durable()
+            (Durability::Fsync, FlushUrgency::Later)
+                if self.flush_state.delayed_sync_end_offset() <= log.durable_offset() =>
+            {
+                log.durable_offset()
             }
             (Durability::Interval | Durability::Fsync, _) => log.log_end(),
         })
@@ -67,23 +69,24 @@ impl Partition {
     pub(in crate::topic) fn end_flush(self: &Arc<Self>, synced: Result<()>) {
         let Ok(log) = &self.log else { return };
         let has_rolled = self.flush_state.take_seal_request();
-        let sealed = if has_rolled { log.seal_rolled() } else { Ok(()) };
+        let sealed = if has_rolled { log.seal_rolled_segments() } else { Ok(()) };
         if sealed.is_err() {
-            self.flush_state.request_seal();
+            self.flush_state.request_segment_seal();
         } else if has_rolled && log.config().get_cleanup_policy().compacts() {
-            self.flusher.cleaner_signal.notify_sealed();
+            self.flusher.cleaner_signal.notify_segment_sealed();
         }
-        if sealed.is_err() && synced.is_ok() && log.check_failure().is_ok() {
-            self.request_flush(FlushUrgency::Now, RETRY_AFTER);
+        if sealed.is_err() && synced.is_ok() && log.check_not_failed().is_ok() {
+            self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
         }
-        if log.check_failure().is_ok() {
-            if self.requires_fsync(Durability::Os).is_ok_and(|is_required| is_required) && log.durable() < log.log_end()
+        if log.check_not_failed().is_ok() {
+            if self.requires_fsync(Durability::Os).is_ok_and(|is_required| is_required)
+                && log.durable_offset() < log.log_end()
             {
                 match synced {
                     // Schedule a sync for records appended during this flush. Their appends saw a flush request
                     // pending, so they did not schedule one.
-                    Ok(()) => self.schedule_unawaited_sync(log.log_end()),
-                    Err(_) => self.request_flush(FlushUrgency::Now, RETRY_AFTER),
+                    Ok(()) => self.schedule_delayed_sync(log.log_end()),
+                    Err(_) => self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY),
                 }
             }
             self.wake_waiters();
@@ -96,12 +99,12 @@ impl Partition {
     /// checkpoint to shorten recovery after a crash.
     pub(crate) fn run_maintenance(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
-        let rolled = log.roll_by_clock(self.clock.now());
+        let rolled = log.roll_if_due_by_wall_clock(self.clock.now());
         if let Ok(true) = rolled {
-            self.flush_state.request_seal();
+            self.flush_state.request_segment_seal();
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
-        let outcome = rolled.and_then(|_| log.checkpoint());
+        let outcome = rolled.and_then(|_| log.checkpoint_if_due());
         if outcome.is_err() {
             self.wake_all(); // the log may have failed permanently
         }
@@ -110,12 +113,15 @@ impl Partition {
 
     /// Syncs the data that a killed process left in the page cache, and records that in the checkpoint. A retriable
     /// failure is retried by the flush thread.
-    pub(in crate::topic) fn sync_unverified_tail(self: &Arc<Self>) -> Result<()> {
+    pub(in crate::topic) fn sync_data_left_by_killed_process(self: &Arc<Self>) -> Result<()> {
         let log = self.log()?;
-        let synced = self.sync_to(log.log_end()).and_then(|()| log.seal_rolled()).and_then(|()| log.checkpoint());
-        if synced.is_err() && log.check_failure().is_ok() {
-            self.flush_state.request_seal();
-            self.request_flush(FlushUrgency::Now, RETRY_AFTER);
+        let synced = self
+            .sync_to(log.log_end())
+            .and_then(|()| log.seal_rolled_segments())
+            .and_then(|()| log.checkpoint_if_due());
+        if synced.is_err() && log.check_not_failed().is_ok() {
+            self.flush_state.request_segment_seal();
+            self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
         }
         synced
     }

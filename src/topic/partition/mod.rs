@@ -26,8 +26,8 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use self::flush_state::FlushState;
-use self::read_marks::ReadMarks;
-pub(crate) use self::syncs::OpenBatches;
+use self::read_marks::ConsumerReadPositions;
+pub(crate) use self::syncs::UnwrittenProducerBatches;
 use super::background::flusher::{FlushUrgency, Flusher};
 use super::fetch::delayed_fetch::FetchLimits;
 use crate::clock::Clock;
@@ -55,9 +55,9 @@ pub struct Partition {
     /// Waiters for the high watermark to reach an offset.
     waiters: Waiters,
     /// Waiting fetches, whose targets are byte positions of the high watermark.
-    fetches: Waiters,
+    fetch_waiters: Waiters,
     /// The read progress of group consumers, for detecting records that are deleted unread.
-    read_marks: ReadMarks,
+    consumer_positions: ConsumerReadPositions,
     fetch_limits: Arc<FetchLimits>,
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
@@ -65,15 +65,15 @@ pub struct Partition {
     /// Whether the partition's directory exists. The flag is set once, after the topic file lists the partition. Until
     /// then, the log is empty and gets no appends. A thread that reads a stale `false` only takes a lock and checks
     /// again.
-    materialized: AtomicBool,
-    /// The value of the broker's topic change counter (`Topics::version`) when this partition became visible to
+    has_directory: AtomicBool,
+    /// The value of the broker's topic change counter (`Topics::topic_map_version`) when this partition became visible to
     /// clients. It is 0 if the partition existed at open, and [`u64::MAX`] until the partition is visible.
-    created_in_version: AtomicU64,
+    added_in_topic_map_version: AtomicU64,
     /// Whether the topic was deleted. It is set once, before the directory is removed. If it is still unset after a
     /// read, the data came from this partition's files, and not from a recreated topic.
     deleted: AtomicBool,
     /// The process whose background threads serve this partition, or `None` for a read-only partition.
-    process: Option<ForkGuard>,
+    fork_guard: Option<ForkGuard>,
     /// Whether the broker was closed, so that no more records can arrive. It is set once, before the waiters are woken.
     closed: AtomicBool,
 }
@@ -87,58 +87,59 @@ impl Partition {
         fetch_limits: Arc<FetchLimits>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let read_marks = ReadMarks::new(log.as_ref().map_or(0, Log::log_start));
-        let is_owned = !log.as_ref().is_ok_and(Log::is_externally_written);
+        let consumer_positions = ConsumerReadPositions::new(log.as_ref().map_or(0, Log::log_start));
+        let is_owned = !log.as_ref().is_ok_and(Log::is_written_by_other_process);
         Partition {
             name,
             topic_id,
             log,
             waiters: Waiters::default(),
-            fetches: Waiters::default(),
-            read_marks,
+            fetch_waiters: Waiters::default(),
+            consumer_positions,
             fetch_limits,
             flusher,
             clock,
             flush_state: FlushState::new(),
-            materialized: AtomicBool::new(true),
-            created_in_version: AtomicU64::new(0),
+            has_directory: AtomicBool::new(true),
+            added_in_topic_map_version: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
-            process: is_owned.then(ForkGuard::current),
+            fork_guard: is_owned.then(ForkGuard::current),
             closed: AtomicBool::new(false),
         }
     }
 
-    /// Marks a new partition as having no directory yet. See [`Log::without_files`].
-    pub(super) fn unmaterialized(mut self) -> Self {
-        self.materialized = AtomicBool::new(false);
+    /// Marks a new partition as having no directory yet. See [`Log::empty_without_directory`].
+    pub(super) fn without_directory(mut self) -> Self {
+        self.has_directory = AtomicBool::new(false);
         self
     }
 
     /// Returns whether the partition's directory has been created.
-    pub(crate) fn is_materialized(&self) -> bool {
-        self.materialized.load(Ordering::Acquire)
+    pub(crate) fn has_directory(&self) -> bool {
+        self.has_directory.load(Ordering::Acquire)
     }
 
     /// Records that the directory exists. The topic file must already list the partition.
-    pub(super) fn mark_materialized(&self) {
-        self.materialized.store(true, Ordering::Release);
+    pub(super) fn mark_directory_created(&self) {
+        self.has_directory.store(true, Ordering::Release);
     }
 
     /// Marks a newly created partition as not yet published in the topic map.
-    pub(super) fn mark_unpublished(&self) {
-        self.created_in_version.store(u64::MAX, Ordering::Release);
+    pub(super) fn mark_not_yet_in_topic_map(&self) {
+        self.added_in_topic_map_version.store(u64::MAX, Ordering::Release);
     }
 
     /// Records `version`, the value of the broker's topic change counter at which this partition became visible to
     /// clients. Does nothing if a value is already recorded.
-    pub(super) fn mark_published(&self, version: u64) {
-        let _ = self.created_in_version.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
+    pub(super) fn mark_added_to_topic_map(&self, version: u64) {
+        let _ =
+            self.added_in_topic_map_version.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// Returns the value of the broker's topic change counter (`Topics::version`) when this partition became visible. A
+    /// Returns the value of the broker's topic change counter (`Topics::topic_map_version`) when this partition became visible. A
     /// client that has seen a lower value existed before the partition did.
-    pub(crate) fn created_in_version(&self) -> u64 {
-        self.created_in_version.load(Ordering::Acquire)
+    pub(crate) fn added_in_topic_map_version(&self) -> u64 {
+        self.added_in_topic_map_version.load(Ordering::Acquire)
     }
 
     /// Returns the topic id, which distinguishes topics with the same name.
@@ -152,7 +153,7 @@ impl Partition {
     }
 
     /// Returns the log's statistics, or `None` if the log is unavailable.
-    pub(crate) fn counts(&self) -> Option<LogCounts> {
+    pub(crate) fn log_counts(&self) -> Option<LogCounts> {
         self.log().ok().map(Log::counts)
     }
 
@@ -160,16 +161,16 @@ impl Partition {
     #[inline]
     pub(super) fn fetch_now(&self, offset: Offset, level: IsolationLevel, budget: FetchBudget) -> Result<Fetched> {
         let log = self.log()?;
-        self.unless_deleted(log.fetch_isolated(level, offset, budget))
+        self.fail_if_topic_deleted(log.fetch_with_isolation_level(level, offset, budget))
     }
 
     /// Fails if no more records can arrive, because the partition is deleted, closed or failed.
-    pub(crate) fn check_active(&self) -> Result<()> {
+    pub(crate) fn check_can_receive_records(&self) -> Result<()> {
         let log = self.log()?;
         if self.closed.load(Ordering::Acquire) {
             return Err(Error::new(ErrorKind::Closed).in_partition(&self.name));
         }
-        if log.is_externally_written() { Ok(()) } else { log.check_failure() }
+        if log.is_written_by_other_process() { Ok(()) } else { log.check_not_failed() }
     }
 
     pub(crate) fn fetch_limits(&self) -> &FetchLimits {
@@ -182,15 +183,15 @@ impl Partition {
 
     /// Returns the log. Fails if it could not be opened, if the topic was deleted, or in a forked child process.
     pub(crate) fn log(&self) -> Result<&Log> {
-        self.check_process()?;
+        self.check_not_forked()?;
         self.check_exists()?;
         self.log.as_ref().map_err(Error::clone)
     }
 
     /// Fails in a forked child process, where the broker's background threads do not exist.
     #[inline]
-    pub(crate) fn check_process(&self) -> Result<()> {
-        self.process.map_or(Ok(()), |process| process.check().map_err(Error::illegal_state))
+    pub(crate) fn check_not_forked(&self) -> Result<()> {
+        self.fork_guard.map_or(Ok(()), |fork_guard| fork_guard.check().map_err(Error::illegal_state))
     }
 
     /// Returns the log if it was opened, even after the topic is deleted, so that its waiters can still be woken.
@@ -205,7 +206,7 @@ impl Partition {
 
     /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. In that case, an error in
     /// `outcome` is only a side effect, and data in it may come from a recreated topic.
-    fn unless_deleted<T>(&self, outcome: Result<T>) -> Result<T> {
+    fn fail_if_topic_deleted<T>(&self, outcome: Result<T>) -> Result<T> {
         self.check_exists().and(outcome)
     }
 
@@ -222,15 +223,15 @@ impl Partition {
     }
 
     /// Returns the waiting fetches, whose targets are byte positions of the high watermark.
-    pub(super) fn fetches(&self) -> &Waiters {
-        &self.fetches
+    pub(super) fn fetch_waiters(&self) -> &Waiters {
+        &self.fetch_waiters
     }
 
     /// Wakes all waiters, regardless of their targets. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_all(&self) {
-        self.flush_state.notify_written();
+        self.flush_state.notify_written_batches();
         self.waiters.wake_all();
-        self.fetches.wake_all();
+        self.fetch_waiters.wake_all();
     }
 
     /// Appends an encoded batch, and schedules the flush for the stronger of the topic's durability and `requested`.
@@ -248,9 +249,9 @@ impl Partition {
 
     /// Appends a copy of a record that some topic has already accepted, so `max.message.bytes` does not apply. The
     /// caller must wake the waiters, and must sync the copy before it marks the original record as processed.
-    pub(crate) fn append_copy(self: &Arc<Self>, batch: &mut [u8]) -> Result<AppendInfo> {
+    pub(crate) fn append_ignoring_max_message_bytes(self: &Arc<Self>, batch: &mut [u8]) -> Result<AppendInfo> {
         let log = self.log()?;
-        self.after_append(log, log.append_copy(batch, self.clock.now()), Durability::Os, true)
+        self.after_append(log, log.append_copy_of_stored_records(batch, self.clock.now()), Durability::Os, true)
     }
 
     /// Schedules the sync and the sealing that an append requires, and returns its result.
@@ -265,21 +266,21 @@ impl Partition {
         let appended = match appended {
             Ok(appended) => appended,
             Err(error) => {
-                if log.has_unsealed() {
+                if log.has_unsealed_rolled_segments() {
                     // The append rolled a segment before it failed, and that segment still needs sealing.
-                    self.flush_state.request_seal();
-                    self.request_flush(FlushUrgency::Now, RETRY_AFTER);
+                    self.flush_state.request_segment_seal();
+                    self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
                 }
-                return self.unless_deleted(Err(error));
+                return self.fail_if_topic_deleted(Err(error));
             }
         };
-        if appended.rolled {
-            self.flush_state.request_seal();
+        if appended.has_rolled_segment {
+            self.flush_state.request_segment_seal();
         }
         let config = log.config();
         if Durability::Os < requested {
             log.require_sync_before_close();
-            self.flush_state.raise_requested_sync_end(appended.end);
+            self.flush_state.raise_requested_sync_end(appended.end_offset);
         }
         let durability = config.get_durability().max(requested);
         let flush_now = match durability {
@@ -287,13 +288,13 @@ impl Partition {
             Durability::Interval => log.is_flush_due(),
             Durability::Os => false,
         };
-        if flush_now || appended.rolled {
+        if flush_now || appended.has_rolled_segment {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         } else if durability == Durability::Interval {
             self.request_flush(FlushUrgency::Later, config.get_flush_interval());
         } else if durability == Durability::Fsync && !synced_by_caller {
             match config.get_durability() {
-                Durability::Fsync => self.schedule_unawaited_sync(appended.end),
+                Durability::Fsync => self.schedule_delayed_sync(appended.end_offset),
                 // A pending delayed flush may be a whole flush interval away, so flush now.
                 Durability::Os | Durability::Interval => self.request_flush(FlushUrgency::Now, Duration::ZERO),
             }
@@ -311,38 +312,38 @@ impl Partition {
     /// Wakes the waiters whose targets are now visible. Their tasks may run inline, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {
         let Ok(log) = &self.log else { return };
-        self.flush_state.notify_written();
+        self.flush_state.notify_written_batches();
         if self.has_no_waiters() {
             return;
         }
-        if log.check_failure().is_err() {
+        if log.check_not_failed().is_err() {
             return self.wake_all(); // the log has failed, so no target will be reached
         }
-        let end = log.visible_end();
+        let end = log.high_watermark_position();
         self.waiters.wake(end.offset);
-        self.fetches.wake(end.position);
+        self.fetch_waiters.wake(end.byte_position);
     }
 
     /// Returns whether an append has no waiters or pending notifications to serve. Call it after advancing the high
     /// watermark.
     #[inline]
     pub(crate) fn has_nothing_to_notify(&self) -> bool {
-        !self.flush_state.has_notifications() && self.has_no_waiters()
+        !self.flush_state.has_batches_to_notify() && self.has_no_waiters()
     }
 
     /// Returns whether no waiter or fetch is registered. Call it after advancing the high watermark.
     #[inline]
     fn has_no_waiters(&self) -> bool {
-        Waiters::are_idle([&self.waiters, &self.fetches])
+        Waiters::are_both_empty([&self.waiters, &self.fetch_waiters])
     }
 
     /// Applies new settings, and schedules a background sync if they require one for existing records. The caller must
     /// wake the waiters after releasing its locks.
-    pub(super) fn alter(self: &Arc<Self>, config: &Arc<TopicConfig>) {
+    pub(super) fn alter_config(self: &Arc<Self>, config: &Arc<TopicConfig>) {
         let Ok(log) = &self.log else { return };
-        log.alter(config);
+        log.alter_config(config);
         self.flush_state.reset_delayed_request();
-        if config.get_durability() != Durability::Os && log.durable() < log.log_end() {
+        if config.get_durability() != Durability::Os && log.durable_offset() < log.log_end() {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
@@ -354,7 +355,7 @@ impl Partition {
         self.deleted.store(true, Ordering::Release);
         self.cancel_compaction();
         if let Ok(log) = &self.log {
-            log.abandon(self.unknown_partition_error(), self.clock.now());
+            log.abandon_before_deletion(self.unknown_partition_error(), self.clock.now());
         }
     }
 
@@ -369,7 +370,7 @@ impl Partition {
     /// Fails the log with `reason`, so that it rejects appends, and wakes all waiters on the calling thread.
     pub(crate) fn fail(&self, reason: &str) {
         if let Ok(log) = &self.log {
-            log.fail(Error::storage(reason));
+            log.mark_failed(Error::storage(reason));
         }
         self.wake_all();
     }
@@ -378,7 +379,7 @@ impl Partition {
     pub(crate) fn close(&self) -> Result<()> {
         self.cancel_compaction();
         let outcome = match &self.log {
-            Ok(log) if self.is_materialized() => log.close(),
+            Ok(log) if self.has_directory() => log.close(),
             _ => Ok(()), // no files to close
         };
         self.closed.store(true, Ordering::Release);
@@ -388,11 +389,11 @@ impl Partition {
 }
 
 /// The delay before the flush thread retries an operation that failed temporarily, such as on a full disk.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The delay in `fsync` mode before the flush thread syncs records that no caller waits for yet. It lets a caller send
 /// many records and then sync them together, since syncing a mebibyte takes little longer than syncing one record.
-const UNAWAITED_SYNC_DELAY: Duration = Duration::from_millis(5);
+const BACKGROUND_SYNC_DELAY: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 mod tests {
@@ -406,7 +407,7 @@ mod tests {
     #[derive(Debug)]
     struct PanickingBatches;
 
-    impl OpenBatches for PanickingBatches {
+    impl UnwrittenProducerBatches for PanickingBatches {
         fn write(&self) -> bool {
             panic!("injected panic");
         }
@@ -422,7 +423,7 @@ mod tests {
             let mut builder = BatchBuilder::new();
             builder.push(1000, None, Some(b"v"), std::iter::empty());
             let batch = builder.finish(Compression::None, None).unwrap();
-            let end = partition.append(batch, Durability::Os, true).unwrap().end;
+            let end = partition.append(batch, Durability::Os, true).unwrap().end_offset;
             let waiter = Arc::new(Waiter::default());
             partition.waiters().add(end, &waiter);
             (partition, waiter)
@@ -436,7 +437,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path().join("data")).unwrap();
         let partitions = two_unsynced_partitions(&broker);
-        let panicking: Arc<dyn OpenBatches> = Arc::new(PanickingBatches);
+        let panicking: Arc<dyn UnwrittenProducerBatches> = Arc::new(PanickingBatches);
         partitions[0].0.flush_state.queue_batches(&panicking);
         let sync_thread = &broker.engine().topics.flusher().sync_thread;
         let targets: Vec<_> = partitions.iter().map(|(partition, _)| (Arc::clone(partition), 1)).collect();
@@ -448,8 +449,8 @@ mod tests {
     #[test]
     fn panic_during_sync_fails_only_its_own_partition() {
         let (_dir, _broker, partitions) = flush_with_a_panic_in_the_first();
-        assert!(partitions[0].0.log().unwrap().check_failure().is_err());
-        partitions[1].0.log().unwrap().check_failure().unwrap();
+        assert!(partitions[0].0.log().unwrap().check_not_failed().is_err());
+        partitions[1].0.log().unwrap().check_not_failed().unwrap();
     }
 
     #[test]
@@ -457,7 +458,7 @@ mod tests {
         let (_dir, _broker, partitions) = flush_with_a_panic_in_the_first();
         let now = Some(partitions[0].0.clock.instant());
         for (partition, waiter) in &partitions {
-            let is_failed = partition.log().unwrap().check_failure().is_err();
+            let is_failed = partition.log().unwrap().check_not_failed().is_err();
             assert!(
                 !is_failed || waiter.wait_until(now),
                 "{:?} failed, but its waiter was not woken",
@@ -492,7 +493,9 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let disk = FaultyDisk::default();
             let faults = disk.faults();
-            let broker = Broker::open_on(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+            let broker =
+                Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock))
+                    .unwrap();
             broker.create_topic("t", 1, TopicConfig::new()).unwrap();
             let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
             let log = partition.log().unwrap();
@@ -505,21 +508,21 @@ mod tests {
                 let partition = Arc::clone(&partition);
                 thread::spawn(move || partition.sync_to(target).unwrap())
             };
-            let first = log.try_lead_sync().unwrap();
+            let first = log.try_become_sync_leader().unwrap();
             append(&partition);
             let waiter = Arc::new(Waiter::default());
             assert!(!waiter.poll(&std::task::Waker::from(Arc::new(InlineWaker(Arc::clone(&partition))))));
             partition.waiters().add(1, &waiter);
             let leader = sync_to(1);
-            until(&|| log.has_waiting_sync_group());
-            let syncs_before = faults.syncs.load(Ordering::SeqCst);
-            faults.hold_syncs();
+            until(&|| log.has_threads_waiting_for_sync());
+            let syncs_before = faults.sync_count.load(Ordering::SeqCst);
+            faults.block_syncs();
             assert!(first.finish(&Ok(()), || partition.flusher.sync_thread.request(&partition)));
-            until(&|| faults.syncs.load(Ordering::SeqCst) > syncs_before);
+            until(&|| faults.sync_count.load(Ordering::SeqCst) > syncs_before);
             append(&partition);
             let next = sync_to(2);
-            until(&|| log.has_waiting_sync_group());
-            faults.release();
+            until(&|| log.has_threads_waiting_for_sync());
+            faults.unblock_all();
             leader.join().unwrap();
             next.join().unwrap();
             ended.send(()).unwrap();

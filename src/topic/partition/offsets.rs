@@ -14,7 +14,7 @@ impl Partition {
     /// If the partition failed to open, this and all other calls return that error. After its topic is deleted, they return
     /// [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition), even if a new topic has the same name.
     pub fn log_start(&self) -> Result<Offset> {
-        Ok(self.refreshed_log()?.log_start())
+        Ok(self.log_refreshed_from_disk()?.log_start())
     }
 
     /// Returns the end (exclusive) of the readable records. Records below it are as durable as the topic requires.
@@ -23,7 +23,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn high_watermark(&self) -> Result<Offset> {
-        Ok(self.refreshed_log()?.high_watermark())
+        Ok(self.log_refreshed_from_disk()?.high_watermark())
     }
 
     /// Returns the end (exclusive) of the records that are readable at [`ReadCommitted`](IsolationLevel::ReadCommitted).
@@ -35,11 +35,11 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn last_stable_offset(&self) -> Result<Offset> {
-        self.refreshed_log()?.last_stable_offset()
+        self.log_refreshed_from_disk()?.last_stable_offset()
     }
 
     /// Returns the end (exclusive) of the records that are readable at `level`.
-    pub(crate) fn end_at(&self, level: IsolationLevel) -> Result<Offset> {
+    pub(crate) fn readable_end_offset(&self, level: IsolationLevel) -> Result<Offset> {
         match level {
             IsolationLevel::ReadUncommitted => self.high_watermark(),
             IsolationLevel::ReadCommitted => self.last_stable_offset(),
@@ -52,7 +52,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn log_end(&self) -> Result<Offset> {
-        Ok(self.refreshed_log()?.log_end())
+        Ok(self.log_refreshed_from_disk()?.log_end())
     }
 
     /// Looks up an offset by time, or at either end of the log.
@@ -63,7 +63,7 @@ impl Partition {
     ///
     /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if the search has to read a corrupt batch.
     pub fn list_offset(&self, spec: OffsetSpec) -> Result<Option<TimestampOffset>> {
-        self.refreshed_log()?.list_offset(spec)
+        self.log_refreshed_from_disk()?.list_offset(spec)
     }
 
     /// Returns the leader epoch in which the record at `offset` was appended, if known.
@@ -77,7 +77,7 @@ impl Partition {
     ///
     /// The same as [`log_start`](Partition::log_start).
     pub fn size(&self) -> Result<u64> {
-        Ok(self.refreshed_log()?.size())
+        Ok(self.log_refreshed_from_disk()?.size())
     }
 
     /// Checks that a partition of a [`ReadOnlyBroker`](crate::ReadOnlyBroker) can be read to its end.
@@ -90,13 +90,13 @@ impl Partition {
     ///
     /// [`CorruptRecord`](crate::ErrorKind::CorruptRecord) with the location, or an error of the operating system.
     pub fn check_end(&self) -> Result<()> {
-        self.log()?.check_end()
+        self.log()?.check_log_end_intact()
     }
 
     /// Returns the log, after refreshing it from disk if another process writes it.
-    fn refreshed_log(&self) -> Result<&Log> {
+    fn log_refreshed_from_disk(&self) -> Result<&Log> {
         let log = self.log()?;
-        log.refresh()?;
+        log.refresh_from_disk()?;
         Ok(log)
     }
 }

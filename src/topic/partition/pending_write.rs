@@ -11,28 +11,28 @@ use crate::wait::{Completion, Waiter};
 pub(crate) struct PendingWrite {
     partition: Arc<Partition>,
     /// The offset after the last record.
-    end: Offset,
-    requirement: Requirement,
+    end_offset: Offset,
+    requirement: CompletionCondition,
 }
 
 /// The condition that completes a [`PendingWrite`]. Both include the topic's own durability.
 #[derive(Clone, Copy, Debug)]
-enum Requirement {
-    /// The log is synced as far as any append below `end` has requested. See [`Partition::is_acknowledgeable`].
+enum CompletionCondition {
+    /// The log is synced as far as any append below `end_offset` has requested. See [`Partition::is_acknowledgeable`].
     Acknowledgeable,
     /// The records have reached at least this durability.
     Durability(Durability),
 }
 
 impl PendingWrite {
-    /// Tracks the records below `end` until they are as durable as their topic and their appends require.
-    pub(crate) fn new(partition: Arc<Partition>, end: Offset) -> Self {
-        PendingWrite { partition, end, requirement: Requirement::Acknowledgeable }
+    /// Tracks the records below `end_offset` until they are as durable as their topic and their appends require.
+    pub(crate) fn new(partition: Arc<Partition>, end_offset: Offset) -> Self {
+        PendingWrite { partition, end_offset, requirement: CompletionCondition::Acknowledgeable }
     }
 
-    /// Tracks the records below `end` until they are as durable as their topic and `durability` require.
-    pub(crate) fn with_durability(partition: Arc<Partition>, end: Offset, durability: Durability) -> Self {
-        PendingWrite { partition, end, requirement: Requirement::Durability(durability) }
+    /// Tracks the records below `end_offset` until they are as durable as their topic and `durability` require.
+    pub(crate) fn with_durability(partition: Arc<Partition>, end_offset: Offset, durability: Durability) -> Self {
+        PendingWrite { partition, end_offset, requirement: CompletionCondition::Durability(durability) }
     }
 
     pub(crate) fn partition(&self) -> &Arc<Partition> {
@@ -41,7 +41,7 @@ impl PendingWrite {
 
     /// Blocks until the write is complete. The calling thread performs the fsync unless another thread is already syncing.
     pub(crate) fn wait(&self) -> Result<()> {
-        if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end) }
+        if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end_offset) }
     }
 
     /// Like [`wait`](PendingWrite::wait), for a caller that holds a lock. The background thread wakes the partition's waiters.
@@ -49,7 +49,7 @@ impl PendingWrite {
         if self.is_complete()? {
             Ok(())
         } else {
-            self.partition.sync_to_then(self.end, Partition::after_sync_under_lock)
+            self.partition.sync_to_with_callback(self.end_offset, Partition::handle_sync_result_under_lock)
         }
     }
 
@@ -57,16 +57,16 @@ impl PendingWrite {
     /// [`with_durability`](PendingWrite::with_durability), is `fsync`. A sync that is due at the flush interval is not
     /// brought forward.
     pub(crate) fn request_sync(&self) {
-        self.partition.expedite_sync(match self.requirement {
-            Requirement::Acknowledgeable => Durability::Os,
-            Requirement::Durability(durability) => durability,
+        self.partition.request_immediate_sync_if_needed(match self.requirement {
+            CompletionCondition::Acknowledgeable => Durability::Os,
+            CompletionCondition::Durability(durability) => durability,
         });
     }
 
     fn is_complete(&self) -> Result<bool> {
         match self.requirement {
-            Requirement::Acknowledgeable => self.partition.is_acknowledgeable(self.end),
-            Requirement::Durability(durability) => self.partition.meets_durability(self.end, durability),
+            CompletionCondition::Acknowledgeable => self.partition.is_acknowledgeable(self.end_offset),
+            CompletionCondition::Durability(durability) => self.partition.meets_durability(self.end_offset, durability),
         }
     }
 }
@@ -77,7 +77,7 @@ impl Completion for PendingWrite {
     fn try_get(&self) -> Option<Result<()>> {
         match self.is_complete() {
             Ok(true) => Some(Ok(())),
-            Ok(false) => self.partition.log().and_then(|log| log.check_failure()).err().map(Err),
+            Ok(false) => self.partition.log().and_then(|log| log.check_not_failed()).err().map(Err),
             Err(error) => Some(Err(error)),
         }
     }
@@ -85,7 +85,7 @@ impl Completion for PendingWrite {
     /// Also calls [`request_sync`](PendingWrite::request_sync), because a registered waiter does not perform the fsync
     /// itself.
     fn register(&self, waiter: &Arc<Waiter>) {
-        self.partition.waiters().add(self.end, waiter);
+        self.partition.waiters().add(self.end_offset, waiter);
         self.request_sync();
     }
 

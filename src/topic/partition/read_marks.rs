@@ -11,49 +11,53 @@ use crate::types::Offset;
 
 /// The read positions of all consumers that read a partition for a group.
 #[derive(Debug, Default)]
-pub(in crate::topic) struct ReadMarks(Mutex<ReadMarksState>);
+pub(in crate::topic) struct ConsumerReadPositions(Mutex<ConsumerReadPositionsState>);
 
 #[derive(Debug, Default)]
-struct ReadMarksState {
+struct ConsumerReadPositionsState {
     /// The consumers' read positions, in order of registration. If a group has several, the most recently registered
     /// one counts.
-    marks: Vec<Weak<ReadMark>>,
+    consumers: Vec<Weak<ConsumerReadPosition>>,
     /// The log start offset at the last check for unread deletions. Offsets below it have already been compared with
     /// the consumers' read positions.
-    checked_up_to: Offset,
-    unread: UnreadRanges,
+    last_checked_log_start: Offset,
+    deleted_unread: DeletedUnreadRanges,
 }
 
 /// The offset ranges that were deleted unread, by group. A group that had read everything has an empty list.
-pub(crate) type UnreadRanges = HashMap<Arc<str>, Vec<Range<Offset>>>;
+pub(crate) type DeletedUnreadRanges = HashMap<Arc<str>, Vec<Range<Offset>>>;
 
 /// One consumer's read position in a partition. Dropping it unregisters it.
 #[derive(Debug)]
-pub(crate) struct ReadMark {
+pub(crate) struct ConsumerReadPosition {
     group: Arc<str>,
     /// The first offset that has not been fetched, or [`Offset::MIN`] if unknown. Relaxed ordering suffices, because it
     /// publishes no other data.
-    next: AtomicI64,
+    next_offset: AtomicI64,
 }
 
-impl ReadMark {
-    /// Records that all offsets below `next` were read or deliberately skipped.
-    pub(crate) fn set(&self, next: Offset) {
-        self.next.store(next, Ordering::Relaxed);
+impl ConsumerReadPosition {
+    /// Records that all offsets below `next_offset` were read or deliberately skipped.
+    pub(crate) fn set(&self, next_offset: Offset) {
+        self.next_offset.store(next_offset, Ordering::Relaxed);
     }
 }
 
-impl ReadMarks {
+impl ConsumerReadPositions {
     /// Creates an empty set of consumer read positions for a log that starts at `log_start`.
     pub(in crate::topic) fn new(log_start: Offset) -> Self {
-        ReadMarks(Mutex::new(ReadMarksState { checked_up_to: log_start, ..ReadMarksState::default() }))
+        ConsumerReadPositions(Mutex::new(ConsumerReadPositionsState {
+            last_checked_log_start: log_start,
+            ..ConsumerReadPositionsState::default()
+        }))
     }
 
     /// Registers a consumer that starts reading for `group`, and returns the handle through which it updates its read
     /// position.
-    pub(in crate::topic) fn add(&self, group: &Arc<str>) -> Arc<ReadMark> {
-        let mark = Arc::new(ReadMark { group: Arc::clone(group), next: AtomicI64::new(Offset::MIN) });
-        let marks = &mut self.0.lock().marks;
+    pub(in crate::topic) fn add(&self, group: &Arc<str>) -> Arc<ConsumerReadPosition> {
+        let mark =
+            Arc::new(ConsumerReadPosition { group: Arc::clone(group), next_offset: AtomicI64::new(Offset::MIN) });
+        let marks = &mut self.0.lock().consumers;
         if marks.len() == marks.capacity() {
             marks.retain(|mark| mark.strong_count() > 0);
         }
@@ -63,39 +67,42 @@ impl ReadMarks {
 
     /// Records which offsets below `log_start` were deleted before each group had read them. A consumer must call this
     /// before moving its read position past deleted records.
-    pub(in crate::topic) fn record_deletions(&self, log_start: Offset) {
-        self.0.lock().record_deletions(log_start);
+    pub(in crate::topic) fn record_offsets_deleted_unread(&self, log_start: Offset) {
+        self.0.lock().record_offsets_deleted_unread(log_start);
     }
 
     /// Records deletions up to `log_start`, and returns the ranges deleted unread since the previous call. Every group
     /// with a known position has an entry, which may be empty.
-    pub(super) fn take_unread(&self, log_start: Offset) -> UnreadRanges {
+    pub(super) fn take_ranges_deleted_unread(&self, log_start: Offset) -> DeletedUnreadRanges {
         let mut state = self.0.lock();
-        state.record_deletions(log_start);
-        let mut unread = std::mem::take(&mut state.unread);
-        for group in state.positions().into_keys() {
+        state.record_offsets_deleted_unread(log_start);
+        let mut unread = std::mem::take(&mut state.deleted_unread);
+        for group in state.positions_by_group().into_keys() {
             _ = unread.entry(group).or_default();
         }
         unread
     }
 }
 
-impl ReadMarksState {
-    fn record_deletions(&mut self, log_start: Offset) {
-        if log_start <= self.checked_up_to {
+impl ConsumerReadPositionsState {
+    fn record_offsets_deleted_unread(&mut self, log_start: Offset) {
+        if log_start <= self.last_checked_log_start {
             return;
         }
-        let deleted = std::mem::replace(&mut self.checked_up_to, log_start)..log_start;
-        for (group, next) in self.positions() {
-            let unread = next.max(deleted.start)..deleted.end;
-            self.unread.entry(group).or_default().extend(Some(unread).filter(|unread| !unread.is_empty()));
+        let deleted = std::mem::replace(&mut self.last_checked_log_start, log_start)..log_start;
+        for (group, next) in self.positions_by_group() {
+            let deleted_unread = next.max(deleted.start)..deleted.end;
+            self.deleted_unread
+                .entry(group)
+                .or_default()
+                .extend(Some(deleted_unread).filter(|deleted_unread| !deleted_unread.is_empty()));
         }
     }
 
     /// Returns the read position of each group whose position is known.
-    fn positions(&self) -> HashMap<Arc<str>, Offset> {
-        let marks = self.marks.iter().filter_map(Weak::upgrade);
-        let positions = marks.map(|mark| (Arc::clone(&mark.group), mark.next.load(Ordering::Relaxed)));
+    fn positions_by_group(&self) -> HashMap<Arc<str>, Offset> {
+        let consumers = self.consumers.iter().filter_map(Weak::upgrade);
+        let positions = consumers.map(|mark| (Arc::clone(&mark.group), mark.next_offset.load(Ordering::Relaxed)));
         positions.filter(|(_, next)| *next != Offset::MIN).collect()
     }
 }
@@ -106,29 +113,32 @@ mod tests {
 
     #[test]
     fn deleted_offsets_count_as_unread_if_the_group_had_not_read_them_at_deletion() {
-        let (marks, [g, h]) = (ReadMarks::new(10), ["g", "h"].map(Arc::<str>::from));
+        let (marks, [g, h]) = (ConsumerReadPositions::new(10), ["g", "h"].map(Arc::<str>::from));
         let [first, second, other, unknown] = [&g, &g, &h, &Arc::from("i")].map(|group| marks.add(group));
         first.set(100);
         second.set(15);
         other.set(30);
-        marks.record_deletions(20);
+        marks.record_offsets_deleted_unread(20);
         second.set(20); // skips to the new log start
-        marks.record_deletions(20);
+        marks.record_offsets_deleted_unread(20);
         second.set(28);
-        marks.record_deletions(25);
-        assert_eq!(marks.take_unread(30), HashMap::from([(g.clone(), vec![15..20, 28..30]), (h, vec![])]));
+        marks.record_offsets_deleted_unread(25);
+        assert_eq!(
+            marks.take_ranges_deleted_unread(30),
+            HashMap::from([(g.clone(), vec![15..20, 28..30]), (h, vec![])])
+        );
         drop((second, other, unknown));
         // The empty entry shows that the group missed nothing, so its committed offsets need not be checked.
-        assert_eq!(marks.take_unread(30), HashMap::from([(g.clone(), vec![])]));
-        assert_eq!(marks.take_unread(40), HashMap::from([(g, vec![])]));
+        assert_eq!(marks.take_ranges_deleted_unread(30), HashMap::from([(g.clone(), vec![])]));
+        assert_eq!(marks.take_ranges_deleted_unread(40), HashMap::from([(g, vec![])]));
     }
 
     #[test]
     fn read_positions_of_dropped_consumers_do_not_accumulate() {
-        let (marks, group) = (ReadMarks::default(), Arc::from("g"));
+        let (marks, group) = (ConsumerReadPositions::default(), Arc::from("g"));
         for _ in 0..1000 {
             drop(marks.add(&group));
         }
-        assert!(marks.0.lock().marks.len() < 10);
+        assert!(marks.0.lock().consumers.len() < 10);
     }
 }

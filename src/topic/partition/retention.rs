@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Partition;
-use super::read_marks::{ReadMark, UnreadRanges};
+use super::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};
 use crate::error::Result;
-use crate::log::{Log, OldestSegment, ReclaimUrgency, RetentionStats, UnfinishedOffsets};
+use crate::log::{Log, OldestSegment, RetentionStats, SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp};
 
@@ -26,7 +26,7 @@ impl Partition {
     pub fn delete_records(&self, before: Offset) -> Result<Offset> {
         let log_start = self.log()?.delete_records(before, self.clock.now());
         self.wake_all(); // fetches below the new log start must now fail
-        self.unless_deleted(log_start)
+        self.fail_if_topic_deleted(log_start)
     }
 
     /// Deletes the segments that the topic's retention settings allow. Time-based retention applies only if `by_age` is
@@ -38,32 +38,32 @@ impl Partition {
         if !matches!(removed, Ok(RetentionStats { segments: 0, .. })) {
             self.wake_all();
         }
-        self.unless_deleted(removed)
+        self.fail_if_topic_deleted(removed)
     }
 
     /// Frees the space of a queue's completed records, and returns the bytes freed. The caller must wake the waiters.
-    pub(in crate::topic) fn free_finished(
+    pub(in crate::topic) fn reclaim_space_of_completed_jobs(
         &self,
-        unfinished: &UnfinishedOffsets,
-        urgency: ReclaimUrgency,
+        unfinished: &UnfinishedJobOffsets,
+        urgency: SpaceReclaimUrgency,
     ) -> Result<u64> {
         let (log, now) = (self.log()?, self.clock.now());
-        log.record_share_progress(unfinished);
+        log.record_share_group_progress(unfinished);
         let deleted = log.enforce_retention(now, true);
-        let rewritten = log.remove_finished(unfinished, urgency, now);
-        self.unless_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
+        let rewritten = log.remove_finished_jobs(unfinished, urgency, now);
+        self.fail_if_topic_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
     }
 
-    /// Returns the first segment if it can be evicted. With `is_active`, returns the active segment if it is the only
+    /// Returns the first segment if it can be evicted. With `evict_active_segment`, returns the active segment if it is the only
     /// one.
-    pub(in crate::topic) fn oldest_segment(&self, is_active: bool) -> Option<OldestSegment> {
-        self.log().ok()?.oldest_segment(is_active, self.clock.now())
+    pub(in crate::topic) fn oldest_evictable_segment(&self, evict_active_segment: bool) -> Option<OldestSegment> {
+        self.log().ok()?.oldest_evictable_segment(evict_active_segment, self.clock.now())
     }
 
-    /// Removes a segment that [`oldest_segment`](Partition::oldest_segment) returned. The caller must wake the waiters
+    /// Removes a segment that [`oldest_evictable_segment`](Partition::oldest_evictable_segment) returned. The caller must wake the waiters
     /// after releasing its locks.
     pub(in crate::topic) fn remove_oldest(&self, oldest: OldestSegment) -> Result<RetentionStats> {
-        self.unless_deleted(self.log()?.remove_oldest(oldest, self.clock.now()))
+        self.fail_if_topic_deleted(self.log()?.remove_oldest_segment(oldest, self.clock.now()))
     }
 
     /// Removes the state of idempotent producers that have been idle for at least `idle_max` at `now`, and returns
@@ -75,18 +75,18 @@ impl Partition {
 
     /// Registers a consumer that starts reading this partition for `group`, and returns the handle through which it
     /// updates its read position.
-    pub(crate) fn add_read_mark(&self, group: &Arc<str>) -> Arc<ReadMark> {
-        self.read_marks.add(group)
+    pub(crate) fn register_consumer_position(&self, group: &Arc<str>) -> Arc<ConsumerReadPosition> {
+        self.consumer_positions.add(group)
     }
 
     /// Records which groups have not read the records deleted so far. A consumer calls this before it skips past them.
-    pub(crate) fn record_unread_deletions(&self) {
-        self.read_marks.record_deletions(self.log.as_ref().map_or(0, Log::log_start));
+    pub(crate) fn record_offsets_deleted_unread(&self) {
+        self.consumer_positions.record_offsets_deleted_unread(self.log.as_ref().map_or(0, Log::log_start));
     }
 
     /// Returns the offsets deleted unread since the previous call, for the groups that have a consumer on this
     /// partition.
-    pub(crate) fn take_unread(&self) -> UnreadRanges {
-        self.read_marks.take_unread(self.log.as_ref().map_or(0, Log::log_start))
+    pub(crate) fn take_ranges_deleted_unread(&self) -> DeletedUnreadRanges {
+        self.consumer_positions.take_ranges_deleted_unread(self.log.as_ref().map_or(0, Log::log_start))
     }
 }

@@ -186,9 +186,8 @@ impl FaultCase {
         let mut cuts: Vec<_> = ends.into_iter().flatten().collect();
         cuts.sort_by_key(|(at, ..)| *at);
         for (number, (at, model, survival)) in cuts.into_iter().enumerate() {
-            let check_after_power_cut = Cut { at, survival, seed };
-            self.check_after_power_cut(&session, check_after_power_cut, model, number)
-                .map_err(|failure| format!("{check_after_power_cut}: {failure}"))?;
+            let cut = Cut { at, survival, seed };
+            self.check_after_power_cut(&session, cut, model, number).map_err(|failure| format!("{cut}: {failure}"))?;
         }
         outcome.map(|()| CaseOutcome { errors: session.errors })
     }
@@ -203,14 +202,14 @@ impl FaultCase {
     fn check_after_power_cut(
         &self,
         session: &FaultSession<'_>,
-        check_after_power_cut: Cut,
+        cut: Cut,
         model: &Model,
         number: usize,
     ) -> Result<(), String> {
         // Backups are only checked for the later cuts, by which they were complete.
-        let is_last = session.snapshot.as_ref().is_none_or(|(at, _)| *at < check_after_power_cut.at);
+        let is_last = session.snapshot.as_ref().is_none_or(|(at, _)| *at < cut.at);
         let backups = session.backups.iter().filter(|_| is_last).map(|(path, model)| (path, model));
-        let mut survived = session.disk.cut(&check_after_power_cut);
+        let mut survived = session.disk.cut(&cut);
         let mut found = Vec::new();
         for (path, model) in [(&session.dir, model)].into_iter().chain(backups) {
             let what = path.file_name().unwrap().display();

@@ -151,8 +151,8 @@ impl<'a> FaultSession<'a> {
                     Ok(broker) => {
                         let report = broker.recovery().clone();
                         let damage = report.partitions.into_iter().filter_map(|partition| partition.damage);
-                        let record_error: Vec<_> = report.failed.into_iter().chain(damage).collect();
-                        for error in record_error {
+                        let recovery_errors: Vec<_> = report.failed.into_iter().chain(damage).collect();
+                        for error in recovery_errors {
                             session.record_error("open", error);
                         }
                     }

@@ -48,7 +48,7 @@ impl Storm {
         slot: usize,
         call: ConsumerCall,
         is_syncing: bool,
-        restart: StopKind,
+        stop_kind: StopKind,
     ) -> CheckResult {
         self.start_fault(DiskFault::Broken);
         let disk = self.disk.clone();
@@ -65,28 +65,28 @@ impl Storm {
             drop(held);
             called.join().unwrap()
         })?;
-        self.restart(restart);
+        self.restart(stop_kind);
         Ok(())
     }
 
     /// Stops the process in the given way, and reopens the broker.
-    pub(crate) fn restart(&mut self, restart: StopKind) {
-        if restart != StopKind::Close {
+    pub(crate) fn restart(&mut self, stop_kind: StopKind) {
+        if stop_kind != StopKind::Close {
             self.disk.kill();
         }
         for slot in 0..MEMBERS {
-            if restart == StopKind::Close { self.leave(slot, Consumer::close) } else { self.members[slot] = None }
+            if stop_kind == StopKind::Close { self.leave(slot, Consumer::close) } else { self.members[slot] = None }
         }
         let broker = self.broker.take().unwrap();
-        if restart != StopKind::Close {
+        if stop_kind != StopKind::Close {
             drop(broker);
         } else if let Err(error) = broker.close() {
             assert!(self.is_explained_by_fault(error.kind()), "{error}");
         }
         self.track_membership_after_stop(
-            matches!(restart, StopKind::CutPower(..)) || self.disk_fault == Some(DiskFault::Broken),
+            matches!(stop_kind, StopKind::CutPower(..)) || self.disk_fault == Some(DiskFault::Broken),
         );
-        if let StopKind::CutPower(survival, seed) = restart {
+        if let StopKind::CutPower(survival, seed) = stop_kind {
             self.cut_power(&Cut { at: self.disk.operations(), survival, seed });
         }
         self.disk.restart();

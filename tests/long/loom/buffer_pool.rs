@@ -3,11 +3,11 @@
 use loom::thread;
 
 use crate::explore;
-use crate::memory::{BufferPool, Reservation};
+use crate::memory::{BufferPool, BufferReservation};
 use crate::sync::Arc;
 
 /// Reserves memory as `send` does, blocking if there is too little.
-fn take(memory: &BufferPool, bytes: usize) -> Reservation {
+fn take(memory: &BufferPool, bytes: usize) -> BufferReservation {
     memory.try_reserve(bytes).unwrap_or_else(|| memory.enqueue(bytes).block(None, || false).unwrap())
 }
 
@@ -59,7 +59,7 @@ fn cancel_first_request(forget: bool) {
         drop(first)
     }
     releaser.join().unwrap();
-    let served = second.take();
+    let served = second.take_reservation_if_granted();
     drop(second);
     assert!(served.is_some(), "the next request was not granted");
     memory.release(served.unwrap());
@@ -90,9 +90,9 @@ fn memory_requests_are_granted_in_fifo_order() {
         });
         assert!(memory.try_reserve(1).is_none(), "a new request overtook the waiting ones");
         releasers.into_iter().for_each(|releaser| releaser.join().unwrap());
-        assert!(small.take().is_none(), "the small one is served before the large one");
-        memory.release(large.take().unwrap());
-        memory.release(small.take().unwrap());
+        assert!(small.take_reservation_if_granted().is_none(), "the small one is served before the large one");
+        memory.release(large.take_reservation_if_granted().unwrap());
+        memory.release(small.take_reservation_if_granted().unwrap());
         assert_pool_is_idle(&memory);
     });
 }

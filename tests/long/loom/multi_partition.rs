@@ -19,8 +19,8 @@ enum SecondCheck {
 
 /// Waits until the ends of both partitions add up to `missing`, assuming that both were 0 at the first check.
 fn wait_for_parts(partitions: &[Arc<Partition>; 2], missing: i64, check: SecondCheck, waiter: &Arc<Waiter>) {
-    waiter.expect_progress(missing);
-    partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, waiter));
+    waiter.set_progress_needed_to_wake(missing);
+    partitions.iter().for_each(|partition| partition.waiters.add_with_cross_list_progress(0, waiter));
     match check {
         SecondCheck::Counted => partitions.iter().for_each(|partition| partition.waiters.wake(partition.end())),
         SecondCheck::Compared if missing <= partitions.iter().map(|partition| partition.end()).sum() => waiter.wake(),
@@ -43,7 +43,7 @@ fn advance_both_partitions(check: SecondCheck) {
         assert!(!is_woken(&waiter), "woken twice");
     }
     partitions.iter().for_each(|partition| partition.waiters.remove(&waiter));
-    assert!(partitions.iter().all(|partition| crate::waiters::Waiters::are_idle([&partition.waiters; 2])));
+    assert!(partitions.iter().all(|partition| crate::waiters::Waiters::are_both_empty([&partition.waiters; 2])));
 }
 
 #[test]
@@ -91,12 +91,12 @@ fn waiter_is_woken_for_second_wait_after_cancelling_first() {
         let mover = Arc::clone(&partitions[0]);
         let mover = thread::spawn(move || [1, 2].map(|end| mover.move_to(end)));
         let waiter = Arc::new(Waiter::default());
-        waiter.expect_progress(1);
-        partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, &waiter));
+        waiter.set_progress_needed_to_wake(1);
+        partitions.iter().for_each(|partition| partition.waiters.add_with_cross_list_progress(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.remove(&waiter));
         let was_woken = is_woken(&waiter); // from the first wait, whose wake-up may still be in flight
-        waiter.expect_progress(2);
-        partitions.iter().for_each(|partition| partition.waiters.add_cumulative(0, &waiter));
+        waiter.set_progress_needed_to_wake(2);
+        partitions.iter().for_each(|partition| partition.waiters.add_with_cross_list_progress(0, &waiter));
         partitions.iter().for_each(|partition| partition.waiters.wake(partition.end()));
         while partitions[0].end() < 2 {
             waiter.wait_until(None);

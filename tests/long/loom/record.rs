@@ -9,7 +9,7 @@ impl BatchBuilder {
         BatchBuilder(0)
     }
 
-    pub(crate) fn reserved(bytes: usize) -> usize {
+    pub(crate) fn allocation_size_for(bytes: usize) -> usize {
         bytes
     }
 

@@ -47,10 +47,10 @@ impl Segment {
     fn append(&self, batch: usize) {
         // SAFETY: there is only one writer, and readers access only published batches.
         self.bytes[batch].with_mut(|byte| unsafe { *byte = 7 });
-        self.published.raise(BASE, end(batch + 1));
+        self.published.advance_to(BASE, end(batch + 1));
         // SAFETY: as above.
         self.index[batch].with_mut(|entry| unsafe { *entry = batch as u32 });
-        self.written.raise(BASE, end(batch + 1));
+        self.written.advance_to(BASE, end(batch + 1));
     }
 
     /// Reads everything below an end that was loaded once.
@@ -81,7 +81,7 @@ fn one_writer() {
     });
     for batch in 0..BATCHES {
         segment.append(batch);
-        segment.visible.raise(BASE, end(batch + 1));
+        segment.visible.advance_to(BASE, end(batch + 1));
     }
     reader.join().unwrap();
 }
@@ -92,7 +92,7 @@ fn published_by_syncer() {
     let segment = Segment::new();
     let (reader, syncer) = (Arc::clone(&segment), Arc::clone(&segment));
     let reader = thread::spawn(move || reader.read(reader.visible.load(BASE)));
-    let syncer = thread::spawn(move || syncer.visible.raise(BASE, syncer.written.load(BASE)));
+    let syncer = thread::spawn(move || syncer.visible.advance_to(BASE, syncer.written.load(BASE)));
     for batch in 0..BATCHES {
         segment.append(batch);
     }
@@ -106,9 +106,9 @@ fn published_by_two_threads() {
     let syncer = Arc::clone(&segment);
     segment.append(0);
     let late = segment.written.load(BASE);
-    let syncer = thread::spawn(move || syncer.visible.raise(BASE, late));
+    let syncer = thread::spawn(move || syncer.visible.advance_to(BASE, late));
     segment.append(1);
-    segment.visible.raise(BASE, end(2));
+    segment.visible.advance_to(BASE, end(2));
     assert_eq!(segment.visible.load(BASE), end(2));
     syncer.join().unwrap();
     assert_eq!(segment.visible.load(BASE), end(2));
@@ -150,7 +150,7 @@ fn negative_control_publishing_log_end_before_append_is_detected() {
         let segment = Segment::new();
         let reader = Arc::clone(&segment);
         let reader = thread::spawn(move || reader.read(reader.visible.load(BASE)));
-        segment.visible.raise(BASE, end(1));
+        segment.visible.advance_to(BASE, end(1));
         segment.append(0);
         reader.join().unwrap();
     });

@@ -25,7 +25,7 @@ impl Partition {
     /// Advances the end and wakes waiters. Like the real partition after an append, it reloads the end before waking.
     pub(crate) fn move_to(&self, end: i64) {
         self.end.fetch_max(end, Ordering::Release);
-        if !Waiters::are_idle([&self.waiters, &self.waiters]) {
+        if !Waiters::are_both_empty([&self.waiters, &self.waiters]) {
             self.waiters.wake(self.end());
         }
     }
@@ -82,7 +82,7 @@ fn wait_while_end_advances() {
     let mover = thread::spawn(move || mover.move_to(1));
     partition.wait_for(1, &Arc::new(Waiter::default()));
     mover.join().unwrap();
-    assert!(Waiters::are_idle([&partition.waiters; 2]));
+    assert!(Waiters::are_both_empty([&partition.waiters; 2]));
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn unregistering_waiter_does_not_lose_other_wake_ups() {
         partition.wait_for(2, &Arc::new(Waiter::default()));
         mover.join().unwrap();
         other.join().unwrap();
-        assert!(Waiters::are_idle([&partition.waiters; 2]));
+        assert!(Waiters::are_both_empty([&partition.waiters; 2]));
     });
 }
 

@@ -207,18 +207,18 @@ impl WorkloadModel {
         if let Some(moved) = recovery.partitions.iter().find(|partition| partition.moved_start.is_some()) {
             return Err(format!("segments are missing: {moved:?}"));
         }
-        let rebased_on_recovered = broker.topics();
-        for topic in rebased_on_recovered.iter().filter(|topic| !topic.is_internal()) {
+        let recovered = broker.topics();
+        for topic in recovered.iter().filter(|topic| !topic.is_internal()) {
             let known = self.topics.iter().any(|known| known.name == topic.name() && known.may_exist(at));
             if !known {
                 return Err(format!("topic {} should not exist", topic.name()));
             }
         }
         for topic in self.topics.iter().filter(|topic| topic.may_exist(at)) {
-            match rebased_on_recovered.iter().find(|rebased_on_recovered| rebased_on_recovered.name() == topic.name) {
+            match recovered.iter().find(|recovered| recovered.name() == topic.name) {
                 None if topic.must_exist(at) => return Err(format!("topic {} is missing", topic.name)),
                 None => {}
-                Some(rebased_on_recovered) => topic.check(at, rebased_on_recovered, broker)?,
+                Some(recovered) => topic.check(at, recovered, broker)?,
             }
         }
         Ok(())
@@ -226,20 +226,12 @@ impl WorkloadModel {
 
     /// Returns a new model in which the recovered state of `broker` counts as acknowledged before the first operation.
     pub(crate) fn rebased_on_recovered(&self, at: usize, broker: &Broker) -> WorkloadModel {
-        let topics = broker.topics().into_iter().filter(|topic| !topic.is_internal()).map(|rebased_on_recovered| {
-            let known = self
-                .topics
-                .iter()
-                .find(|known| known.name == rebased_on_recovered.name() && known.may_exist(at))
-                .unwrap();
-            let mut topic = TopicModel::new(
-                &known.name,
-                CallSpan::ALWAYS,
-                rebased_on_recovered.partitions(),
-                rebased_on_recovered.config().clone(),
-            );
+        let topics = broker.topics().into_iter().filter(|topic| !topic.is_internal()).map(|recovered| {
+            let known = self.topics.iter().find(|known| known.name == recovered.name() && known.may_exist(at)).unwrap();
+            let mut topic =
+                TopicModel::new(&known.name, CallSpan::ALWAYS, recovered.partitions(), recovered.config().clone());
             for (number, log) in topic.logs.iter_mut().enumerate() {
-                let name = TopicPartition::new(rebased_on_recovered.name(), number as i32);
+                let name = TopicPartition::new(recovered.name(), number as i32);
                 let partition = broker.partition(&name).unwrap();
                 let (start, end) = (partition.log_start().unwrap(), partition.log_end().unwrap());
                 let sent = known.logs[number].sent.iter().take(end as usize);

@@ -15,7 +15,7 @@ pub(crate) struct CommitOffsets {
     /// which cover only partitions that it still owns. Other commits fail and must poll first, as in Kafka.
     is_allowed_in_rebalance: bool,
     /// The error for the first offset that was left out because its topic is gone.
-    left_out: Option<Error>,
+    deleted_topic_error: Option<Error>,
 }
 
 impl CommitOffsets {
@@ -25,15 +25,18 @@ impl CommitOffsets {
             offsets: offsets.to_vec(),
             partitions: Vec::new(),
             is_allowed_in_rebalance: false,
-            left_out: None,
+            deleted_topic_error: None,
         }
     }
 
     /// Wraps the consumer's current positions.
-    pub(crate) fn consumed(positions: Vec<(Arc<Partition>, OffsetAndMetadata)>, is_allowed_in_rebalance: bool) -> Self {
+    pub(crate) fn from_consumed_positions(
+        positions: Vec<(Arc<Partition>, OffsetAndMetadata)>,
+        is_allowed_in_rebalance: bool,
+    ) -> Self {
         let (offsets, partitions) =
             positions.into_iter().map(|(partition, offset)| ((partition.name().clone(), offset), partition)).unzip();
-        CommitOffsets { offsets, partitions, is_allowed_in_rebalance, left_out: None }
+        CommitOffsets { offsets, partitions, is_allowed_in_rebalance, deleted_topic_error: None }
     }
 
     pub(crate) fn list(&self) -> &[(TopicPartition, OffsetAndMetadata)] {
@@ -60,13 +63,13 @@ impl CommitOffsets {
     }
 
     /// Marks the commit as that of a rebalance listener, which the group accepts during a rebalance.
-    pub(crate) fn for_listener(self) -> Self {
+    pub(crate) fn for_rebalance_listener(self) -> Self {
         CommitOffsets { is_allowed_in_rebalance: true, ..self }
     }
 
     /// Leaves out the offsets of topics that were deleted or recreated, so that they cannot fail the others. `with_topic_ids` is the
     /// [list](CommitOffsets::list) with the topic ids that the consumer knows. Returns whether anything was left out.
-    pub(crate) fn leave_out_deleted(
+    pub(crate) fn omit_offsets_of_deleted_topics(
         &mut self,
         topics: &Topics,
         with_topic_ids: &[(TopicPartition, OffsetAndMetadata)],
@@ -76,11 +79,11 @@ impl CommitOffsets {
             let checked = topics.get(name.topic()).and_then(|topic| {
                 // An out-of-range partition number in an existing topic is an invalid argument, not a deletion, unless
                 // the consumer has read that partition.
-                offset.check_topic(name, topic.id())?;
+                offset.check_topic_not_recreated(name, topic.id())?;
                 self.partitions.get(index).map_or(Ok(()), |partition| partition.check_exists())
             });
             exists.push(checked.is_ok());
-            self.left_out = self.left_out.take().or(checked.err());
+            self.deleted_topic_error = self.deleted_topic_error.take().or(checked.err());
         }
         let (mut of_offsets, mut of_read) = (exists.iter(), exists.iter());
         self.offsets.retain(|_| of_offsets.next() == Some(&true));
@@ -88,10 +91,10 @@ impl CommitOffsets {
         exists.contains(&false)
     }
 
-    /// Fails if any offsets were [omitted](CommitOffsets::leave_out_deleted) because their topic was deleted or
+    /// Fails if any offsets were [omitted](CommitOffsets::omit_offsets_of_deleted_topics) because their topic was deleted or
     /// recreated. Returns the error for the first such offset.
-    pub(crate) fn check_complete(&self) -> Result<()> {
-        self.left_out.clone().map_or(Ok(()), Err)
+    pub(crate) fn check_no_offsets_omitted(&self) -> Result<()> {
+        self.deleted_topic_error.clone().map_or(Ok(()), Err)
     }
 
     /// Keeps only the offsets of the partitions that match the predicate.

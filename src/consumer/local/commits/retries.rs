@@ -22,21 +22,21 @@ pub(crate) struct CommitRetries {
 impl CommitRetries {
     /// Creates the schedule for a commit that starts now and may take `timeout`.
     pub(in crate::consumer::local) fn new(context: &ConsumerContext, timeout: Duration) -> Self {
-        let (backoff, backoff_max) = context.config().get_retry_backoff();
+        let (backoff, backoff_max) = context.config().initial_and_max_retry_backoff();
         CommitRetries { backoff, backoff_max, until: context.now().checked_add(timeout) }
     }
 
     /// Blocks until the next retry is due. Returns `false` if `error` must not be retried, or if a wake-up arrives. The
     /// wake-up stays pending for the consumer's next call.
-    pub(in crate::consumer::local) fn wait(
+    pub(in crate::consumer::local) fn wait_before_retry(
         &mut self,
         engine: &Engine,
         waiting: &mut PollWaitState,
         is_wakeable: bool,
         error: &Error,
     ) -> bool {
-        let Some(next) = self.next(error, engine.clock.instant()) else { return false };
-        waiting.clear_watch(); // the loop below would consume the watch's wake-ups
+        let Some(next) = self.next_retry_at(error, engine.clock.instant()) else { return false };
+        waiting.clear_wakeups(); // the loop below would consume the watch's wake-ups
         while engine.clock.instant() < next {
             waiting.waiter().wait_until(Some(next));
             if is_wakeable && waiting.waiter().take_interruption() {
@@ -49,8 +49,8 @@ impl CommitRetries {
 
     /// Waits asynchronously until the next retry is due, ignoring wake-ups. Returns `false` if `error` must not be
     /// retried.
-    pub(crate) async fn wait_async(&mut self, engine: &Engine, error: &Error) -> bool {
-        let Some(next) = self.next(error, engine.clock.instant()) else { return false };
+    pub(crate) async fn wait_before_retry_async(&mut self, engine: &Engine, error: &Error) -> bool {
+        let Some(next) = self.next_retry_at(error, engine.clock.instant()) else { return false };
         let waiter = Arc::<Waiter>::default();
         let _ticket = engine.deadlines.add(next, &waiter);
         poll_fn(|context| {
@@ -63,7 +63,7 @@ impl CommitRetries {
     /// Returns when to retry after `error`, or `None` if there is no retry.
     ///
     /// Only disk errors are retried. Rejections by the group and missing partitions are left to the application.
-    fn next(&mut self, error: &Error, now: Instant) -> Option<Instant> {
+    fn next_retry_at(&mut self, error: &Error, now: Instant) -> Option<Instant> {
         let is_disk_error =
             matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull | ErrorKind::StoreFull { .. });
         if !is_disk_error || !error.is_retriable() || self.until.is_some_and(|until| until <= now) {

@@ -7,7 +7,7 @@ use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::CommitAck;
 use crate::consumer::group_errors::{CommitFailureCause, commit_failed};
 use crate::consumer::local::commits::{CommitOffsets, CommitRetries};
-use crate::consumer::notify::NotifyApplication;
+use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupError;
 use crate::topic::PendingWrite;
@@ -17,11 +17,11 @@ use crate::types::TopicPartition;
 impl LocalConsumer {
     /// Returns the generation or member epoch of the current assignment, and the number of commits sent so far.
     pub(crate) fn commit_token(&self) -> (Option<i32>, u64) {
-        (self.membership.generation(), self.commits.count())
+        (self.membership.generation(), self.commits.sent_commit_count())
     }
 
     pub(crate) fn commit_sync(&mut self) -> Result<()> {
-        let consumed = self.consumed();
+        let consumed = self.consumed_offsets();
         self.commit_interruptibly(consumed)
     }
 
@@ -30,7 +30,7 @@ impl LocalConsumer {
     }
 
     pub(crate) fn commit_async(&mut self) -> CommitAck {
-        let consumed = self.consumed();
+        let consumed = self.consumed_offsets();
         self.start_async_commit(consumed)
     }
 
@@ -40,7 +40,7 @@ impl LocalConsumer {
 
     /// Commits the current positions for a rebalance listener, and waits.
     pub(crate) fn commit_uninterruptibly(&mut self) -> Result<()> {
-        let consumed = self.consumed().for_listener();
+        let consumed = self.consumed_offsets().for_rebalance_listener();
         self.commit_and_wait(consumed, self.context.config().get_default_api_timeout())
     }
 
@@ -49,7 +49,7 @@ impl LocalConsumer {
     fn commit_interruptibly(&mut self, offsets: CommitOffsets) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
             // If the commit fails, the caller gets that error instead, so restore the wake-up for the next call.
-            self.try_start_commit(offsets).inspect_err(|_| self.waiting.waiter().interrupt())?;
+            self.try_start_commit(offsets).inspect_err(|_| self.poll_wait.waiter().interrupt())?;
             return Err(woken);
         }
         let started = self.context.now();
@@ -59,14 +59,14 @@ impl LocalConsumer {
     }
 
     fn start_async_commit(&mut self, mut offsets: CommitOffsets) -> CommitAck {
-        self.report_commits();
-        let sent = self.membership.check_not_fenced().and_then(|()| self.send(&mut offsets, false));
-        self.commits.track(offsets, sent)
+        self.run_completed_commit_callbacks();
+        let sent = self.membership.check_not_fenced().and_then(|()| self.send_commit(&mut offsets, false));
+        self.commits.track_async_commit(offsets, sent)
     }
 
     /// Returns the error for a commit of partitions that were lost.
     pub(crate) fn partitions_lost_error(&self) -> Error {
-        commit_failed(self.context.group_name().to_owned(), CommitFailureCause::Lost)
+        commit_failed(self.context.group_id_or_empty().to_owned(), CommitFailureCause::Lost)
     }
 }
 
@@ -74,22 +74,25 @@ impl LocalConsumer {
 impl LocalConsumer {
     /// Commits the records that earlier polls returned, if an automatic commit is due.
     pub(super) fn auto_commit_if_due(&mut self) {
-        let Some(now) = self.commits.due_now(&self.context) else { return };
-        let mut offsets = self.consumed().for_auto_commit();
+        let Some(now) = self.commits.now_if_auto_commit_due(&self.context) else { return };
+        let mut offsets = self.consumed_offsets().for_auto_commit();
         let has_failed = !offsets.list().is_empty()
-            && self.send(&mut offsets, false).map(|write| self.commits.track(offsets, Ok(write))).is_err_and(|error| {
-                tracing::warn!("an automatic commit failed: {error}");
-                // Also retry while the consumer is joining, because the commit may have been rejected for a generation
-                // change that the consumer has not seen yet.
-                error.is_retriable() || self.membership.is_joining()
-            });
+            && self
+                .send_commit(&mut offsets, false)
+                .map(|write| self.commits.track_async_commit(offsets, Ok(write)))
+                .is_err_and(|error| {
+                    tracing::warn!("an automatic commit failed: {error}");
+                    // Also retry while the consumer is joining, because the commit may have been rejected for a generation
+                    // change that the consumer has not seen yet.
+                    error.is_retriable() || self.membership.is_joining()
+                });
         self.commits.on_auto_commit_attempt(&self.context, now, has_failed);
     }
 
     /// Starts an automatic commit before a manual assignment replaces the partitions. The removed partitions would
     /// otherwise never be committed.
     pub(super) fn commit_before_assign(&mut self) {
-        if !self.commits.has_moved() {
+        if !self.commits.has_uncommitted_positions() {
             return;
         }
         let committed = self.auto_commit_async();
@@ -102,18 +105,18 @@ impl LocalConsumer {
     /// Makes an automatic commit before partitions are revoked. It is not retried, because the other members are
     /// waiting.
     pub(super) fn commit_before_rebalance(&mut self) {
-        if let Err(error) = self.commit_all(Duration::ZERO) {
+        if let Err(error) = self.auto_commit_sync(Duration::ZERO) {
             tracing::warn!("the automatic commit before a rebalance failed: {error}");
         }
     }
 
     /// Commits the current positions if automatic commits are on, retrying for up to `timeout`. The commit is durable
     /// on success.
-    pub(super) fn commit_all(&mut self, timeout: Duration) -> Result<()> {
+    pub(super) fn auto_commit_sync(&mut self, timeout: Duration) -> Result<()> {
         if !self.commits.should_auto_commit(&self.context) {
             return Ok(());
         }
-        let offsets = self.consumed().for_auto_commit();
+        let offsets = self.consumed_offsets().for_auto_commit();
         self.commit_and_wait(offsets, timeout)
     }
 
@@ -122,15 +125,15 @@ impl LocalConsumer {
         if !self.commits.should_auto_commit(&self.context) {
             return Ok(None);
         }
-        let offsets = self.consumed().for_auto_commit();
+        let offsets = self.consumed_offsets().for_auto_commit();
         self.try_start_commit(offsets).map(Some)
     }
 }
 
 /// Sending commits to the coordinator.
 impl LocalConsumer {
-    fn consumed(&mut self) -> CommitOffsets {
-        self.commits.consumed(&self.context, &self.subscription, &mut self.positions)
+    fn consumed_offsets(&mut self) -> CommitOffsets {
+        self.commits.consumed_offsets(&self.context, &self.subscription, &mut self.positions)
     }
 
     /// Commits and waits, retrying for up to `timeout`. Retrying is safe, because no newer commit can be sent while the
@@ -139,39 +142,40 @@ impl LocalConsumer {
         self.membership.check_not_fenced()?;
         let mut retries = CommitRetries::new(&self.context, timeout);
         let committed = loop {
-            let committed = match self.send(&mut offsets, true) {
+            let committed = match self.send_commit(&mut offsets, true) {
                 Ok(Some(write)) => write.wait(),
                 Ok(None) => {
                     self.await_commits();
-                    return offsets.check_complete();
+                    return offsets.check_no_offsets_omitted();
                 }
                 Err(error) => Err(error),
             };
             let is_wakeable = !self.commits.is_closing() && !*self.callbacks.is_in_callback();
             match committed {
-                Err(error) if retries.wait(self.context.engine(), &mut self.waiting, is_wakeable, &error) => {}
+                Err(error)
+                    if retries.wait_before_retry(self.context.engine(), &mut self.poll_wait, is_wakeable, &error) => {}
                 committed => break committed,
             }
         };
-        self.report_commits(); // if this commit succeeded, the earlier ones are durable too
+        self.run_completed_commit_callbacks(); // if this commit succeeded, the earlier ones are durable too
         committed?;
         self.callbacks.interceptors().on_commit(offsets.list());
-        offsets.check_complete()
+        offsets.check_no_offsets_omitted()
     }
 
     /// Starts an asynchronous commit, and tracks it so that [`close`](crate::Consumer::close) waits for its result.
     fn try_start_commit(&mut self, mut offsets: CommitOffsets) -> Result<CommitAck> {
-        self.report_commits();
+        self.run_completed_commit_callbacks();
         self.membership.check_not_fenced()?;
-        let write = self.send(&mut offsets, false)?;
-        Ok(self.commits.track(offsets, Ok(write)))
+        let write = self.send_commit(&mut offsets, false)?;
+        Ok(self.commits.track_async_commit(offsets, Ok(write)))
     }
 
     /// Sends a commit to the coordinator. An empty commit is not sent and succeeds, so that a consumer without
     /// partitions can commit after every poll. Follows Kafka's `ConsumerCoordinator.commitOffsetsSync`.
     ///
     /// Offsets of deleted topics are removed from `offsets`, which keeps the error for the caller to report.
-    fn send(&mut self, offsets: &mut CommitOffsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
+    fn send_commit(&mut self, offsets: &mut CommitOffsets, is_awaited: bool) -> Result<Option<PendingWrite>> {
         let LocalConsumer { context, subscription, positions, membership, commits, counters, .. } = self;
         context.engine().check_open().map_err(|error| match error.kind() {
             ErrorKind::Closed => error.caused_by(CommitFailureCause::BrokerClosed),
@@ -191,15 +195,15 @@ impl LocalConsumer {
                 break sent;
             }
             let with_topic_ids = with_topic_ids.into_owned();
-            if !offsets.leave_out_deleted(topics, &with_topic_ids) {
+            if !offsets.omit_offsets_of_deleted_topics(topics, &with_topic_ids) {
                 break sent;
             }
             if offsets.list().is_empty() {
-                commits.record_sent();
+                commits.count_sent_commit();
                 return Ok(None);
             }
         };
-        commits.record_sent();
+        commits.count_sent_commit();
         counters.group.record_commit(context.now().saturating_duration_since(started));
         let is_final = offsets.is_allowed_in_rebalance() || commits.is_closing();
         sent.map(Some).map_err(|error| membership.on_commit_rejected(context, subscription, &error, is_final))

@@ -3,7 +3,7 @@
 use super::LocalConsumer;
 use crate::client::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
-use crate::consumer::local::positions::{Position, wait_until_stable};
+use crate::consumer::local::positions::{Position, wait_for_pending_txn_offsets};
 use crate::consumer::lookups::OffsetAndTimestamp;
 use crate::error::{ErrorKind, Result};
 use crate::log::OffsetSpec;
@@ -15,14 +15,16 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 impl LocalConsumer {
     pub(crate) fn position(&mut self, partition: &TopicPartition) -> Result<Offset> {
         self.context.engine().check_open()?;
-        self.positions.check_same_topic(&self.context.engine().topics, partition)?;
+        self.positions.check_topic_not_recreated(&self.context.engine().topics, partition)?;
         let position = self.positions.get(partition)?.position();
         if let Some(offset) = position.offset() {
             return Ok(offset);
         }
         self.check_wakeup()?;
         if position.needs_committed_offset() {
-            wait_until_stable(&self.context, std::slice::from_ref(partition), || self.check_lookup_allowed())?;
+            wait_for_pending_txn_offsets(&self.context, std::slice::from_ref(partition), || {
+                self.check_lookup_allowed()
+            })?;
         }
         self.positions.resolve(&self.context, &self.subscription, partition)
     }
@@ -35,7 +37,7 @@ impl LocalConsumer {
     /// Sets the position of `partition`. The caller has checked that `to` is not negative.
     pub(crate) fn seek(&mut self, partition: &TopicPartition, to: OffsetAndMetadata) -> Result<()> {
         self.context.engine().check_open()?;
-        to.check_topic(partition, self.positions.get(partition)?.partition().topic_id())?;
+        to.check_topic_not_recreated(partition, self.positions.get(partition)?.partition().topic_id())?;
         self.move_positions(std::slice::from_ref(partition), to.into())
     }
 
@@ -56,9 +58,9 @@ impl LocalConsumer {
 
     fn move_positions(&mut self, partitions: &[TopicPartition], to: Position) -> Result<()> {
         self.context.engine().check_open()?;
-        self.positions.move_to(&self.context.engine().topics, partitions, to)?;
-        self.waiting.clear_watch();
-        self.commits.mark_moved();
+        self.positions.set_positions(&self.context.engine().topics, partitions, to)?;
+        self.poll_wait.clear_wakeups();
+        self.commits.mark_position_changed();
         self.fetcher.on_seek(partitions);
         Ok(())
     }
@@ -69,7 +71,7 @@ impl LocalConsumer {
     }
 
     pub(crate) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
-        self.waiting.clear_watch();
+        self.poll_wait.clear_wakeups();
         self.context.engine().check_open()?;
         self.positions.pause(&self.context.engine().topics, partitions, false)
     }
@@ -86,7 +88,7 @@ impl LocalConsumer {
         partitions: &[TopicPartition],
     ) -> Result<Vec<(TopicPartition, Option<OffsetAndMetadata>)>> {
         self.check_lookup_allowed()?;
-        wait_until_stable(&self.context, partitions, || self.check_lookup_allowed())?;
+        wait_for_pending_txn_offsets(&self.context, partitions, || self.check_lookup_allowed())?;
         let committed = self.context.engine().coordinator.committed(self.group()?, partitions)?;
         Ok(partitions.iter().cloned().zip(committed).collect())
     }
@@ -99,7 +101,7 @@ impl LocalConsumer {
         let find = |(name, time): &(TopicPartition, Timestamp)| {
             let partition = self.context.engine().topics.partition(name)?;
             let found = partition.list_offset(OffsetSpec::Timestamp(*time))?;
-            let end = partition.end_at(self.context.config().get_isolation_level())?;
+            let end = partition.readable_end_offset(self.context.config().get_isolation_level())?;
             let found = found.filter(|found| found.offset < end).map(|found| {
                 OffsetAndTimestamp::new(found.offset, found.timestamp, partition.leader_epoch_at(found.offset))
             });
@@ -113,7 +115,9 @@ impl LocalConsumer {
     }
 
     pub(crate) fn end_offsets(&self, partitions: &[TopicPartition]) -> Result<Vec<(TopicPartition, Offset)>> {
-        self.offset_of_each(partitions, |partition| partition.end_at(self.context.config().get_isolation_level()))
+        self.offset_of_each(partitions, |partition| {
+            partition.readable_end_offset(self.context.config().get_isolation_level())
+        })
     }
 
     pub(crate) fn partitions_for(&self, topic: &str) -> Result<Vec<TopicPartition>> {

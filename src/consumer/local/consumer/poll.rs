@@ -5,12 +5,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::LocalConsumer;
-use crate::consumer::local::fetcher::{FetchCollector, InsufficientFetch};
-use crate::consumer::local::positions::UNSTABLE_RECHECK_INTERVAL;
-use crate::consumer::local::waiting::PollWatch;
+use crate::consumer::local::fetcher::{FetchBelowMinBytes, FetchCollector};
+use crate::consumer::local::positions::PENDING_TXN_OFFSETS_RECHECK_INTERVAL;
+use crate::consumer::local::waiting::PollWakeups;
 #[cfg(feature = "simulation")]
 use crate::consumer::mock_script::MockScript;
-use crate::consumer::notify::NotifyApplication;
+use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::consumer::records::ConsumerRecords;
 use crate::error::{Error, ErrorKind, Result};
 #[cfg(feature = "simulation")]
@@ -22,7 +22,7 @@ enum PollStep {
     /// Records to return. There may be none if only a position has advanced.
     Records(ConsumerRecords),
     /// Too little data is available, so the poll has to wait.
-    Insufficient(InsufficientFetch),
+    Insufficient(FetchBelowMinBytes),
     /// Nothing was returned, but another attempt should follow without waiting.
     Retry,
 }
@@ -34,13 +34,13 @@ impl LocalConsumer {
             if let Some(polled) = self.advance_poll(deadline) {
                 return polled;
             }
-            self.waiting.block();
+            self.poll_wait.block();
         }
     }
 
     pub(crate) async fn poll_async(&mut self, timeout: Duration) -> Result<ConsumerRecords> {
         let deadline = self.begin_poll(timeout)?;
-        self.waiting.clear_watch(); // a cancelled poll may have left its watch
+        self.poll_wait.clear_wakeups(); // a cancelled poll may have left its watch
         poll_fn(|context| self.advance_poll_async(context, deadline)).await
     }
 
@@ -50,7 +50,7 @@ impl LocalConsumer {
             if self.context.engine().check_open().is_err() {
                 return Poll::Ready(None);
             }
-            if !self.waiting.is_waiting()
+            if !self.poll_wait.is_waiting()
                 && let Err(error) = self.begin_poll(Duration::MAX)
             {
                 return Poll::Ready(Some(Err(error)));
@@ -66,8 +66,8 @@ impl LocalConsumer {
     /// Starts a poll, and returns its deadline, or `None` if it has none.
     fn begin_poll(&mut self, timeout: Duration) -> Result<Option<Instant>> {
         #[cfg(feature = "simulation")]
-        let timeout = self.waiting.begin_scripted_poll(timeout)?;
-        self.waiting.reset();
+        let timeout = self.poll_wait.begin_mock_poll(timeout)?;
+        self.poll_wait.reset();
         let now = self.context.now();
         self.counters.record_poll_start(now);
         Ok(now.checked_add(timeout))
@@ -80,20 +80,20 @@ impl LocalConsumer {
         deadline: Option<Instant>,
     ) -> Poll<Result<ConsumerRecords>> {
         loop {
-            if self.waiting.is_pending(context) {
+            if self.poll_wait.must_async_poll_keep_waiting(context) {
                 return Poll::Pending;
             }
             if let Some(polled) = self.advance_poll(deadline) {
                 return Poll::Ready(polled);
             }
-            self.waiting.schedule_deadline();
+            self.poll_wait.schedule_deadline();
         }
     }
 
-    /// Advances a poll without blocking. Returns its result, or `None` after installing a [`PollWatch`] that signals when
+    /// Advances a poll without blocking. Returns its result, or `None` after installing a [`PollWakeups`] that signals when
     /// to continue.
     fn advance_poll(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
-        self.waiting.clear_watch();
+        self.poll_wait.clear_wakeups();
         let polled = loop {
             let step = match self.try_poll() {
                 Ok(PollStep::Records(records)) => break Ok(records),
@@ -102,17 +102,17 @@ impl LocalConsumer {
             };
             // Ignore the deadline while the offsets topic is being created. The first poll must join the group however
             // short its timeout is, because joining determines the start offset for `auto.offset.reset=latest`.
-            let deadline = deadline.filter(|_| !self.waiting.is_preparing());
+            let deadline = deadline.filter(|_| !self.poll_wait.is_creating_offsets_partition());
             if deadline.is_some_and(|deadline| deadline <= self.context.now()) {
                 break Ok(ConsumerRecords::default());
             }
             if let PollStep::Insufficient(insufficient) = step {
-                let watch = self.watch(&insufficient, deadline);
+                let watch = self.register_poll_wakeups(&insufficient, deadline);
                 #[cfg(feature = "simulation")]
-                if deadline.is_some() && self.waiting.wait_by_script(watch.until()) {
+                if deadline.is_some() && self.poll_wait.simulate_wait_if_mocked(watch.deadline()) {
                     continue;
                 }
-                self.waiting.set_watch(watch);
+                self.poll_wait.set_wakeups(watch);
                 return None;
             }
         };
@@ -127,22 +127,22 @@ impl LocalConsumer {
         self.subscription.check_subscribed_or_assigned()?;
         self.check_wakeup()?;
         self.membership.check_not_fenced()?;
-        self.report_commits();
+        self.run_completed_commit_callbacks();
         self.update_membership()?;
         self.subscription.check_subscribed_or_assigned()?; // a commit callback may have unsubscribed
         self.auto_commit_if_due();
         if let Some(error) = self.fetcher.take_error_if_assigned(&self.positions) {
             return Err(error);
         }
-        if self.positions.has_unknown() {
+        if self.positions.has_unresolved_position() {
             self.resolve_positions();
         }
-        let is_wait_over = self.fetcher.is_wait_over(self.context.now());
+        let is_wait_over = self.fetcher.is_fetch_wait_over(self.context.now());
         let step = match self.take_records(is_wait_over) {
             Ok(records) => {
-                self.fetcher.end_wait();
-                if records.has_moved() {
-                    self.commits.mark_moved();
+                self.fetcher.stop_fetch_wait_timer();
+                if records.has_advanced_any_position() {
+                    self.commits.mark_position_changed();
                     return Ok(PollStep::Records(self.callbacks.interceptors().on_consume(records)));
                 }
                 PollStep::Retry
@@ -155,7 +155,7 @@ impl LocalConsumer {
         if let PollStep::Insufficient(_) = step {
             // Start the `fetch.max.wait.ms` timer here and not when blocking, so that it also runs for polls with a
             // zero timeout.
-            self.fetcher.update_wait_timer(&self.context, is_wait_over);
+            self.fetcher.update_fetch_wait_timer(&self.context, is_wait_over);
         }
         Ok(step)
     }
@@ -163,11 +163,11 @@ impl LocalConsumer {
     /// Resolves all unknown positions. The first failure is deferred, for a poll to return.
     fn resolve_positions(&mut self) {
         let resolved = self.positions.resolve_all(&self.context, &self.subscription);
-        if resolved.has_moved {
-            self.commits.mark_moved();
+        if resolved.any_position_changed {
+            self.commits.mark_position_changed();
         }
-        if resolved.has_new {
-            self.commits.make_due(self.context.now()); // commit now: a reopened broker would not know that they were new partitions
+        if resolved.has_newly_created_partition {
+            self.commits.make_auto_commit_due(self.context.now()); // commit now: a reopened broker would not know that they were new partitions
         }
         if let Some(error) = resolved.failure {
             self.fetcher.defer_error(error);
@@ -176,11 +176,11 @@ impl LocalConsumer {
 
     /// Takes up to `max.poll.records` records, fetching first if nothing is buffered. Returns the partial fetch as
     /// `Err` if it is too small.
-    fn take_records(&mut self, is_wait_over: bool) -> std::result::Result<ConsumerRecords, InsufficientFetch> {
+    fn take_records(&mut self, is_wait_over: bool) -> std::result::Result<ConsumerRecords, FetchBelowMinBytes> {
         let (config, partitions) = (self.context.config(), self.positions.partitions_mut());
         if FetchCollector::needs_fetch(partitions) {
-            let is_by_group = self.subscription.is_by_group();
-            let bytes = self.fetcher.fetch(config, partitions, self.waiting.waiter(), is_by_group, is_wait_over)?;
+            let is_by_group = self.subscription.is_group_managed();
+            let bytes = self.fetcher.fetch(config, partitions, self.poll_wait.waiter(), is_by_group, is_wait_over)?;
             self.counters.record_fetch(bytes);
         }
         Ok(self.fetcher.drain(config, partitions))
@@ -189,17 +189,23 @@ impl LocalConsumer {
     /// Registers the wake-up sources for a poll that has to wait. The poll is woken by new data, at `deadline`, when
     /// `fetch.max.wait.ms` expires, when an automatic commit is due, and before `max.poll.interval.ms` expires. It is
     /// also woken periodically while a position depends on an offset commit in an open transaction.
-    fn watch(&self, insufficient: &InsufficientFetch, deadline: Option<Instant>) -> PollWatch {
+    fn register_poll_wakeups(&self, insufficient: &FetchBelowMinBytes, deadline: Option<Instant>) -> PollWakeups {
         let context = &self.context;
         let keep_alive =
             self.membership.is_started().then(|| context.now() + context.config().get_max_poll_interval() / 2);
         let recheck_unstable =
-            self.positions.needs_committed_offsets().then(|| context.now() + UNSTABLE_RECHECK_INTERVAL);
-        let until = [deadline, self.fetcher.wait_deadline(), self.commits.next_due(), keep_alive, recheck_unstable]
-            .into_iter()
-            .flatten()
-            .min();
-        PollWatch::new(context.engine(), self.waiting.waiter(), &self.subscription, insufficient, until)
+            self.positions.needs_committed_offsets().then(|| context.now() + PENDING_TXN_OFFSETS_RECHECK_INTERVAL);
+        let until = [
+            deadline,
+            self.fetcher.fetch_wait_deadline(),
+            self.commits.next_auto_commit_at(),
+            keep_alive,
+            recheck_unstable,
+        ]
+        .into_iter()
+        .flatten()
+        .min();
+        PollWakeups::new(context.engine(), self.poll_wait.waiter(), &self.subscription, insufficient, until)
     }
 
     pub(crate) fn defer_error(&mut self, error: Error) {
@@ -207,13 +213,13 @@ impl LocalConsumer {
     }
 
     pub(crate) fn waker(&self) -> Waker {
-        Waker::new(self.waiting.waiter())
+        Waker::new(self.poll_wait.waiter())
     }
 
     /// Consumes a pending wake-up and fails with `Wakeup`, unless the consumer is closing. Call it before changing any
     /// state.
     pub(super) fn check_wakeup(&self) -> Result<()> {
-        if !self.commits.is_closing() && self.waiting.waiter().take_interruption() {
+        if !self.commits.is_closing() && self.poll_wait.waiter().take_interruption() {
             Err(Error::new(ErrorKind::Wakeup))
         } else {
             Ok(())
@@ -221,7 +227,7 @@ impl LocalConsumer {
     }
 
     #[cfg(feature = "simulation")]
-    pub(crate) fn set_script(&mut self, script: Arc<dyn MockScript>) {
-        self.waiting.set_script(script);
+    pub(crate) fn set_mock_script(&mut self, script: Arc<dyn MockScript>) {
+        self.poll_wait.set_mock_script(script);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::LocalConsumer;
 use crate::client::{ConsumerGroupMetadata, RebalanceProtocol};
 use crate::consumer::local::membership::{AssignmentChange, RebalanceAction, RebalanceContext};
-use crate::consumer::notify::NotifyApplication;
+use crate::consumer::notify::ApplicationCallbackRunner;
 use crate::consumer::rebalance::ListenerEvent;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
@@ -15,10 +15,10 @@ use crate::types::TopicPartition;
 impl LocalConsumer {
     pub(crate) fn enforce_rebalance(&mut self, reason: &str) -> Result<()> {
         self.context.engine().check_open()?;
-        if !self.subscription.is_by_group() {
+        if !self.subscription.is_group_managed() {
             return Err(Error::illegal_state("cannot enforce a rebalance: the consumer has not subscribed"));
         }
-        self.waiting.clear_watch();
+        self.poll_wait.clear_wakeups();
         self.membership.enforce_rebalance(reason);
         Ok(())
     }
@@ -39,17 +39,17 @@ impl LocalConsumer {
         if self.refresh_topics() {
             self.subscription.refresh_topics(&self.context)?;
         }
-        if !self.subscription.is_by_group() {
+        if !self.subscription.is_group_managed() {
             return Ok(());
         }
         let (context, now) = (&self.context, self.context.now());
         if !self.membership.is_started() {
-            if !self.waiting.is_prepared(|waiter| {
-                context.engine().coordinator.request_offsets_partition(context.group_name(), waiter)
+            if !self.poll_wait.ensure_offsets_partition_ready(|waiter| {
+                context.engine().coordinator.request_offsets_partition_creation(context.group_id_or_empty(), waiter)
             }) {
                 return Ok(()); // the waiter is woken when the group's files exist
             }
-            self.membership.start(context, self.waiting.waiter())?;
+            self.membership.start(context, self.poll_wait.waiter())?;
         }
         self.membership.record_poll(now);
         self.rebalance()
@@ -58,12 +58,20 @@ impl LocalConsumer {
     /// Performs the steps that the membership state machine requests, until it has to wait.
     fn rebalance(&mut self) -> Result<()> {
         loop {
-            let LocalConsumer { context, subscription, positions, membership, waiting, counters, .. } = self;
+            let LocalConsumer { context, subscription, positions, membership, poll_wait: waiting, counters, .. } = self;
             let (waiter, counters) = (waiting.waiter(), &mut counters.group);
-            match membership.advance(&mut RebalanceContext { context, subscription, positions, waiter, counters })? {
+            match membership.advance_rebalance(&mut RebalanceContext {
+                context,
+                subscription,
+                positions,
+                waiter,
+                counters,
+            })? {
                 RebalanceAction::Wait => return Ok(()),
-                RebalanceAction::PrepareJoin { is_first, protocol } => self.prepare_join(is_first, protocol)?,
-                RebalanceAction::ApplyAssignment(handover) => return self.apply_assignment(handover),
+                RebalanceAction::PrepareJoin { is_first_join: is_first, protocol } => {
+                    self.prepare_join(is_first, protocol)?
+                }
+                RebalanceAction::ApplyAssignment(change) => return self.apply_assignment(change),
                 RebalanceAction::Reconcile => self.reconcile()?,
                 RebalanceAction::LosePartitions => self.lose_partitions(&self.assignment())?,
             }
@@ -72,21 +80,21 @@ impl LocalConsumer {
 
     /// Prepares to join a classic group: commits, and revokes all partitions (eager) or those of unsubscribed topics
     /// (cooperative).
-    fn prepare_join(&mut self, is_first: bool, protocol: RebalanceProtocol) -> Result<()> {
+    fn prepare_join(&mut self, is_first_join: bool, protocol: RebalanceProtocol) -> Result<()> {
         let mut partitions = self.assignment();
-        if !self.membership.is_lost() {
+        if !self.membership.is_out_of_current_generation() {
             self.commit_before_rebalance();
         }
         // Check again, because a rejected commit shows that the consumer was removed and other members own the
         // partitions.
-        if self.membership.is_lost() {
+        if self.membership.is_out_of_current_generation() {
             return self.lose_partitions(&partitions);
         }
         if protocol == RebalanceProtocol::Cooperative {
             partitions
                 .retain(|partition| !self.subscription.topics().iter().any(|topic| **topic == *partition.topic()));
         }
-        let must_notify = !is_first && (protocol == RebalanceProtocol::Eager || !partitions.is_empty());
+        let must_notify = !is_first_join && (protocol == RebalanceProtocol::Eager || !partitions.is_empty());
         let notified = if must_notify { self.notify_listener(ListenerEvent::Revoked, &partitions) } else { Ok(()) };
         self.positions.revoke(&partitions);
         notified
@@ -109,10 +117,10 @@ impl LocalConsumer {
     /// ones. If the listener fails, the next poll calls it again for the remaining work.
     fn reconcile(&mut self) -> Result<()> {
         self.commit_before_rebalance();
-        if self.membership.is_lost() {
+        if self.membership.is_out_of_current_generation() {
             return Ok(()); // the consumer was removed from the group
         }
-        let Some(target) = self.membership.target(&self.context, &self.subscription) else { return Ok(()) };
+        let Some(target) = self.membership.target_assignment(&self.context, &self.subscription) else { return Ok(()) };
         let names: BTreeSet<_> = target.partitions().iter().map(|partition| partition.name().clone()).collect();
         let owned = self.assignment();
         let revoked: Vec<_> = owned.iter().filter(|partition| !names.contains(partition)).cloned().collect();
@@ -120,7 +128,7 @@ impl LocalConsumer {
             self.notify_listener(ListenerEvent::Revoked, &revoked)?;
             self.positions.revoke(&revoked);
         }
-        if self.membership.is_lost() {
+        if self.membership.is_out_of_current_generation() {
             return Ok(()); // the listener took too long
         }
         self.set_assignment(target.partitions().to_vec());
@@ -134,12 +142,12 @@ impl LocalConsumer {
     }
 
     /// Notifies the listener that all partitions are revoked or lost, before the consumer leaves its group.
-    pub(super) fn notify_leaving(&mut self) -> Result<()> {
+    pub(super) fn notify_listener_before_leaving(&mut self) -> Result<()> {
         if !self.membership.is_started() {
             return Ok(());
         }
         let partitions = self.assignment();
-        if self.membership.is_lost() || self.membership.is_joining() {
+        if self.membership.is_out_of_current_generation() || self.membership.is_joining() {
             return self.lose_partitions(&partitions); // Kafka also reports them as lost while joining
         }
         if partitions.is_empty() { Ok(()) } else { self.notify_listener(ListenerEvent::Revoked, &partitions) }
@@ -148,8 +156,8 @@ impl LocalConsumer {
     /// Replaces the assignment with `partitions`.
     fn set_assignment(&mut self, partitions: Vec<Arc<Partition>>) {
         self.positions.set_partitions(partitions);
-        self.subscription.merge_start_times(&self.context);
-        self.commits.restart(self.context.now());
+        self.subscription.merge_start_times_with_group(&self.context);
+        self.commits.restart_auto_commit_interval(self.context.now());
     }
 
     /// Clears the assignment, and notifies the listener that the partitions in `lost` may already belong to other

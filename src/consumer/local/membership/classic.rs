@@ -11,7 +11,7 @@ use crate::client::{PartitionAssignor, RebalanceProtocol};
 use crate::config::{AssignmentStrategy, ConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{
-    Assignment, GroupError, GroupResponse, JoinGroupResponse, LocalMember, PendingResponse, Protocol, Subscription,
+    Assignment, GroupError, GroupResponse, InProcessMember, JoinGroupResponse, PendingResponse, Protocol, Subscription,
 };
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -20,7 +20,7 @@ use crate::types::TopicPartition;
 /// The state of a member of a classic group.
 #[derive(Debug)]
 pub(super) struct ClassicMembership {
-    member: LocalMember,
+    member: InProcessMember,
     /// `client.rack`.
     rack: Option<String>,
     /// The configured assignors, in order of preference.
@@ -30,16 +30,16 @@ pub(super) struct ClassicMembership {
     /// The reason why the member must rejoin, if it must.
     rejoin_reason: Option<&'static str>,
     /// The topics that were sent in the last join.
-    joined_topics: Vec<Arc<str>>,
+    topics_at_last_join: Vec<Arc<str>>,
     /// The generation of the last assignment.
     generation: Option<i32>,
     /// The last assignment. It is kept after revocation, so that sticky assignors can preserve it.
     last_assignment: Vec<TopicPartition>,
     /// Assigned partitions that did not exist when the assignment was applied, because their topic had just been
     /// deleted.
-    missing: Vec<TopicPartition>,
+    missing_assigned_partitions: Vec<TopicPartition>,
     /// The topic metadata that this member based the assignment on, if it leads the current generation.
-    leader_metadata: Option<AssignmentMetadata>,
+    metadata_used_as_group_leader: Option<AssignmentMetadata>,
 }
 
 /// The difference between a new assignment and the partitions that the consumer owns.
@@ -65,7 +65,7 @@ enum JoinPhase {
 }
 
 impl ClassicMembership {
-    pub(super) fn new(member: LocalMember, config: &ConsumerConfig) -> Self {
+    pub(super) fn new(member: InProcessMember, config: &ConsumerConfig) -> Self {
         let assignor = |strategy: &AssignmentStrategy| match strategy {
             AssignmentStrategy::Custom(assignor) => Some(Arc::clone(assignor)),
             built_in => client_assignor(built_in.name()),
@@ -77,15 +77,15 @@ impl ClassicMembership {
             protocol: config.get_rebalance_protocol().unwrap_or(RebalanceProtocol::Eager),
             phase: JoinPhase::Idle,
             rejoin_reason: Some("the consumer is new"),
-            joined_topics: Vec::new(),
+            topics_at_last_join: Vec::new(),
             generation: None,
             last_assignment: Vec::new(),
-            missing: Vec::new(),
-            leader_metadata: None,
+            missing_assigned_partitions: Vec::new(),
+            metadata_used_as_group_leader: None,
         }
     }
 
-    pub(super) fn member(&self) -> &LocalMember {
+    pub(super) fn member(&self) -> &InProcessMember {
         &self.member
     }
 
@@ -111,8 +111,8 @@ impl ClassicMembership {
     pub(super) fn on_coordinator_error(&mut self, error: &GroupError) -> bool {
         match error {
             GroupError::RebalanceInProgress => {}
-            GroupError::UnknownMemberId => self.member.reset(false),
-            GroupError::IllegalGeneration => self.member.reset(true),
+            GroupError::UnknownMemberId => self.member.reset_membership(false),
+            GroupError::IllegalGeneration => self.member.reset_membership(true),
             _ => return false,
         }
         self.rejoin_reason.get_or_insert("the group has started a new generation");
@@ -131,12 +131,12 @@ impl ClassicMembership {
     }
 
     /// Builds the JoinGroup protocols: one encoded subscription per assignor.
-    fn protocols(&self, owned: &[TopicPartition]) -> Result<Vec<Protocol>> {
+    fn join_group_protocols(&self, owned: &[TopicPartition]) -> Result<Vec<Protocol>> {
         let protocol = |assignor: &Arc<dyn PartitionAssignor>| {
             let user_data = || assignor.user_data(&self.last_assignment, self.generation);
             let failed = |_| Error::new(ErrorKind::CallbackFailed { callback: "PartitionAssignor::user_data" });
             let subscription = Subscription {
-                topics: self.joined_topics.clone(),
+                topics: self.topics_at_last_join.clone(),
                 user_data: catch_unwind(AssertUnwindSafe(user_data)).map_err(failed)?,
                 owned_partitions: owned.to_vec(),
                 generation: self.generation,
@@ -154,7 +154,7 @@ impl ClassicMembership {
 /// The steps of a rebalance.
 impl ClassicMembership {
     /// Advances the rebalance until it has to wait for other members or needs the consumer to act.
-    pub(super) fn advance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
+    pub(super) fn advance_rebalance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
         loop {
             match &self.phase {
                 JoinPhase::Idle => {
@@ -164,14 +164,14 @@ impl ClassicMembership {
                     rebalance.counters.begin_rebalance(rebalance.context.now());
                     self.phase = JoinPhase::Prepared;
                     return Ok(RebalanceAction::PrepareJoin {
-                        is_first: self.generation.is_none(),
+                        is_first_join: self.generation.is_none(),
                         protocol: self.protocol,
                     });
                 }
                 JoinPhase::Prepared => self.join(rebalance)?,
                 JoinPhase::Joining(call) => match call.take() {
                     None => return Ok(RebalanceAction::Wait),
-                    Some(GroupResponse::Join(Ok(on_joined))) => self.on_joined(rebalance, &on_joined)?,
+                    Some(GroupResponse::Join(Ok(join_response))) => self.on_joined(rebalance, &join_response)?,
                     Some(response) => self.on_join_failed(rebalance, response.into_error())?,
                 },
                 JoinPhase::Syncing(call, generation) => match call.take() {
@@ -201,7 +201,7 @@ impl ClassicMembership {
     /// Returns whether the member has to join or rejoin the group, and records the reason.
     fn must_join(&mut self, rebalance: &RebalanceContext<'_>) -> Result<bool> {
         if self.rejoin_reason.is_none()
-            && self.member.take_notification()
+            && self.member.take_group_change_notification()
             && let Err(error) = self.member.heartbeat()
             && !self.on_coordinator_error(&error)
         {
@@ -210,55 +210,59 @@ impl ClassicMembership {
         if self.member.identity().is_none() {
             self.rejoin_reason.get_or_insert("the consumer is not in the group");
         }
-        if self.joined_topics != rebalance.subscription.topics() {
+        if self.topics_at_last_join != rebalance.subscription.topics() {
             self.rejoin_reason.get_or_insert("the subscription has changed");
         }
         if self
-            .leader_metadata
+            .metadata_used_as_group_leader
             .as_mut()
             .is_some_and(|leader_metadata| leader_metadata.is_outdated(&rebalance.context.engine().topics))
         {
             self.rejoin_reason.get_or_insert("partitions were added, or topics were created or deleted");
         }
-        if self.missing.iter().any(|partition| rebalance.context.engine().topics.partition(partition).is_ok()) {
+        if self
+            .missing_assigned_partitions
+            .iter()
+            .any(|partition| rebalance.context.engine().topics.partition(partition).is_ok())
+        {
             self.rejoin_reason.get_or_insert("a deleted topic was recreated"); // the leader may not notice any change
         }
         Ok(self.rejoin_reason.is_some())
     }
 
     fn join(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<()> {
-        let (owned, topics) = (rebalance.positions.names(), rebalance.subscription.topics().to_vec());
+        let (owned, topics) = (rebalance.positions.topic_partitions(), rebalance.subscription.topics().to_vec());
         let reason = self.rejoin_reason.take().unwrap_or_default();
         tracing::debug!(topics = topics.len(), reason, "joining the group");
-        self.joined_topics = topics;
-        let protocols = self.protocols(&owned)?;
+        self.topics_at_last_join = topics;
+        let protocols = self.join_group_protocols(&owned)?;
         rebalance.counters.begin_join(rebalance.context.now());
         self.phase = JoinPhase::Joining(self.member.join(protocols));
         Ok(())
     }
 
     /// Handles a JoinGroup response: computes the assignment if this member is the leader, and sends SyncGroup.
-    fn on_joined(&mut self, rebalance: &mut RebalanceContext<'_>, on_joined: &JoinGroupResponse) -> Result<()> {
+    fn on_joined(&mut self, rebalance: &mut RebalanceContext<'_>, join_response: &JoinGroupResponse) -> Result<()> {
         rebalance.counters.end_join_and_begin_sync(rebalance.context.now());
         self.phase = JoinPhase::Idle;
-        self.leader_metadata = None;
+        self.metadata_used_as_group_leader = None;
         let mut assignments = Vec::new();
-        if on_joined.leader == on_joined.member_id {
+        if join_response.leader == join_response.member_id {
             // The other members are waiting, so the next poll must rejoin if the assignor fails.
             self.rejoin_reason = Some("the assignor failed");
-            self.leader_metadata = Some(if on_joined.skip_assignment {
-                let group = rebalance.context.engine().coordinator.describe(rebalance.context.group_name())?;
-                AssignmentMetadata::from_current_assignment(on_joined, &group)?
+            self.metadata_used_as_group_leader = Some(if join_response.skip_assignment {
+                let group = rebalance.context.engine().coordinator.describe(rebalance.context.group_id_or_empty())?;
+                AssignmentMetadata::from_current_assignment(join_response, &group)?
             } else {
                 let (leader_metadata, encoded) =
-                    AssignmentMetadata::new(&self.assignors, on_joined, &rebalance.context.engine().topics)?;
+                    AssignmentMetadata::new(&self.assignors, join_response, &rebalance.context.engine().topics)?;
                 assignments = encoded;
                 leader_metadata
             });
             self.rejoin_reason = None;
         }
-        let call = self.member.sync(on_joined, assignments);
-        self.phase = JoinPhase::Syncing(call, on_joined.generation);
+        let call = self.member.sync(join_response, assignments);
+        self.phase = JoinPhase::Syncing(call, join_response.generation);
         Ok(())
     }
 
@@ -271,7 +275,7 @@ impl ClassicMembership {
     ) -> Result<RebalanceAction> {
         let assignment = Assignment::decode(assignment)
             .map_err(|malformed| Error::illegal_state(format!("the group's assignment has {malformed}")));
-        let owned = rebalance.positions.names();
+        let owned = rebalance.positions.topic_partitions();
         self.phase = JoinPhase::Idle;
         self.generation = Some(generation);
         let mut assigned = assignment?.partitions;
@@ -279,7 +283,7 @@ impl ClassicMembership {
         assigned.dedup(); // a duplicate from a custom assignor would be read twice
         self.last_assignment.clone_from(&assigned);
         let is_subscribed =
-            |partition: &TopicPartition| self.joined_topics.iter().any(|topic| **topic == *partition.topic());
+            |partition: &TopicPartition| self.topics_at_last_join.iter().any(|topic| **topic == *partition.topic());
         if !assigned.iter().all(is_subscribed) {
             self.rejoin_reason = Some("the assignment does not match the subscription");
             return Ok(RebalanceAction::Wait);
@@ -291,7 +295,7 @@ impl ClassicMembership {
                 Err(_) => missing.push(name.clone()),
             }
         }
-        self.missing = missing;
+        self.missing_assigned_partitions = missing;
         let revoked: Vec<_> =
             owned.iter().filter(|partition| assigned.binary_search(partition).is_err()).cloned().collect();
         if !revoked.is_empty() {

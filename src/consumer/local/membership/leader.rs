@@ -22,7 +22,7 @@ pub(super) struct AssignmentMetadata {
     /// The partition count of each subscribed topic that existed.
     partition_counts: BTreeMap<Arc<str>, i32>,
     /// The change counter of the broker's topic list when this metadata was last compared with the list, if ever.
-    checked_version: Option<u64>,
+    checked_topic_list_version: Option<u64>,
 }
 
 impl AssignmentMetadata {
@@ -41,7 +41,7 @@ impl AssignmentMetadata {
         let assignor = assignor
             .ok_or_else(|| Error::illegal_state("the group selected an assignor that this consumer does not have"))?;
         let members = subscriptions(joined)?;
-        let checked_version = Some(topics.version());
+        let checked_topic_list_version = Some(topics.topic_map_version());
         let subscribed = all_topics(&members);
         let partition_counts = count_partitions(&subscribed, topics);
         let assigned = catch_unwind(AssertUnwindSafe(|| assignor.assign(&partition_counts, &members)));
@@ -66,7 +66,7 @@ impl AssignmentMetadata {
             Ok((member.member_id.clone(), assignment))
         };
         let assignments = members.iter().zip(assigned).map(encode).collect::<Result<_>>()?;
-        Ok((AssignmentMetadata { topics: subscribed, partition_counts, checked_version }, assignments))
+        Ok((AssignmentMetadata { topics: subscribed, partition_counts, checked_topic_list_version }, assignments))
     }
 
     /// Reconstructs the metadata from the group's current assignment, for a static leader that rejoined and skips
@@ -77,16 +77,16 @@ impl AssignmentMetadata {
         for partition in group.members.iter().flat_map(|member| &member.assignment) {
             *partition_counts.entry(partition.topic().into()).or_default() += 1;
         }
-        Ok(AssignmentMetadata { topics, partition_counts, checked_version: None })
+        Ok(AssignmentMetadata { topics, partition_counts, checked_topic_list_version: None })
     }
 
     /// Returns whether partitions were added, or subscribed topics were created or deleted, since the assignment.
     pub(super) fn is_outdated(&mut self, topics: &Topics) -> bool {
-        let version = Some(topics.version());
-        if self.checked_version == version {
+        let version = Some(topics.topic_map_version());
+        if self.checked_topic_list_version == version {
             return false;
         }
-        self.checked_version = version;
+        self.checked_topic_list_version = version;
         count_partitions(&self.topics, topics) != self.partition_counts
     }
 }

@@ -12,24 +12,24 @@ use super::errors::to_public_error;
 use super::{RebalanceAction, RebalanceContext};
 use crate::consumer::local::subscription::Subscription;
 use crate::error::Result;
-use crate::group::{GroupError, LocalMember, TopicIdPartition};
+use crate::group::{GroupError, InProcessMember, TopicIdPartition};
 use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 
 /// The state of a member of a group that uses the consumer protocol.
 #[derive(Debug)]
 pub(super) struct Reconciliation {
-    member: LocalMember,
+    member: InProcessMember,
     phase: MemberPhase,
     /// The target assignment from the coordinator.
     target: BTreeSet<TopicIdPartition>,
     /// The last target that the consumer reconciled, or `None` if there was none since it joined.
-    reconciled: Option<BTreeSet<TopicIdPartition>>,
+    last_reconciled_assignment: Option<BTreeSet<TopicIdPartition>>,
     /// The subscription that the coordinator last received. `None` means that the next heartbeat must send the full
     /// state, because the member is new or its last heartbeat failed.
     sent_subscription: Option<SentSubscription>,
     /// The change counter of the broker's topic list at the time of the last heartbeat.
-    topics_version: u64,
+    topic_list_version: u64,
 }
 
 /// A snapshot of the target assignment.
@@ -75,12 +75,19 @@ enum MemberPhase {
 }
 
 impl Reconciliation {
-    pub(super) fn new(member: LocalMember) -> Self {
+    pub(super) fn new(member: InProcessMember) -> Self {
         let (target, reconciled, sent_subscription) = Default::default();
-        Reconciliation { member, phase: MemberPhase::Joining, target, reconciled, sent_subscription, topics_version: 0 }
+        Reconciliation {
+            member,
+            phase: MemberPhase::Joining,
+            target,
+            last_reconciled_assignment: reconciled,
+            sent_subscription,
+            topic_list_version: 0,
+        }
     }
 
-    pub(super) fn member(&self) -> &LocalMember {
+    pub(super) fn member(&self) -> &InProcessMember {
         &self.member
     }
 
@@ -88,7 +95,7 @@ impl Reconciliation {
     /// it.
     pub(super) fn on_coordinator_error(&mut self, error: &GroupError) -> bool {
         match error {
-            GroupError::UnknownMemberId | GroupError::FencedMemberEpoch => self.member.reset(false),
+            GroupError::UnknownMemberId | GroupError::FencedMemberEpoch => self.member.reset_membership(false),
             GroupError::StaleMemberEpoch => self.sent_subscription = None, // a full heartbeat returns the current epoch
             _ => return false,
         }
@@ -96,17 +103,17 @@ impl Reconciliation {
     }
 
     /// Returns whether the member must send a heartbeat now, instead of leaving it to the timer.
-    fn needs_heartbeat(&self, subscription: &Subscription, version: u64) -> bool {
+    fn needs_heartbeat(&self, subscription: &Subscription, topic_list_version: u64) -> bool {
         self.phase != MemberPhase::Stable
-            || self.member.take_notification()
+            || self.member.take_group_change_notification()
             || !self.sent_subscription.as_ref().is_some_and(|sent_subscription| sent_subscription.matches(subscription))
-            || self.topics_version != version
+            || self.topic_list_version != topic_list_version
     }
 
     /// Handles the target assignment in a heartbeat response. `None` means that it is unchanged.
     fn on_heartbeat_response(&mut self, target: Option<BTreeSet<TopicIdPartition>>) {
         self.phase = MemberPhase::Stable;
-        if let Some(target) = target.filter(|target| self.reconciled.as_ref() != Some(target)) {
+        if let Some(target) = target.filter(|target| self.last_reconciled_assignment.as_ref() != Some(target)) {
             self.target = target;
             self.phase = MemberPhase::Reconciling;
         }
@@ -116,13 +123,14 @@ impl Reconciliation {
 /// The steps of a rebalance.
 impl Reconciliation {
     /// Advances toward the target assignment, until the member has to wait or needs the consumer to act.
-    pub(super) fn advance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
+    pub(super) fn advance_rebalance(&mut self, rebalance: &mut RebalanceContext<'_>) -> Result<RebalanceAction> {
         loop {
-            let version = rebalance.context.engine().topics.version();
+            let version = rebalance.context.engine().topics.topic_map_version();
             let is_joining = self.phase == MemberPhase::Joining;
             if !is_joining && !self.member.is_in_group() {
                 rebalance.counters.fail_rebalance();
-                (self.phase, self.reconciled, self.sent_subscription) = (MemberPhase::Joining, None, None);
+                (self.phase, self.last_reconciled_assignment, self.sent_subscription) =
+                    (MemberPhase::Joining, None, None);
                 return Ok(RebalanceAction::LosePartitions);
             } else if self.phase == MemberPhase::Reconciling {
                 rebalance.counters.begin_rebalance(rebalance.context.now());
@@ -134,19 +142,19 @@ impl Reconciliation {
                     return Err(to_public_error(rebalance.context, &error));
                 }
             } else {
-                rebalance.subscription.merge_start_times(rebalance.context); // also needed if no assignment follows, as for missing topics
+                rebalance.subscription.merge_start_times_with_group(rebalance.context); // also needed if no assignment follows, as for missing topics
             }
         }
     }
 
     /// Sends a heartbeat with the changed subscription and owned partitions, and handles the response.
     fn send_heartbeat(&mut self, rebalance: &RebalanceContext<'_>) -> result::Result<(), GroupError> {
-        let (version, now) = (rebalance.context.engine().topics.version(), rebalance.context.now());
+        let (version, now) = (rebalance.context.engine().topics.topic_map_version(), rebalance.context.now());
         let subscription = SentSubscription::of(rebalance.subscription);
-        self.member.take_notification(); // this heartbeat satisfies any pending request for one
+        self.member.take_group_change_notification(); // this heartbeat satisfies any pending request for one
         let sent_subscription = self.sent_subscription.take();
         let owned = if sent_subscription.is_none() || self.phase == MemberPhase::Acknowledging {
-            Some(self.reconciled.clone().unwrap_or_default())
+            Some(self.last_reconciled_assignment.clone().unwrap_or_default())
         } else {
             None
         };
@@ -157,7 +165,7 @@ impl Reconciliation {
         };
         let target = self.member.consumer_heartbeat(changed_subscription, owned.as_ref(), now)?;
         self.sent_subscription = Some(subscription);
-        self.topics_version = version;
+        self.topic_list_version = version;
         self.on_heartbeat_response(target);
         Ok(())
     }
@@ -184,6 +192,6 @@ impl Reconciliation {
         if self.target == target.ids {
             self.phase = MemberPhase::Acknowledging;
         }
-        self.reconciled = Some(target.ids);
+        self.last_reconciled_assignment = Some(target.ids);
     }
 }

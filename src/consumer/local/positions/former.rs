@@ -21,22 +21,22 @@ use crate::types::{Offset, TopicPartition};
 
 /// The last positions of partitions that are no longer assigned.
 #[derive(Debug, Default)]
-pub(super) struct FormerPositions {
-    positions: HashMap<TopicPartition, FormerPosition>,
+pub(super) struct UnassignedPartitionPositions {
+    positions: HashMap<TopicPartition, PositionBeforeUnassignment>,
 }
 
 #[derive(Debug)]
-struct FormerPosition {
+struct PositionBeforeUnassignment {
     topic_id: Uuid,
     offset: Offset,
     leader_epoch: Option<i32>,
 }
 
-impl FormerPositions {
+impl UnassignedPartitionPositions {
     /// Remembers the position of a partition that is being unassigned.
     pub(super) fn remember(&mut self, state: &PartitionState) {
-        if let Some((offset, leader_epoch)) = state.position_to_remember() {
-            let former = FormerPosition { topic_id: state.partition().topic_id(), offset, leader_epoch };
+        if let Some((offset, leader_epoch)) = state.position_to_save_on_unassign() {
+            let former = PositionBeforeUnassignment { topic_id: state.partition().topic_id(), offset, leader_epoch };
             self.positions.insert(state.partition().name().clone(), former);
         }
     }
@@ -53,7 +53,7 @@ impl FormerPositions {
 
     /// Drops the positions of partitions that were deleted or recreated.
     pub(super) fn remove_deleted(&mut self, find: impl Fn(&TopicPartition) -> Option<Arc<Partition>>) {
-        let exists = |name: &TopicPartition, former: &mut FormerPosition| {
+        let exists = |name: &TopicPartition, former: &mut PositionBeforeUnassignment| {
             find(name).is_some_and(|partition| partition.topic_id() == former.topic_id)
         };
         self.positions.retain(exists);
@@ -77,7 +77,7 @@ mod tests {
             let partition = TopicPartition::new(topic.as_str(), 0);
             consumer.assign(std::slice::from_ref(&partition))?;
             consumer.seek(&partition, 0)?;
-            assert!(consumer.local().positions().former.positions.len() <= 1);
+            assert!(consumer.local().positions().former_positions.positions.len() <= 1);
             if 0 < number {
                 broker.delete_topic(&format!("t{}", number - 1))?;
             }

@@ -3,12 +3,12 @@
 use super::position::Position;
 use crate::client::OffsetAndMetadata;
 use crate::config::{AutoOffsetReset, IsolationLevel};
-use crate::consumer::records::RecordsOrigin;
+use crate::consumer::records::PartitionRecordsMetadata;
 use crate::error::{Error, ErrorKind, Result};
-use crate::group::is_start_placeholder;
+use crate::group::is_placeholder_for_new_partition;
 use crate::log::{CompletedFetch, Fetched, OffsetSpec, ReadAhead, Records};
 use crate::sync::Arc;
-use crate::topic::{Partition, ReadMark};
+use crate::topic::{ConsumerReadPosition, Partition};
 use crate::types::{Offset, Timestamp};
 
 /// The state of a partition that is assigned to a consumer.
@@ -16,7 +16,7 @@ use crate::types::{Offset, Timestamp};
 pub(crate) struct PartitionState {
     partition: Arc<Partition>,
     /// The isolation level, which determines the readable end.
-    level: IsolationLevel,
+    isolation_level: IsolationLevel,
     position: Position,
     /// Whether the application has paused the partition.
     is_paused: bool,
@@ -27,7 +27,7 @@ pub(crate) struct PartitionState {
     records_consumed: u64,
     /// Where the consumer reports how far its group has read, so that the partition can detect when unread records are
     /// deleted. `None` without a group.
-    read_mark: Option<Arc<ReadMark>>,
+    group_read_progress: Option<Arc<ConsumerReadPosition>>,
 }
 
 /// Accessors and the fetch buffer.
@@ -35,14 +35,14 @@ impl PartitionState {
     pub(super) fn new(
         partition: Arc<Partition>,
         group: Option<&Arc<str>>,
-        level: IsolationLevel,
+        isolation_level: IsolationLevel,
         position: Position,
         is_paused: bool,
     ) -> Self {
         PartitionState {
-            read_mark: group.map(|group| partition.add_read_mark(group)),
+            group_read_progress: group.map(|group| partition.register_consumer_position(group)),
             partition,
-            level,
+            isolation_level,
             position,
             is_paused,
             buffer: None,
@@ -80,12 +80,12 @@ impl PartitionState {
     }
 
     /// Returns whether fetches can ignore the partition until the application resumes it.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(super) fn is_paused_and_skippable(&self) -> bool {
         self.is_paused && self.buffer.is_none() && self.position.offset().is_some()
     }
 
     /// Returns whether the partition has buffered records that a poll may return.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(crate) fn has_returnable_records(&self) -> bool {
         self.buffer.is_some() && self.is_fetchable()
     }
 
@@ -95,7 +95,7 @@ impl PartitionState {
     }
 
     /// Discards the buffered records.
-    pub(super) fn drop_fetched(&mut self) {
+    pub(super) fn discard_buffered_records(&mut self) {
         self.buffer = None;
     }
 
@@ -110,13 +110,16 @@ impl PartitionState {
     /// Buffers the data that was fetched at the current position.
     pub(crate) fn set_buffer(&mut self, fetched: Fetched, checks_crcs: bool) {
         self.read_ahead.on_fetch(&fetched);
-        self.mark_read(Some(fetched.next_offset()));
+        self.publish_read_progress(Some(fetched.next_offset()));
         self.buffer = Some(Box::new(CompletedFetch::new(fetched, checks_crcs)));
     }
 
     /// Takes up to `count` buffered records, and advances the position past them. The buffer is dropped once it is
     /// empty or corrupt.
-    pub(crate) fn take(&mut self, count: usize) -> Result<Option<(Records, RecordsOrigin)>> {
+    pub(crate) fn take_buffered_records(
+        &mut self,
+        count: usize,
+    ) -> Result<Option<(Records, PartitionRecordsMetadata)>> {
         let Some(buffer) = &mut self.buffer else { return Ok(None) };
         let taken = buffer.take(count);
         if taken.is_err() || buffer.is_empty() {
@@ -129,13 +132,13 @@ impl PartitionState {
         self.records_consumed += records.len() as u64;
         Ok(Some((
             records,
-            RecordsOrigin { leader_epoch, topic_id: Some(self.partition.topic_id()), delivery_count: None },
+            PartitionRecordsMetadata { leader_epoch, topic_id: Some(self.partition.topic_id()), delivery_count: None },
         )))
     }
 
     /// Reports to the log partition that the group has read or skipped all records below offset `next`.
-    fn mark_read(&self, next: Option<Offset>) {
-        if let (Some(mark), Some(next)) = (&self.read_mark, next) {
+    fn publish_read_progress(&self, next: Option<Offset>) {
+        if let (Some(mark), Some(next)) = (&self.group_read_progress, next) {
             mark.set(next);
         }
     }
@@ -151,18 +154,19 @@ impl PartitionState {
     pub(super) fn move_to(&mut self, position: Position) {
         self.position = position;
         self.buffer = None;
-        self.mark_read(position.offset());
+        self.publish_read_progress(position.offset());
     }
 
     /// Returns the position to save when the partition is unassigned: the offset, and the leader epoch of the preceding
     /// record. A pending seek to the beginning or end is first resolved to an offset.
-    pub(super) fn position_to_remember(&self) -> Option<(Offset, Option<i32>)> {
+    pub(super) fn position_to_save_on_unassign(&self) -> Option<(Offset, Option<i32>)> {
         let found = match self.position {
             Position::Unknown => None,
             Position::At(..) | Position::Former(..) => Some(self.position),
-            Position::Reset(requested) => reset_position(&self.partition, self.level, requested).ok()?,
+            Position::Reset(requested) => reset_position(&self.partition, self.isolation_level, requested).ok()?,
             Position::Unvalidated(offset, leader_epoch) => {
-                validate_position(&self.partition, self.level, offset, leader_epoch, AutoOffsetReset::None).ok()?
+                validate_position(&self.partition, self.isolation_level, offset, leader_epoch, AutoOffsetReset::None)
+                    .ok()?
             }
         };
         match found? {
@@ -172,40 +176,40 @@ impl PartitionState {
     }
 
     /// Resolves the position, and returns it, or `None` if the policy is `none` and there is no offset. A seek takes
-    /// precedence over `committed`. `policy` applies if nothing is committed or the log was truncated. `is_new` means
+    /// precedence over `committed`. `policy` applies if nothing is committed or the log was truncated. `is_created_after_subscribe` means
     /// that the partition was created after the group subscribed, so it is read from its start.
     ///
     /// Follows Kafka's `ClassicKafkaConsumer.updateFetchPositions`.
-    pub(super) fn resolve(
+    pub(super) fn resolve_position(
         &mut self,
         committed: Option<OffsetAndMetadata>,
         policy: AutoOffsetReset,
-        is_new: bool,
+        is_created_after_subscribe: bool,
     ) -> Result<Option<Offset>> {
-        let is_new = is_new || committed.as_ref().is_some_and(is_start_placeholder);
-        let committed = committed.filter(|committed| !is_start_placeholder(committed));
+        let is_created_after_subscribe =
+            is_created_after_subscribe || committed.as_ref().is_some_and(is_placeholder_for_new_partition);
+        let committed = committed.filter(|committed| !is_placeholder_for_new_partition(committed));
         if let (Position::Unknown | Position::Former(..), Some(committed)) = (self.position, committed) {
             self.position = committed.into();
         }
         let found = match self.position {
             Position::At(..) => Some(self.position),
             Position::Unvalidated(offset, leader_epoch) => {
-                validate_position(&self.partition, self.level, offset, leader_epoch, policy)?
+                validate_position(&self.partition, self.isolation_level, offset, leader_epoch, policy)?
             }
-            Position::Reset(requested) => reset_position(&self.partition, self.level, requested)?,
-            Position::Unknown if is_new && policy != AutoOffsetReset::None => {
-                reset_position(&self.partition, self.level, AutoOffsetReset::Earliest)?
+            Position::Reset(requested) => reset_position(&self.partition, self.isolation_level, requested)?,
+            Position::Unknown if is_created_after_subscribe && policy != AutoOffsetReset::None => {
+                reset_position(&self.partition, self.isolation_level, AutoOffsetReset::Earliest)?
             }
-            Position::Unknown => reset_position(&self.partition, self.level, policy)?,
-            Position::Former(offset, leader_epoch) => {
-                reset_position(&self.partition, self.level, policy)?.map(|found| match found {
+            Position::Unknown => reset_position(&self.partition, self.isolation_level, policy)?,
+            Position::Former(offset, leader_epoch) => reset_position(&self.partition, self.isolation_level, policy)?
+                .map(|found| match found {
                     Position::At(found, _) if offset < found => Position::At(offset, leader_epoch),
                     found => found,
-                })
-            }
+                }),
         };
         self.position = found.unwrap_or(self.position);
-        self.mark_read(self.position.offset());
+        self.publish_read_progress(self.position.offset());
         Ok(self.position.offset())
     }
 
@@ -214,10 +218,10 @@ impl PartitionState {
     /// # Errors
     ///
     /// Returns `error` if it is of another kind, or if the policy is `none`.
-    pub(crate) fn reset_after(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
+    pub(crate) fn reset_if_out_of_range(&mut self, error: Error, policy: AutoOffsetReset) -> Result<()> {
         let ErrorKind::OffsetOutOfRange { requested, log_end, .. } = *error.kind() else { return Err(error) };
-        self.partition.record_unread_deletions();
-        let Some(to) = reset_position(&self.partition, self.level, policy)? else { return Err(error) };
+        self.partition.record_offsets_deleted_unread();
+        let Some(to) = reset_position(&self.partition, self.isolation_level, policy)? else { return Err(error) };
         let (partition, offset) = (self.partition.name(), to.offset());
         if log_end < requested {
             // Either the log has lost records that the application had read, or the application sought to an offset
@@ -226,7 +230,7 @@ impl PartitionState {
                 %partition, requested, log_end, offset,
                 "the consumer's position is above the log end offset; applying auto.offset.reset"
             );
-            self.partition.fetch_limits().record_position_above_end();
+            self.partition.fetch_limits().count_position_reset_past_log_end();
         } else {
             tracing::info!(
                 %partition, requested, offset,
@@ -240,25 +244,29 @@ impl PartitionState {
     /// Returns the number of records between the position and the readable end.
     pub(crate) fn lag(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
-        let end = self.partition.end_at(self.level).ok()?;
+        let end = self.partition.readable_end_offset(self.isolation_level).ok()?;
         Some(u64::try_from(end - position.max(start)).unwrap_or(0)) // deleted records do not count
     }
 
     /// Returns the number of records between the log start and the position. At 0, retention is about to overtake the
     /// consumer.
-    pub(super) fn lead(&self) -> Option<u64> {
+    pub(super) fn distance_from_log_start(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         Some(u64::try_from(position - start).unwrap_or(0))
     }
 }
 
 /// Returns the position that the reset `policy` currently gives, or `None` for the policy `none`.
-fn reset_position(partition: &Partition, level: IsolationLevel, policy: AutoOffsetReset) -> Result<Option<Position>> {
+fn reset_position(
+    partition: &Partition,
+    isolation_level: IsolationLevel,
+    policy: AutoOffsetReset,
+) -> Result<Option<Position>> {
     let offset = match policy {
         AutoOffsetReset::Earliest => partition.log_start()?,
-        AutoOffsetReset::Latest => partition.end_at(level)?,
+        AutoOffsetReset::Latest => partition.readable_end_offset(isolation_level)?,
         AutoOffsetReset::ByDuration(age) => {
-            let end = partition.end_at(level)?; // read first, so that records appended meanwhile are not skipped
+            let end = partition.readable_end_offset(isolation_level)?; // read first, so that records appended meanwhile are not skipped
             let age = Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX);
             let since = OffsetSpec::Timestamp(partition.clock().now().saturating_sub(age));
             partition.list_offset(since)?.map_or(end, |found| found.offset.min(end))
@@ -275,12 +283,12 @@ fn reset_position(partition: &Partition, level: IsolationLevel, policy: AutoOffs
 /// Follows KIP-320 and Kafka's `SubscriptionState.maybeCompleteValidation`.
 fn validate_position(
     partition: &Partition,
-    level: IsolationLevel,
+    isolation_level: IsolationLevel,
     offset: Offset,
     leader_epoch: i32,
     policy: AutoOffsetReset,
 ) -> Result<Option<Position>> {
-    let diverges_at = match partition.log()?.end_of_epoch(leader_epoch).map(|(_, end)| end) {
+    let diverges_at = match partition.log()?.end_offset_for_epoch(leader_epoch).map(|(_, end)| end) {
         Some(end) if offset <= end => return Ok(Some(Position::At(offset, Some(leader_epoch)))),
         end => end,
     };
@@ -292,6 +300,6 @@ fn validate_position(
     tracing::warn!(partition = %name, offset, leader_epoch, diverges_at, "the log was truncated below the consumer's position; resetting the position");
     match diverges_at {
         Some(end) => Ok(Some(Position::At(end, None))),
-        None => reset_position(partition, level, policy),
+        None => reset_position(partition, isolation_level, policy),
     }
 }

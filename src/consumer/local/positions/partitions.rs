@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::{Wake, Waker};
 
 use super::partition_state::PartitionState;
-use crate::log::{FetchStop, Fetched};
+use crate::log::{FetchStopReason, Fetched};
 use crate::sync::{Arc, Mutex};
 use crate::topic::{DelayedFetch, Partition};
 use crate::types::TopicPartition;
@@ -22,21 +22,21 @@ pub(crate) type FetchResults = Vec<(u64, Arc<Partition>, Fetched)>;
 
 /// Idle partitions are parked (skipped by fetches until they get data) only if more than this many partitions are
 /// active. For fewer, checking them all costs no more than waking them.
-const PARKING_THRESHOLD: usize = 16;
+const ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING: usize = 16;
 
 /// A consumer's assigned partitions, keyed by a number that increases in order of assignment.
 #[derive(Debug, Default)]
 pub(crate) struct AssignedPartitions {
     entries: BTreeMap<u64, PartitionEntry>,
-    numbers: HashMap<TopicPartition, u64>,
+    key_by_partition: HashMap<TopicPartition, u64>,
     /// The keys of the partitions that fetches check, indexed by their position in the fetch order. A partition that
     /// returned records moves to the end, so that no partition starves.
     active: BTreeMap<u64, u64>,
     /// The last value of the counter that generates both partition keys and positions in the fetch order.
-    last: u64,
+    last_issued_key_or_order: u64,
     /// The keys of parked (idle) partitions that have received a wake-up, but are not yet back in the set that fetches
     /// check.
-    woken: Arc<Mutex<Vec<u64>>>,
+    woken_partition_keys: Arc<Mutex<Vec<u64>>>,
 }
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct PartitionEntry {
     state: PartitionState,
     fetch_order: u64,
     /// The waiter registration that wakes the partition while it is parked.
-    parked: Option<DelayedFetch<Arc<Partition>>>,
+    data_wakeup_registration: Option<DelayedFetch<Arc<Partition>>>,
 }
 
 impl AssignedPartitions {
@@ -55,27 +55,27 @@ impl AssignedPartitions {
     /// Iterates mutably over all partitions, and unparks them so that the next fetch checks them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
         if self.active.len() < self.entries.len() {
-            for (number, entry) in &mut self.entries {
-                entry.parked = None;
-                self.active.insert(entry.fetch_order, *number);
+            for (partition_key, entry) in &mut self.entries {
+                entry.data_wakeup_registration = None;
+                self.active.insert(entry.fetch_order, *partition_key);
             }
         }
         self.entries.values_mut().map(|entry| &mut entry.state)
     }
 
     pub(super) fn get(&self, partition: &TopicPartition) -> Option<&PartitionState> {
-        self.entries.get(self.numbers.get(partition)?).map(|entry| &entry.state)
+        self.entries.get(self.key_by_partition.get(partition)?).map(|entry| &entry.state)
     }
 
     /// Returns a partition's mutable state, and unparks the partition so that the next fetch checks it.
     pub(super) fn get_mut(&mut self, partition: &TopicPartition) -> Option<&mut PartitionState> {
-        let number = *self.numbers.get(partition)?;
-        self.activate(number);
-        self.get_by_key(number)
+        let partition_key = *self.key_by_partition.get(partition)?;
+        self.unpark_partition(partition_key);
+        self.get_by_key(partition_key)
     }
 
     pub(super) fn retain(&mut self, mut predicate: impl FnMut(&PartitionState) -> bool) {
-        let AssignedPartitions { entries, numbers, active, .. } = self;
+        let AssignedPartitions { entries, key_by_partition: numbers, active, .. } = self;
         entries.retain(|_, entry| {
             let stays = predicate(&entry.state);
             if !stays {
@@ -89,100 +89,122 @@ impl AssignedPartitions {
     /// Adds partitions. None of them may be present already.
     pub(super) fn extend(&mut self, new: impl IntoIterator<Item = PartitionState>) {
         for state in new {
-            self.last += 1;
-            self.numbers.insert(state.partition().name().clone(), self.last);
-            self.active.insert(self.last, self.last);
-            self.entries.insert(self.last, PartitionEntry { state, fetch_order: self.last, parked: None });
+            self.last_issued_key_or_order += 1;
+            self.key_by_partition.insert(state.partition().name().clone(), self.last_issued_key_or_order);
+            self.active.insert(self.last_issued_key_or_order, self.last_issued_key_or_order);
+            self.entries.insert(
+                self.last_issued_key_or_order,
+                PartitionEntry { state, fetch_order: self.last_issued_key_or_order, data_wakeup_registration: None },
+            );
         }
     }
 
     /// Iterates in fetch order over the partitions that are not parked as idle. These include every partition that has
     /// no position or has buffered data.
     pub(crate) fn active(&self) -> impl Iterator<Item = &PartitionState> {
-        self.active.values().filter_map(|number| self.entries.get(number)).map(|entry| &entry.state)
+        self.active.values().filter_map(|partition_key| self.entries.get(partition_key)).map(|entry| &entry.state)
     }
 
     /// Calls `visit` with the key and the mutable state of each active partition, in fetch order.
     pub(crate) fn visit_active(&mut self, mut visit: impl FnMut(u64, &mut PartitionState)) {
-        for number in self.active.values() {
-            if let Some(entry) = self.entries.get_mut(number) {
-                visit(*number, &mut entry.state);
+        for partition_key in self.active.values() {
+            if let Some(entry) = self.entries.get_mut(partition_key) {
+                visit(*partition_key, &mut entry.state);
             }
         }
     }
 
-    /// Returns the mutable state of the partition with the key `number`, without unparking the partition. For use by
+    /// Returns the mutable state of the partition with the key `partition_key`, without unparking the partition. For use by
     /// fetches.
-    pub(crate) fn get_by_key(&mut self, number: u64) -> Option<&mut PartitionState> {
-        self.entries.get_mut(&number).map(|entry| &mut entry.state)
+    pub(crate) fn get_by_key(&mut self, partition_key: u64) -> Option<&mut PartitionState> {
+        self.entries.get_mut(&partition_key).map(|entry| &mut entry.state)
     }
 
     /// Returns the first partition in fetch order that has records to return, with its key.
-    pub(crate) fn next_ready(&mut self) -> Option<(u64, &mut PartitionState)> {
-        let is_ready = |number: &&u64| self.entries.get(number).is_some_and(|entry| entry.state.is_ready());
-        let number = *self.active.values().find(is_ready)?;
-        Some((number, self.get_by_key(number)?))
+    pub(crate) fn next_with_returnable_records(&mut self) -> Option<(u64, &mut PartitionState)> {
+        let is_ready = |partition_key: &&u64| {
+            self.entries.get(partition_key).is_some_and(|entry| entry.state.has_returnable_records())
+        };
+        let partition_key = *self.active.values().find(is_ready)?;
+        Some((partition_key, self.get_by_key(partition_key)?))
     }
 
     /// Moves an active partition to the end of the fetch order.
-    pub(crate) fn move_to_end(&mut self, number: u64) {
-        let Some(entry) = self.entries.get_mut(&number).filter(|entry| entry.fetch_order < self.last) else { return };
+    pub(crate) fn move_to_end_of_fetch_order(&mut self, partition_key: u64) {
+        let Some(entry) =
+            self.entries.get_mut(&partition_key).filter(|entry| entry.fetch_order < self.last_issued_key_or_order)
+        else {
+            return;
+        };
         self.active.remove(&entry.fetch_order);
-        self.last += 1;
-        entry.fetch_order = self.last;
-        self.active.insert(entry.fetch_order, number);
+        self.last_issued_key_or_order += 1;
+        entry.fetch_order = self.last_issued_key_or_order;
+        self.active.insert(entry.fetch_order, partition_key);
     }
 
     /// Returns the parked (idle) partitions that have been woken to the set that fetches check.
-    pub(crate) fn activate_woken(&mut self) {
-        let woken = std::mem::take(&mut *self.woken.lock());
-        for number in woken {
-            self.activate(number);
+    pub(crate) fn unpark_woken_partitions(&mut self) {
+        let woken = std::mem::take(&mut *self.woken_partition_keys.lock());
+        for partition_key in woken {
+            self.unpark_partition(partition_key);
         }
     }
 
-    fn activate(&mut self, number: u64) {
-        if let Some(entry) = self.entries.get_mut(&number) {
-            entry.parked = None;
-            self.active.insert(entry.fetch_order, number);
+    fn unpark_partition(&mut self, partition_key: u64) {
+        if let Some(entry) = self.entries.get_mut(&partition_key) {
+            entry.data_wakeup_registration = None;
+            self.active.insert(entry.fetch_order, partition_key);
         }
     }
 
-    /// If many partitions are active, parks those for which `found` has no data, so that later fetches skip them, and
-    /// removes them from `found`. `consumer` is woken when a parked partition gets data. Paused partitions are skipped
+    /// If many partitions are active, parks those for which `fetch_results` has no data, so that later fetches skip them, and
+    /// removes them from `fetch_results`. `consumer_waiter` is woken when a parked partition gets data. Paused partitions are skipped
     /// too, until they are next accessed.
-    pub(crate) fn park_idle(&mut self, found: &mut FetchResults, consumer: &Arc<Waiter>) {
-        if self.active.len() <= PARKING_THRESHOLD {
+    pub(crate) fn park_partitions_without_data(
+        &mut self,
+        fetch_results: &mut FetchResults,
+        consumer_waiter: &Arc<Waiter>,
+    ) {
+        if self.active.len() <= ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING {
             return;
         }
-        let AssignedPartitions { entries, active, woken, .. } = self;
-        found.retain(|(number, partition, fetched)| {
+        let AssignedPartitions { entries, active, woken_partition_keys: woken, .. } = self;
+        fetch_results.retain(|(partition_key, partition, fetched)| {
             // Do not park a partition that can get no more records, because it would be woken immediately, in a loop.
-            let is_quiet = fetched.is_empty() && fetched.stop() == FetchStop::End && partition.check_active().is_ok();
-            let Some(entry) = entries.get_mut(number).filter(|_| is_quiet) else { return true };
+            let is_quiet = fetched.is_empty()
+                && fetched.stop_reason() == FetchStopReason::End
+                && partition.check_can_receive_records().is_ok();
+            let Some(entry) = entries.get_mut(partition_key).filter(|_| is_quiet) else { return true };
             active.remove(&entry.fetch_order);
             let (waiter, woken) = (Arc::<Waiter>::default(), Arc::clone(woken));
-            let waker = PartitionWaker { number: *number, woken, consumer: Arc::clone(consumer) };
+            let waker = PartitionWaker {
+                partition_key: *partition_key,
+                woken_partition_keys: woken,
+                consumer_waiter: Arc::clone(consumer_waiter),
+            };
             waiter.poll(&Waker::from(Arc::new(waker)));
-            entry.parked = Some(DelayedFetch::new(&waiter, [(Arc::clone(partition), Some(fetched))], 1));
+            entry.data_wakeup_registration =
+                Some(DelayedFetch::new(&waiter, [(Arc::clone(partition), Some(fetched))], 1));
             false
         });
-        active.retain(|_, number| entries.get(number).is_none_or(|entry| !entry.state.is_idle()));
+        active.retain(|_, partition_key| {
+            entries.get(partition_key).is_none_or(|entry| !entry.state.is_paused_and_skippable())
+        });
     }
 }
 
 /// The waker of a parked partition. It queues the partition for activation and wakes the consumer.
 #[derive(Debug)]
 struct PartitionWaker {
-    number: u64,
-    woken: Arc<Mutex<Vec<u64>>>,
-    consumer: Arc<Waiter>,
+    partition_key: u64,
+    woken_partition_keys: Arc<Mutex<Vec<u64>>>,
+    consumer_waiter: Arc<Waiter>,
 }
 
 impl Wake for PartitionWaker {
     fn wake(self: Arc<Self>) {
-        self.woken.lock().push(self.number); // before waking, because the consumer reads this list
-        self.consumer.wake();
+        self.woken_partition_keys.lock().push(self.partition_key); // before waking, because the consumer reads this list
+        self.consumer_waiter.wake();
     }
 }
 
@@ -210,8 +232,8 @@ mod tests {
         (dir, broker, producer, consumer)
     }
 
-    fn name(number: i32) -> TopicPartition {
-        TopicPartition::new("t", number)
+    fn name(partition_key: i32) -> TopicPartition {
+        TopicPartition::new("t", partition_key)
     }
 
     fn send(producer: &Producer, partition: i32) {

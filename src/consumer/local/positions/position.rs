@@ -2,7 +2,7 @@
 
 use crate::client::OffsetAndMetadata;
 use crate::config::AutoOffsetReset;
-use crate::consumer::records::to_commit;
+use crate::consumer::records::offset_to_commit;
 use crate::types::Offset;
 
 /// The position of a partition, or how to find it. Only a [resolved](Position::At) position is fetched from and
@@ -39,9 +39,9 @@ impl Position {
     }
 
     /// Returns the value to commit for this position, if it is resolved.
-    pub(super) fn consumed(self) -> Option<OffsetAndMetadata> {
+    pub(super) fn to_commit_offset(self) -> Option<OffsetAndMetadata> {
         match self {
-            Position::At(offset, leader_epoch) => Some(to_commit(offset, leader_epoch)),
+            Position::At(offset, leader_epoch) => Some(offset_to_commit(offset, leader_epoch)),
             _ => None,
         }
     }

@@ -17,19 +17,20 @@ use crate::types::TopicPartition;
 
 impl Positions {
     /// Switches to the new partitions of recreated topics, and drops the former positions of deleted ones.
-    pub(crate) fn replace_recreated(&mut self, topics: &Topics) {
+    pub(crate) fn replace_partitions_of_recreated_topics(&mut self, topics: &Topics) {
         let find = |name: &TopicPartition| topics.partition(name).ok();
         for state in self.partitions.iter_mut().filter(|state| state.is_deleted()) {
             if let Some(partition) = find(state.partition().name()) {
                 tracing::info!(partition = %partition.name(), "the topic was deleted and recreated; reading the new topic");
-                *state = PartitionState::new(partition, self.group.as_ref(), self.level, Position::Unknown, false);
+                *state =
+                    PartitionState::new(partition, self.group.as_ref(), self.isolation_level, Position::Unknown, false);
             }
         }
-        self.former.remove_deleted(find);
+        self.former_positions.remove_deleted(find);
     }
 
     /// Fails with `InconsistentTopicId` if the topic of an assigned partition was recreated.
-    pub(crate) fn check_same_topic(&self, topics: &Topics, name: &TopicPartition) -> Result<()> {
+    pub(crate) fn check_topic_not_recreated(&self, topics: &Topics, name: &TopicPartition) -> Result<()> {
         if is_recreated(topics, self.get(name)?.partition()) {
             let topic = name.topic().to_owned();
             return Err(Error::new(ErrorKind::InconsistentTopicId { topic }).in_partition(name));

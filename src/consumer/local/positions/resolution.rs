@@ -16,15 +16,15 @@ use crate::types::{Offset, TopicPartition};
 use crate::wait::Waiter;
 
 /// Interval between checks of whether a transaction with pending offset commits for the group has ended.
-pub(crate) const UNSTABLE_RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const PENDING_TXN_OFFSETS_RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of resolving all unknown positions.
 #[derive(Default)]
 pub(crate) struct ResolvedPositions {
     /// Whether a position may have moved.
-    pub(crate) has_moved: bool,
+    pub(crate) any_position_changed: bool,
     /// Whether any of the partitions was created after the subscription and has no committed offset.
-    pub(crate) has_new: bool,
+    pub(crate) has_newly_created_partition: bool,
     /// The error of the first partition that could not be resolved.
     pub(crate) failure: Option<Error>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct ResolvedPositions {
 impl Positions {
     /// Returns whether any position has yet to be resolved to an offset. Partitions that are parked as idle are not
     /// checked, because they always have a position.
-    pub(crate) fn has_unknown(&self) -> bool {
+    pub(crate) fn has_unresolved_position(&self) -> bool {
         self.partitions.active().any(|state| state.position().offset().is_none())
     }
 
@@ -50,8 +50,8 @@ impl Positions {
     ) -> Result<Offset> {
         let committed = committed_offsets(context, std::slice::from_ref(partition))?.pop().flatten();
         let state = self.get_mut(partition)?;
-        let is_new = subscription.is_older_than(state.partition());
-        let offset = state.resolve(committed, context.config().get_auto_offset_reset(), is_new)?;
+        let is_new = subscription.predates_partition(state.partition());
+        let offset = state.resolve_position(committed, context.config().get_auto_offset_reset(), is_new)?;
         offset.ok_or_else(|| no_offset_error(vec![partition.clone()]))
     }
 
@@ -61,13 +61,13 @@ impl Positions {
         context: &ConsumerContext,
         subscription: &Subscription,
     ) -> ResolvedPositions {
-        let unstable = unstable(context);
+        let unstable = partitions_with_pending_txn_offsets(context);
         let waits = |state: &PartitionState| {
             state.position().needs_committed_offset() && unstable.contains(state.partition().name())
         };
         let is_unresolved = |state: &PartitionState| state.position().offset().is_none() && !waits(state);
         let unresolved = self.partitions.iter().filter(|state| is_unresolved(state)).map(PartitionState::partition);
-        let is_new = |partition: &Arc<Partition>| subscription.is_older_than(partition);
+        let is_new = |partition: &Arc<Partition>| subscription.predates_partition(partition);
         let (names, are_new): (Vec<_>, Vec<_>) =
             unresolved.map(|partition| (partition.name().clone(), is_new(partition))).unzip();
         if names.is_empty() {
@@ -77,12 +77,12 @@ impl Positions {
             Ok(committed) => committed,
             Err(error) => return ResolvedPositions { failure: Some(error), ..ResolvedPositions::default() },
         };
-        let (policy, is_by_group) = (context.config().get_auto_offset_reset(), subscription.is_by_group());
-        let (mut without_offset, mut has_new, mut failure) = (Vec::new(), false, None);
+        let (policy, is_by_group) = (context.config().get_auto_offset_reset(), subscription.is_group_managed());
+        let (mut without_offset, mut has_newly_created_partition, mut failure) = (Vec::new(), false, None);
         let unresolved = self.partitions.iter_mut().filter(|state| is_unresolved(state));
         for ((state, committed), is_new) in unresolved.zip(committed).zip(are_new) {
-            has_new |= is_new && committed.is_none();
-            match state.resolve(committed, policy, is_new) {
+            has_newly_created_partition |= is_new && committed.is_none();
+            match state.resolve_position(committed, policy, is_new) {
                 Ok(Some(_)) => {}
                 Ok(None) => without_offset.push(state.partition().name().clone()),
                 Err(_) if is_by_group && state.is_deleted() => {}
@@ -90,7 +90,7 @@ impl Positions {
             }
         }
         let failure = failure.or_else(|| (!without_offset.is_empty()).then(|| no_offset_error(without_offset)));
-        ResolvedPositions { has_moved: true, has_new, failure }
+        ResolvedPositions { any_position_changed: true, has_newly_created_partition, failure }
     }
 
     /// Resolves pending seeks, so that a following commit covers the new positions. A partition that fails is not
@@ -102,20 +102,22 @@ impl Positions {
             return; // avoid `iter_mut`, which would activate the parked partitions
         }
         for state in self.partitions.iter_mut().filter(|state| is_sought(state)) {
-            let _ = state.resolve(None, policy, false);
+            let _ = state.resolve_position(None, policy, false);
         }
     }
 }
 
 /// Waits up to `default.api.timeout.ms` until no open transaction has a pending offset commit of the group for these
 /// partitions. `check` is called between attempts, and can end the wait with an error.
-pub(in crate::consumer::local) fn wait_until_stable(
+pub(in crate::consumer::local) fn wait_for_pending_txn_offsets(
     context: &ConsumerContext,
     partitions: &[TopicPartition],
     check: impl Fn() -> Result<()>,
 ) -> Result<()> {
     let deadline = SystemClock.instant() + context.config().get_default_api_timeout();
-    while let Some(partition) = unstable(context).into_iter().find(|partition| partitions.contains(partition)) {
+    while let Some(partition) =
+        partitions_with_pending_txn_offsets(context).into_iter().find(|partition| partitions.contains(partition))
+    {
         let now = SystemClock.instant();
         if deadline <= now {
             let what =
@@ -123,7 +125,7 @@ pub(in crate::consumer::local) fn wait_until_stable(
                     .to_owned();
             return Err(Error::new(ErrorKind::Timeout { what }).in_partition(&partition));
         }
-        Waiter::default().wait_until(Some(now + UNSTABLE_RECHECK_INTERVAL));
+        Waiter::default().wait_until(Some(now + PENDING_TXN_OFFSETS_RECHECK_INTERVAL));
         check()?;
     }
     Ok(())
@@ -131,11 +133,11 @@ pub(in crate::consumer::local) fn wait_until_stable(
 
 /// Returns the partitions whose committed offsets an open transaction may change. Starting at those offsets could
 /// process records twice (KIP-447).
-fn unstable(context: &ConsumerContext) -> HashSet<TopicPartition> {
+fn partitions_with_pending_txn_offsets(context: &ConsumerContext) -> HashSet<TopicPartition> {
     context
         .config()
         .get_group_id()
-        .map(|group| context.engine().coordinator.unstable_partitions(group))
+        .map(|group| context.engine().coordinator.partitions_with_pending_txn_offsets(group))
         .unwrap_or_default()
 }
 
@@ -144,7 +146,7 @@ fn committed_offsets(
     partitions: &[TopicPartition],
 ) -> Result<Vec<Option<OffsetAndMetadata>>> {
     match context.config().get_group_id() {
-        Some(group) => context.engine().coordinator.committed_with_placeholders(group, partitions),
+        Some(group) => context.engine().coordinator.committed_including_start_placeholders(group, partitions),
         None => Ok(vec![None; partitions.len()]),
     }
 }

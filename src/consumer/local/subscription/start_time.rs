@@ -18,14 +18,14 @@ use crate::topic::Partition;
 pub(super) struct SubscriptionStartTimes {
     /// Sorted topic names, or the text of one pattern. Each is paired with the change counter of the broker's topic
     /// list at the time of subscribing.
-    entries: Vec<(Arc<str>, u64)>,
+    topic_list_version_by_name: Vec<(Arc<str>, u64)>,
     is_pattern: bool,
 }
 
 impl SubscriptionStartTimes {
     /// Records that the subscription to `topics` started when the change counter of the broker's topic list was
-    /// `version`.
-    pub(super) fn new(mode: &SubscriptionMode, topics: &[Arc<str>], version: u64) -> Self {
+    /// `topic_list_version`.
+    pub(super) fn new(mode: &SubscriptionMode, topics: &[Arc<str>], topic_list_version: u64) -> Self {
         let pattern: Option<Arc<str>> = match mode {
             SubscriptionMode::Pattern(pattern) => Some(pattern.as_str().into()),
             SubscriptionMode::GroupPattern(pattern) => {
@@ -34,25 +34,26 @@ impl SubscriptionStartTimes {
             SubscriptionMode::None | SubscriptionMode::Topics | SubscriptionMode::Assigned => None,
         };
         let is_pattern = pattern.is_some();
-        let entries = pattern.into_iter().chain(topics.iter().cloned()).map(|name| (name, version)).collect();
-        SubscriptionStartTimes { entries, is_pattern }
+        let entries =
+            pattern.into_iter().chain(topics.iter().cloned()).map(|name| (name, topic_list_version)).collect();
+        SubscriptionStartTimes { topic_list_version_by_name: entries, is_pattern }
     }
 
     /// Returns each subscribed topic or pattern with its start time, so that the coordinator can lower the times to the
     /// earliest in the group.
-    pub(super) fn entries_mut(&mut self) -> &mut [(Arc<str>, u64)] {
-        &mut self.entries
+    pub(super) fn topic_list_versions_mut(&mut self) -> &mut [(Arc<str>, u64)] {
+        &mut self.topic_list_version_by_name
     }
 
     /// Returns whether the subscription started before `partition` was created.
-    pub(super) fn is_before(&self, partition: &Partition) -> bool {
+    pub(super) fn predates_partition(&self, partition: &Partition) -> bool {
         let topic = partition.name().topic();
         let found = if self.is_pattern {
-            self.entries.first()
+            self.topic_list_version_by_name.first()
         } else {
-            let found = self.entries.binary_search_by(|(name, _)| (**name).cmp(topic));
-            found.ok().and_then(|index| self.entries.get(index))
+            let found = self.topic_list_version_by_name.binary_search_by(|(name, _)| (**name).cmp(topic));
+            found.ok().and_then(|index| self.topic_list_version_by_name.get(index))
         };
-        found.is_some_and(|(_, version)| *version < partition.created_in_version())
+        found.is_some_and(|(_, topic_list_version)| *topic_list_version < partition.added_in_topic_map_version())
     }
 }

@@ -35,7 +35,7 @@ fn requests_from_an_old_generation_are_rejected() {
     group.advance_time(REBALANCE);
     assert_eq!((group.state(), group.group.generation()), (CompletingRebalance, 2));
     assert_eq!(name(&group.group.heartbeat(&zombie, group.now)), "IllegalGeneration");
-    assert_eq!(name(&group.group.commit(Some(&zombie), group.now)), "IllegalGeneration");
+    assert_eq!(name(&group.group.validate_offset_commit(Some(&zombie), group.now)), "IllegalGeneration");
     let request_id = group.sync(sync_request(&zombie));
     assert_eq!(group.outcome(request_id), "IllegalGeneration");
 }

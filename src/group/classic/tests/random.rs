@@ -41,7 +41,7 @@ proptest! {
                 RandomEvent::Join(request) => calls.push(group.join(JoinGroup { new_member_id: fresh_id(&group), ..request })),
                 RandomEvent::Sync(request) => calls.push(group.sync(request)),
                 RandomEvent::Heartbeat(member) => _ = group.group.heartbeat(&member, group.now),
-                RandomEvent::Commit(member) => _ = group.group.commit(member.as_ref(), group.now),
+                RandomEvent::Commit(member) => _ = group.group.validate_offset_commit(member.as_ref(), group.now),
                 RandomEvent::Leave(leaving) => _ = group.leave(&leaving),
                 RandomEvent::AdvanceTime(seconds) => group.advance_time(seconds * SECOND),
                 RandomEvent::Fail(is_failing) => group.is_failing = is_failing,
@@ -70,13 +70,13 @@ fn check(group: &TestGroup) -> Result<(), TestCaseError> {
     }
     for name in ASSIGNOR_NAMES {
         let is_common = offers.get(name).copied().unwrap_or(0) == members.len();
-        prop_assert_eq!(group.group.members.all_support_any(&protocols(&[name])), is_common);
+        prop_assert_eq!(group.group.members.all_members_support_any(&protocols(&[name])), is_common);
     }
     if let CompletingRebalance | Stable = group.state() {
         prop_assert!(members.iter().all(|member| !member.metadata(group.group.protocol.as_deref()).is_empty()));
         prop_assert!(group.group.leader.as_ref().is_some_and(|leader| group.group.members.get(leader).is_some()));
     }
-    let (first, next) = (group.group.first_deadline(), group.group.next_deadline());
+    let (first, next) = (group.group.earliest_timer_deadline(), group.group.next_deadline());
     prop_assert!(first.is_none_or(|first| next.is_some_and(|next| next <= first)));
     Ok(())
 }

@@ -70,7 +70,7 @@ fn replaced_member_is_fenced_in_every_request() {
     group.join(static_member("j", "c"));
     let old = with_instance(&group, "b", "j");
     assert_eq!(name(&group.group.heartbeat(&old, group.now)), "FencedInstanceId");
-    assert_eq!(name(&group.group.commit(Some(&old), group.now)), "FencedInstanceId");
+    assert_eq!(name(&group.group.validate_offset_commit(Some(&old), group.now)), "FencedInstanceId");
     let sync = group.sync(sync_request(&old));
     let join = group.join(JoinGroup { instance_id: Some("j".to_owned()), ..known_member("b") });
     assert_eq!((group.outcome(sync).as_str(), group.outcome(join).as_str()), ("FencedInstanceId", "FencedInstanceId"));

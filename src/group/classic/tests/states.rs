@@ -153,7 +153,7 @@ fn commit_by_member_gets_the_expected_response_in_each_group_state() {
     ];
     check("a member's OffsetCommit", cells, |group| {
         let identity = group.identity("b");
-        name(&group.group.commit(Some(&identity), group.now))
+        name(&group.group.validate_offset_commit(Some(&identity), group.now))
     });
 }
 
@@ -166,12 +166,12 @@ fn commit_by_non_member_gets_the_expected_response_in_each_group_state() {
         (Stable, "UnknownMemberId", Stable),
         (Dead, "CoordinatorNotAvailable", Dead),
     ];
-    check("a non-member's OffsetCommit", cells, |group| name(&group.group.commit(None, group.now)));
+    check("a non-member's OffsetCommit", cells, |group| name(&group.group.validate_offset_commit(None, group.now)));
     let cells =
         cells.map(|cell| if cell.0 == Empty || cell.0 == Dead { cell } else { (cell.0, "IllegalGeneration", cell.2) });
     check("OffsetCommit without a generation", cells, |group| {
         let identity = MemberIdentity { generation: -1, ..group.identity("b") };
-        name(&group.group.commit(Some(&identity), group.now))
+        name(&group.group.validate_offset_commit(Some(&identity), group.now))
     });
 }
 

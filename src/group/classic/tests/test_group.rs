@@ -145,7 +145,7 @@ impl TestGroup {
         let end = self.now.instant + time;
         while let Some(deadline) = self.group.next_deadline().filter(|deadline| *deadline <= end) {
             self.set_time(deadline.max(self.now.instant));
-            let effects = self.group.expire(self.now);
+            let effects = self.group.run_due_timers(self.now);
             self.apply_effects(effects);
         }
         self.set_time(end);

@@ -76,7 +76,7 @@ fn commits_keep_a_session_alive_without_heartbeats() {
     for _ in 0..10 {
         group.advance_time(SESSION - MILLISECOND);
         let identity = group.identity("a");
-        group.group.commit(Some(&identity), group.now).unwrap();
+        group.group.validate_offset_commit(Some(&identity), group.now).unwrap();
     }
     assert_eq!(group.state(), Stable);
     group.advance_time(SESSION);

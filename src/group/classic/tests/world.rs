@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::client::{ClientKind, ClientState, ModelClient};
 use super::test_group::*;
-use crate::group::classic::phase::{ClassicPhase, InitialRebalanceDelay};
+use crate::group::classic::phase::{ClassicStateWithTimer, InitialRebalanceDelay};
 use crate::group::classic::{ClassicConfig, ClassicGroup, ClassicState, GroupEffects};
 use crate::group::event::{GroupError, GroupResponse, JoinGroup, MemberIdentity, Protocol, RequestId, SyncGroup};
 
@@ -130,7 +130,7 @@ impl GroupModel {
 
     fn needs_heartbeat(&self, client: &ModelClient) -> bool {
         let member = client.member_id.as_ref().and_then(|id| self.test.group.members.get(id));
-        member.is_none_or(|member| member.session_end <= self.test.now.instant + TICK)
+        member.is_none_or(|member| member.session_deadline <= self.test.now.instant + TICK)
     }
 
     /// Returns whether the group has converged: its members are exactly the live clients, they are in the current
@@ -223,7 +223,7 @@ impl GroupModel {
 
     fn commit(&mut self, number: usize) -> Result<(), String> {
         let client = &self.clients[number];
-        if self.test.group.commit(Some(&self.identity(number)), self.test.now).is_err() {
+        if self.test.group.validate_offset_commit(Some(&self.identity(number)), self.test.now).is_err() {
             return Ok(());
         }
         if !self.is_current_member(client) {
@@ -236,7 +236,7 @@ impl GroupModel {
         let Some(id) = mem::take(&mut self.clients[number].member_id) else { return };
         if self.sabotage == Some(InjectedBug::NoRebalanceOnLeave) {
             let mut effects = GroupEffects::default();
-            self.test.group.remove(&id, &mut effects);
+            self.test.group.remove_member(&id, &mut effects);
             self.test.apply_effects(effects);
         } else {
             self.test.leave(&[leaving(&id)]);
@@ -308,7 +308,7 @@ impl GroupModel {
                 return Err(format!("{client:?} and {other:?} have the same partition"));
             }
         }
-        let (first, next) = (group.first_deadline(), group.next_deadline());
+        let (first, next) = (group.earliest_timer_deadline(), group.next_deadline());
         let is_noticed = first.is_none_or(|first| next.is_some_and(|next| next <= first));
         if !is_noticed || first.is_none() && !self.waiting_requests.is_empty() {
             return Err(format!("the first timer expires at {first:?}, but next_deadline is {next:?}"));
@@ -364,8 +364,8 @@ impl GroupModel {
         let (group, state) = (&self.test.group, self.test.state());
         let left = |deadline: Instant| deadline.saturating_duration_since(self.test.now.instant).as_secs();
         (state, group.phase.deadline().map(left), &group.leader).hash(hasher);
-        if let ClassicPhase::PreparingRebalance {
-            initial_delay: Some(InitialRebalanceDelay { limit, has_grown }),
+        if let ClassicStateWithTimer::PreparingRebalance {
+            initial_delay: Some(InitialRebalanceDelay { latest_deadline: limit, has_new_member_joined: has_grown }),
             ..
         } = group.phase
         {
@@ -375,7 +375,7 @@ impl GroupModel {
         for member in group.members.iter() {
             (&member.id, &member.instance_id, member.awaiting_join.is_some(), member.awaiting_sync.is_some())
                 .hash(hasher);
-            (member.is_new, is_sync_due && member.has_synced, member.deadline().map(left)).hash(hasher);
+            (member.is_new, is_sync_due && member.has_synced, member.active_session_deadline().map(left)).hash(hasher);
             (state == ClassicState::Stable).then_some(&member.assignment).hash(hasher);
         }
         for (id, deadline) in &group.pending_members {

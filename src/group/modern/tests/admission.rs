@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::test_assignor::ModuloAssignor;
 use super::test_group::{SECOND, TestGroup, heartbeat_owning, join_request, plain_heartbeat, static_join_request};
 use crate::group::event::{ConsumerHeartbeat, GroupError};
-use crate::group::modern::config::ModernConfig;
+use crate::group::modern::config::ConsumerProtocolConfig;
 use crate::sync::Arc;
 
 fn expect_rejection(group: &mut TestGroup, request: &ConsumerHeartbeat) -> GroupError {
@@ -25,14 +25,14 @@ fn malformed_heartbeats_are_rejected() {
         ConsumerHeartbeat { member_epoch: -1, ..valid.clone() },
         ConsumerHeartbeat { rebalance_timeout: None, ..valid.clone() },
         ConsumerHeartbeat { topics: None, ..valid.clone() },
-        ConsumerHeartbeat { owned: None, ..valid.clone() },
+        ConsumerHeartbeat { owned_partitions: None, ..valid.clone() },
     ] {
         assert!(matches!(expect_rejection(&mut group, &request), GroupError::InvalidRequest { .. }), "{request:?}");
     }
     let unknown = ConsumerHeartbeat { assignor: Some("other".to_owned()), ..valid.clone() };
     assert!(matches!(expect_rejection(&mut group, &unknown), GroupError::UnsupportedAssignor));
     let all = group.heartbeat(&valid).unwrap().assignment.unwrap();
-    let with_partitions = ConsumerHeartbeat { owned: Some(all), ..valid };
+    let with_partitions = ConsumerHeartbeat { owned_partitions: Some(all), ..valid };
     assert!(matches!(expect_rejection(&mut group, &with_partitions), GroupError::InvalidRequest { .. }));
 }
 
@@ -84,7 +84,8 @@ fn previous_epoch_is_accepted_after_a_lost_response() {
 
 #[test]
 fn full_group_admits_only_existing_members() {
-    let config = ModernConfig { size_max: 2, ..ModernConfig::new(vec![Arc::new(ModuloAssignor)]) };
+    let config =
+        ConsumerProtocolConfig { max_group_size: 2, ..ConsumerProtocolConfig::new(vec![Arc::new(ModuloAssignor)]) };
     let mut group = TestGroup::with_config(&[("t", 2)], config);
     group.heartbeat(&join_request("a", &["t"])).unwrap();
     group.heartbeat(&static_join_request("i", "b", &["t"])).unwrap();

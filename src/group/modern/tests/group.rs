@@ -8,8 +8,8 @@ use super::test_group::{
 use super::test_topics::TestTopics;
 use crate::client::{MemberSubscription, PartitionAssignor};
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, MemberIdentity};
-use crate::group::modern::config::ModernConfig;
-use crate::group::modern::group::RETRY_INTERVAL;
+use crate::group::modern::config::ConsumerProtocolConfig;
+use crate::group::modern::group::RECORD_WRITE_RETRY_INTERVAL;
 use crate::group::modern::group_records::ConsumerGroupState;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, GroupEpoch, TopicIdPartition};
 use crate::sync::Arc;
@@ -41,7 +41,7 @@ fn partition_is_revoked_before_it_is_reassigned() {
     assert_eq!(group.group.state(), ConsumerGroupState::Assigning, "the assignment interval has not passed yet");
     group.advance_time(SECOND);
     assert_eq!(group.group.state(), ConsumerGroupState::Reconciling);
-    assert_eq!(group.group.members_to_notify(&group.topics), ["a", "b"]);
+    assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["a", "b"]);
     let response = group.heartbeat(&plain_heartbeat("a", first.member_epoch)).unwrap();
     let half = response.assignment.unwrap();
     assert_eq!(
@@ -51,16 +51,16 @@ fn partition_is_revoked_before_it_is_reassigned() {
     let waiting = group.heartbeat(&plain_heartbeat("b", second.member_epoch)).unwrap();
     assert_eq!(waiting.assignment, None);
     assert!(
-        group.group.members_to_notify(&group.topics).is_empty(),
+        group.group.members_with_pending_assignment_change(&group.topics).is_empty(),
         "no member can advance until a reports its revocation"
     );
     let done = group.heartbeat(&heartbeat_owning("a", first.member_epoch, &half)).unwrap();
     assert_eq!(done.member_epoch, waiting.member_epoch);
-    assert_eq!(group.group.members_to_notify(&group.topics), ["b"]);
+    assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["b"]);
     let rest = group.heartbeat(&plain_heartbeat("b", waiting.member_epoch)).unwrap().assignment.unwrap();
     assert_eq!(group.names(&rest), ["t-1", "t-3"]);
     assert_eq!(group.group.state(), ConsumerGroupState::Stable);
-    assert!(group.group.members_to_notify(&group.topics).is_empty());
+    assert!(group.group.members_with_pending_assignment_change(&group.topics).is_empty());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn partitions_of_a_leaving_member_are_reassigned_immediately() {
     group.leave("a", None, false).unwrap();
     assert_eq!(group.group.next_deadline(), Some(group.now.instant));
     group.run_due_changes();
-    assert_eq!(group.group.members_to_notify(&group.topics), ["b"]);
+    assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["b"]);
     let all = group.heartbeat(&heartbeat_owning("b", group.epoch("b"), &of_b)).unwrap().assignment.unwrap();
     assert_eq!(all.len(), 4);
 }
@@ -110,12 +110,18 @@ fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
 fn member_expiry_is_retried_after_a_delay_if_its_records_were_not_written() {
     let (mut group, ..) = stable_pair();
     group.now.instant += 45 * SECOND;
-    let records = group.group.due_records(&group.topics, group.now);
+    let records = group.group.records_for_timeouts_and_topic_changes(&group.topics, group.now);
     assert!(!records.is_empty());
-    assert!(group.group.due_records(&group.topics, group.now).is_empty());
+    assert!(group.group.records_for_timeouts_and_topic_changes(&group.topics, group.now).is_empty());
     let again = group.group.next_deadline().unwrap();
-    assert_eq!(again, group.now.instant + RETRY_INTERVAL);
-    assert_eq!(group.group.due_records(&group.topics, EventTime { instant: again, ..group.now }).len(), records.len());
+    assert_eq!(again, group.now.instant + RECORD_WRITE_RETRY_INTERVAL);
+    assert_eq!(
+        group
+            .group
+            .records_for_timeouts_and_topic_changes(&group.topics, EventTime { instant: again, ..group.now })
+            .len(),
+        records.len()
+    );
 }
 
 #[test]
@@ -123,12 +129,12 @@ fn topic_change_is_detected_again_after_a_failed_write() {
     let (mut group, ..) = stable_pair();
     group.topics.set("t", 6);
     group.now.instant += 45 * SECOND;
-    assert!(!group.group.due_records(&group.topics, group.now).is_empty());
+    assert!(!group.group.records_for_timeouts_and_topic_changes(&group.topics, group.now).is_empty());
     for member_id in ["a", "b"] {
         group.heartbeat(&plain_heartbeat(member_id, group.epoch(member_id))).unwrap();
     }
     group.advance_time(SECOND);
-    let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
+    let all: usize = group.group.describe().members.iter().map(|member| member.target_partitions.len()).sum();
     assert_eq!(all, 6);
 }
 
@@ -145,7 +151,7 @@ fn heartbeat_changes_nothing_until_its_records_are_applied() {
 fn target_assignment_is_computed_at_most_once_per_assignment_interval() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.heartbeat(&join_request("a", &["t"])).unwrap();
-    let targets = |group: &TestGroup| group.group.describe().target_epoch;
+    let targets = |group: &TestGroup| group.group.describe().target_assignment_epoch;
     let first = targets(&group);
     for member_id in ["b", "c", "d"] {
         group.heartbeat(&join_request(member_id, &["t"])).unwrap();
@@ -171,13 +177,13 @@ fn added_partitions_and_recreated_topics_are_assigned() {
     group.topics.set("t", 6);
     group.advance_time(SECOND);
     assert_eq!(group.group.describe().epoch, epoch + 1);
-    let all: usize = group.group.describe().members.iter().map(|member| member.target.len()).sum();
+    let all: usize = group.group.describe().members.iter().map(|member| member.target_partitions.len()).sum();
     assert_eq!(all, 6);
     group.topics.delete("t");
     group.topics.set("t", 2);
     group.advance_time(SECOND);
     let description = group.group.describe();
-    let target: Vec<_> = description.members.iter().flat_map(|member| &member.target).collect();
+    let target: Vec<_> = description.members.iter().flat_map(|member| &member.target_partitions).collect();
     assert_eq!(target.len(), 2);
     let response = group.heartbeat(&plain_heartbeat("a", group.epoch("a"))).unwrap().assignment;
     assert_eq!(response, Some(BTreeSet::new()), "the partitions of the deleted topic must be revoked first");
@@ -212,14 +218,17 @@ fn assignor_requested_by_most_members_is_used() {
         Arc::new(SingleOwnerAssignor { name: "first", to_last: false }),
         Arc::new(SingleOwnerAssignor { name: "last", to_last: true }),
     ];
-    let config = ModernConfig { assignment_interval: Duration::ZERO, ..ModernConfig::new(assignors.to_vec()) };
+    let config = ConsumerProtocolConfig {
+        min_assignment_interval: Duration::ZERO,
+        ..ConsumerProtocolConfig::new(assignors.to_vec())
+    };
     let mut group = TestGroup::with_config(&[("t", 4)], config);
     let requesting = |member_id, assignor: &str| ConsumerHeartbeat {
         assignor: Some(assignor.to_owned()),
         ..join_request(member_id, &["t"])
     };
     let target_sizes = |group: &TestGroup| -> Vec<usize> {
-        group.group.describe().members.iter().map(|member| member.target.len()).collect()
+        group.group.describe().members.iter().map(|member| member.target_partitions.len()).collect()
     };
     group.heartbeat(&join_request("a", &["t"])).unwrap();
     group.heartbeat(&join_request("b", &["t"])).unwrap();
@@ -249,19 +258,19 @@ fn pattern_subscription_tracks_matching_topics() {
     assert!(group.group.topics().contains("orders-eu") && !group.group.topics().contains("other"));
     group.topics.set("orders-asia", 1);
     group.advance_time(SECOND);
-    assert_eq!(group.group.members_to_notify(&group.topics), ["a"]);
+    assert_eq!(group.group.members_with_pending_assignment_change(&group.topics), ["a"]);
     let assigned = group.heartbeat(&plain_heartbeat("a", group.epoch("a"))).unwrap().assignment.unwrap();
     assert_eq!(assigned.len(), 3);
     // Names and a pattern can be combined. An empty pattern removes the pattern.
     let topics = Some(vec!["other".to_owned()]);
     group.heartbeat(&ConsumerHeartbeat { topics: topics.clone(), ..plain_heartbeat("a", group.epoch("a")) }).unwrap();
     group.advance_time(SECOND);
-    assert_eq!(group.group.describe().members[0].target.len(), 4);
+    assert_eq!(group.group.describe().members[0].target_partitions.len(), 4);
     group
         .heartbeat(&ConsumerHeartbeat { pattern: Some(String::new()), ..plain_heartbeat("a", group.epoch("a")) })
         .unwrap();
     group.advance_time(SECOND);
-    assert_eq!(group.group.describe().members[0].target.len(), 1);
+    assert_eq!(group.group.describe().members[0].target_partitions.len(), 1);
     assert!(matches!(
         group.log.iter().rfind(|record| matches!(record, ConsumerGroupRecord::Pattern { .. })),
         Some(ConsumerGroupRecord::Pattern { topics: None, .. })
@@ -276,7 +285,7 @@ fn replayed_pattern_is_resolved_again_after_restart() {
     group.topics = TestTopics::new(&[("t1", 1), ("t2", 1)]); // the topics version starts again
     group.restart();
     group.advance_time(SECOND);
-    assert_eq!(group.group.describe().members[0].target.len(), 2);
+    assert_eq!(group.group.describe().members[0].target_partitions.len(), 2);
 }
 
 #[test]
@@ -288,28 +297,28 @@ fn commit_with_an_older_epoch_is_accepted_for_partitions_owned_since_then() {
         generation: group.epoch(member_id) - epochs_ago,
     };
     let check = |group: &TestGroup, member: &MemberIdentity, partition| {
-        group.group.check_commit(Some(member), false).and_then(|grant| grant.check(partition))
+        group.group.validate_offset_commit(Some(member), false).and_then(|grant| grant.check(partition))
     };
     let (own, other) = (of_a.first().copied(), of_b.first().copied());
     let current = identity(&group, "a", 0);
     assert!(check(&group, &current, own).is_ok() && check(&group, &current, other).is_ok());
-    assert!(group.group.check_fetch(Some(&current)).is_ok());
+    assert!(group.group.validate_offset_fetch(Some(&current)).is_ok());
     let late = identity(&group, "a", 1);
     assert!(check(&group, &late, own).is_ok());
     assert!(matches!(check(&group, &late, other), Err(GroupError::StaleMemberEpoch)));
     assert!(matches!(check(&group, &late, None), Err(GroupError::StaleMemberEpoch)));
-    assert!(matches!(group.group.check_fetch(Some(&late)), Err(GroupError::StaleMemberEpoch)));
+    assert!(matches!(group.group.validate_offset_fetch(Some(&late)), Err(GroupError::StaleMemberEpoch)));
     // `b` was assigned its partitions only in its latest epoch.
     assert!(matches!(check(&group, &identity(&group, "b", 1), other), Err(GroupError::StaleMemberEpoch)));
     let early = identity(&group, "a", -1);
     assert!(matches!(check(&group, &early, own), Err(GroupError::StaleMemberEpoch)));
     let unknown = MemberIdentity { member_id: "c".to_owned(), ..current };
     assert!(matches!(check(&group, &unknown, own), Err(GroupError::UnknownMemberId)));
-    assert!(matches!(group.group.check_commit(None, false), Err(GroupError::UnknownMemberId)));
-    assert!(group.group.check_commit(None, true).is_ok() && group.group.check_fetch(None).is_ok());
+    assert!(matches!(group.group.validate_offset_commit(None, false), Err(GroupError::UnknownMemberId)));
+    assert!(group.group.validate_offset_commit(None, true).is_ok() && group.group.validate_offset_fetch(None).is_ok());
     group.leave("a", None, false).unwrap();
     group.leave("b", None, false).unwrap();
-    assert!(group.group.check_commit(None, false).is_ok());
+    assert!(group.group.validate_offset_commit(None, false).is_ok());
 }
 
 #[test]

@@ -15,8 +15,8 @@ use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
 use crate::group::event::{ConsumerHeartbeat, EventTime, GroupError, LeavingMember, MemberIdentity};
-use crate::group::modern::config::ModernConfig;
-use crate::group::modern::group::ModernGroup;
+use crate::group::modern::config::ConsumerProtocolConfig;
+use crate::group::modern::group::ConsumerProtocolGroup;
 use crate::group::record::{CoordinatorRecord, TopicIdPartition};
 use crate::sync::Arc;
 
@@ -34,7 +34,7 @@ fn responses_and_records_match_kafka_traces() {
 
 struct TraceReplay {
     title: String,
-    group: ModernGroup,
+    group: ConsumerProtocolGroup,
     topics: TestTopics,
     start: Instant,
     now: EventTime,
@@ -42,10 +42,11 @@ struct TraceReplay {
 
 impl TraceReplay {
     fn new(title: &str) -> Self {
-        let config = ModernConfig { size_max: 5, ..ModernConfig::new(vec![Arc::new(ModuloAssignor)]) };
+        let config =
+            ConsumerProtocolConfig { max_group_size: 5, ..ConsumerProtocolConfig::new(vec![Arc::new(ModuloAssignor)]) };
         let start = SystemClock.instant();
         let now = EventTime { instant: start, timestamp: START };
-        let group = ModernGroup::new("g", Arc::new(config));
+        let group = ConsumerProtocolGroup::new("g", Arc::new(config));
         TraceReplay { title: title.to_owned(), group, topics: TestTopics::default(), start, now }
     }
 
@@ -72,13 +73,13 @@ impl TraceReplay {
                     assert_eq!(expired, fenced, "{location}");
                 }
                 ["fence", member_id] => {
-                    let records = self.group.remove(&[member_id.to_owned()], &self.topics, self.now);
+                    let records = self.group.member_removal_records(&[member_id.to_owned()], &self.topics, self.now);
                     self.check_records(records, lines, &location);
                 }
                 ["beat", ..] => {
                     let expected = lines.pop().unwrap();
                     if expected == "refused GROUP_ID_NOT_FOUND" {
-                        assert!(self.group.records.has_no_records(), "{location}");
+                        assert!(self.group.persisted_state.has_no_records(), "{location}");
                         continue;
                     }
                     let (answer, records) = self.heartbeat(&words[1..]);
@@ -113,7 +114,7 @@ impl TraceReplay {
                 instance_id: instance_id.map(str::to_owned),
                 rebalance_timeout: optional(timeout).map(|ms| Duration::from_millis(ms.parse().unwrap())),
                 topics: optional(topics).map(|topics| list(topics).map(str::to_owned).collect()),
-                owned: optional(owned).map(|owned| list(owned).map(partition).collect()),
+                owned_partitions: optional(owned).map(|owned| list(owned).map(partition).collect()),
                 client_id: format!("c-{member_id}"),
                 client_host: "localhost/127.0.0.1".to_owned(),
                 ..ConsumerHeartbeat::default()
@@ -132,7 +133,7 @@ impl TraceReplay {
 
     fn commit(&self, member_id: Option<&str>, generation: i32, partition: &str) -> Result<(), GroupError> {
         let member = member_id.map(|id| MemberIdentity { member_id: id.to_owned(), instance_id: None, generation });
-        self.group.check_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
+        self.group.validate_offset_commit(member.as_ref(), false)?.check(Some(self::partition(partition)))
     }
 
     /// Compares `records` with those in the trace, and applies them. Both are sorted first, because Kafka's order
@@ -157,7 +158,7 @@ impl TraceReplay {
             let CoordinatorRecord::ConsumerGroup { record, .. } = record else { panic!("{record:?}") };
             self.group.apply(record, self.now);
         }
-        let group = &self.group.records;
+        let group = &self.group.persisted_state;
         let state = format!("state {:?} {} {}", group.state(), group.epoch(), group.target_epoch().epoch);
         assert_eq!(lines.pop(), Some(&*state), "{location}");
     }

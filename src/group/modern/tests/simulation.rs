@@ -150,10 +150,10 @@ impl Simulation {
                     (true, _) => ConsumerHeartbeat {
                         topics: whole.topics,
                         rebalance_timeout: whole.rebalance_timeout,
-                        owned,
+                        owned_partitions: owned,
                         ..part
                     },
-                    (false, true) => ConsumerHeartbeat { owned, ..part },
+                    (false, true) => ConsumerHeartbeat { owned_partitions: owned, ..part },
                     (false, false) => part,
                 }
             }
@@ -266,7 +266,7 @@ proptest! {
         prop_assert_eq!(description.members.len(), CLIENTS);
         for client in &world.clients {
             let member = description.members.iter().find(|member| member.member_id == client.member_id).unwrap();
-            prop_assert_eq!(&client.owned, &member.target);
+            prop_assert_eq!(&client.owned, &member.target_partitions);
         }
         let subscribed: BTreeSet<_> = world.clients.iter().flat_map(|client| &client.topics).collect();
         let count = |name: &&&str| usize::try_from(world.group.topics.find(name).unwrap().partition_count).unwrap();

@@ -7,8 +7,8 @@ use super::test_assignor::ModuloAssignor;
 use super::test_topics::TestTopics;
 use crate::clock::{Clock, SystemClock};
 use crate::group::event::{ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember};
-use crate::group::modern::config::ModernConfig;
-use crate::group::modern::group::ModernGroup;
+use crate::group::modern::config::ConsumerProtocolConfig;
+use crate::group::modern::group::ConsumerProtocolGroup;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord, TopicIdPartition};
 use crate::sync::{Arc, OnceLock};
 
@@ -20,8 +20,8 @@ pub(super) const REBALANCE: Duration = Duration::from_secs(20);
 /// A KIP-848 group whose records are written synchronously to a fake log.
 #[derive(Debug)]
 pub(super) struct TestGroup {
-    pub(super) config: Arc<ModernConfig>,
-    pub(super) group: ModernGroup,
+    pub(super) config: Arc<ConsumerProtocolConfig>,
+    pub(super) group: ConsumerProtocolGroup,
     pub(super) topics: TestTopics,
     pub(super) now: EventTime,
     /// All records written so far.
@@ -31,14 +31,14 @@ pub(super) struct TestGroup {
 impl TestGroup {
     /// Creates an empty group. `topics` has the name and partition count of each topic.
     pub(super) fn new(topics: &[(&str, i32)]) -> Self {
-        TestGroup::with_config(topics, ModernConfig::new(vec![Arc::new(ModuloAssignor)]))
+        TestGroup::with_config(topics, ConsumerProtocolConfig::new(vec![Arc::new(ModuloAssignor)]))
     }
 
-    pub(super) fn with_config(topics: &[(&str, i32)], config: ModernConfig) -> Self {
+    pub(super) fn with_config(topics: &[(&str, i32)], config: ConsumerProtocolConfig) -> Self {
         static START: OnceLock<Instant> = OnceLock::new();
         let config = Arc::new(config);
         TestGroup {
-            group: ModernGroup::new("g", Arc::clone(&config)),
+            group: ConsumerProtocolGroup::new("g", Arc::clone(&config)),
             config,
             topics: TestTopics::new(topics),
             now: EventTime { instant: *START.get_or_init(|| SystemClock.instant()), timestamp: 1_700_000_000_000 },
@@ -56,10 +56,10 @@ impl TestGroup {
     /// Runs the due timers and applies topic changes, until nothing is left to do.
     pub(super) fn run_due_changes(&mut self) {
         while self.group.next_deadline().is_some_and(|deadline| deadline <= self.now.instant) {
-            let records = self.group.due_records(&self.topics, self.now);
+            let records = self.group.records_for_timeouts_and_topic_changes(&self.topics, self.now);
             self.write(records);
         }
-        let records = self.group.due_records(&self.topics, self.now);
+        let records = self.group.records_for_timeouts_and_topic_changes(&self.topics, self.now);
         self.write(records);
     }
 
@@ -93,7 +93,7 @@ impl TestGroup {
 
     /// Simulates a restart by rebuilding the group from the log.
     pub(super) fn restart(&mut self) {
-        self.group = ModernGroup::new("g", Arc::clone(&self.config));
+        self.group = ConsumerProtocolGroup::new("g", Arc::clone(&self.config));
         self.log.iter().for_each(|record| self.group.apply(record.clone(), self.now));
     }
 
@@ -114,7 +114,7 @@ pub(super) fn join_request(member_id: &str, topics: &[&str]) -> ConsumerHeartbea
     ConsumerHeartbeat {
         rebalance_timeout: Some(REBALANCE),
         topics: Some(topics.iter().map(|topic| (*topic).to_owned()).collect()),
-        owned: Some(BTreeSet::new()),
+        owned_partitions: Some(BTreeSet::new()),
         ..plain_heartbeat(member_id, 0)
     }
 }
@@ -141,5 +141,5 @@ pub(super) fn heartbeat_owning(
     member_epoch: i32,
     owned: &BTreeSet<TopicIdPartition>,
 ) -> ConsumerHeartbeat {
-    ConsumerHeartbeat { owned: Some(owned.clone()), ..plain_heartbeat(member_id, member_epoch) }
+    ConsumerHeartbeat { owned_partitions: Some(owned.clone()), ..plain_heartbeat(member_id, member_epoch) }
 }

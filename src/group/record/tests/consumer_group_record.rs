@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 use super::samples::{bytes, decoded, encoded};
-use crate::group::record::consumer_group_record::{ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetEpoch};
+use crate::group::record::consumer_group_record::{
+    ConsumerGroupRecord, GroupEpoch, ResolvedPattern, TargetAssignmentEpoch,
+};
 use crate::group::record::consumer_member::{ClassicMember, ConsumerMember};
 use crate::group::record::coordinator_record::CoordinatorRecord;
 use crate::group::record::error::RecordEncodeError;
@@ -69,10 +71,13 @@ fn vectors() -> Vec<(ConsumerGroupRecord, i16, &'static str, String)> {
         "00 00 00 00 00 07 00 00 00 06 01 02 {TOPIC_1} 03 00 00 00 00 00 00 00 02 01 00 09 03 00 00 00 05 00 00 00 07 \
          02 {TOPIC_2} 02 00 00 00 01 01 00 05 02 00 00 00 03 00"
     );
-    let resolved =
-        ResolvedPattern { topics: BTreeSet::from(["t1".to_owned()]), version: 12, timestamp: 1_700_000_000_000 };
+    let resolved = ResolvedPattern {
+        topics: BTreeSet::from(["t1".to_owned()]),
+        topic_metadata_version: 12,
+        timestamp: 1_700_000_000_000,
+    };
     let hashed = GroupEpoch { epoch: 10, metadata_hash: 0x1122_3344_5566_7788 };
-    let timed = TargetEpoch { epoch: 10, timestamp: Some(1_700_000_000_000) };
+    let timed = TargetAssignmentEpoch { epoch: 10, timestamp: Some(1_700_000_000_000) };
     let classic_bytes = "00 00 02 69 02 72 02 63 0b 2f 31 32 37 2e 30 2e 30 2e 31 01 04 74 2e 2a 00 04 93 e0 \
                          06 72 61 6e 67 65 01 00 11 01 00 00 af c8 02 06 72 61 6e 67 65 03 01 02 00 00";
     let member_bytes =
@@ -82,8 +87,16 @@ fn vectors() -> Vec<(ConsumerGroupRecord, i16, &'static str, String)> {
         (ConsumerGroupRecord::Epoch(Some(GroupEpoch { metadata_hash: 0, ..hashed })), 3, "00 00 00 00 00 0a 00"),
         (ConsumerGroupRecord::Member { member_id: member_id(), member: Some(member()) }, 5, member_bytes),
         (ConsumerGroupRecord::Member { member_id: member_id(), member: Some(classic_member()) }, 5, classic_bytes),
-        (ConsumerGroupRecord::TargetEpoch(Some(timed)), 6, "00 00 00 00 00 0a 01 00 08 00 00 01 8b cf e5 68 00"),
-        (ConsumerGroupRecord::TargetEpoch(Some(TargetEpoch { timestamp: None, ..timed })), 6, "00 00 00 00 00 0a 00"),
+        (
+            ConsumerGroupRecord::TargetAssignmentEpoch(Some(timed)),
+            6,
+            "00 00 00 00 00 0a 01 00 08 00 00 01 8b cf e5 68 00",
+        ),
+        (
+            ConsumerGroupRecord::TargetAssignmentEpoch(Some(TargetAssignmentEpoch { timestamp: None, ..timed })),
+            6,
+            "00 00 00 00 00 0a 00",
+        ),
         (ConsumerGroupRecord::Target { member_id: member_id(), partitions: Some(target) }, 7, &target_bytes),
         (
             ConsumerGroupRecord::Assignment { member_id: member_id(), assignment: Some(assignment()) },
@@ -131,7 +144,7 @@ fn tombstone_has_the_key_of_the_record_it_deletes() {
             ConsumerGroupRecord::Member { member_id: member_id.clone(), member: None },
             "00 05 00 02 67 31 00 03 6d 2d 31",
         ),
-        (ConsumerGroupRecord::TargetEpoch(None), "00 06 00 02 67 31"),
+        (ConsumerGroupRecord::TargetAssignmentEpoch(None), "00 06 00 02 67 31"),
         (
             ConsumerGroupRecord::Target { member_id: member_id.clone(), partitions: None },
             "00 07 00 02 67 31 00 03 6d 2d 31",

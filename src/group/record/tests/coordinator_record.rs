@@ -132,7 +132,7 @@ proptest! {
     fn records_round_trip_and_fit_their_estimated_maximum_size(record in any_record()) {
         let (key, value) = encoded(&record);
         let len_in_batch = RECORD_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
-        prop_assert!(len_in_batch <= record.len_max());
+        prop_assert!(len_in_batch <= record.max_encoded_len());
         prop_assert_eq!(CoordinatorRecord::decode(&key, value.as_deref()), Ok(record));
     }
 

@@ -5,7 +5,10 @@ use super::samples::bytes;
 use crate::group::record::CoordinatorRecord;
 use crate::group::record::consumer_group_record::GroupEpoch;
 use crate::group::record::error::RecordEncodeError;
-use crate::group::record::share_group_record::{EPOCH, ShareGroupRecord, SharedTopic, SharedTopics, TOPICS};
+use crate::group::record::share_group_record::{
+    GROUP_EPOCH_RECORD_TYPE, STATE_PARTITION_METADATA_RECORD_TYPE, ShareGroupRecord, ShareStatePartitionMetadata,
+    TopicWithShareState,
+};
 use crate::topic::encode_topic_id;
 
 const RECORDS: &str = include_str!("../../../../tests/fixtures/kafka-4.2.1-share-records.tsv");
@@ -16,19 +19,19 @@ fn text(group: &str, record: &ShareGroupRecord) -> String {
         ShareGroupRecord::Epoch(epoch) => {
             let text =
                 |epoch: &GroupEpoch| format!(r#""epoch":{},"metadataHash":{}"#, epoch.epoch, epoch.metadata_hash);
-            (EPOCH, epoch.as_ref().map(text))
+            (GROUP_EPOCH_RECORD_TYPE, epoch.as_ref().map(text))
         }
-        ShareGroupRecord::Topics(topics) => (TOPICS, topics.as_ref().map(topics_text)),
+        ShareGroupRecord::Topics(topics) => (STATE_PARTITION_METADATA_RECORD_TYPE, topics.as_ref().map(topics_text)),
         ShareGroupRecord::Members { .. } => panic!("{record:?}"),
     };
     let value = data.map_or("null".to_owned(), |data| format!(r#"{{"version":0,"data":{{{data}}}}}"#));
     format!(r#"{{"key":{{"type":{record_type},"data":{{"groupId":"{group}"}}}},"value":{value}}}"#)
 }
 
-fn topics_text(topics: &SharedTopics) -> String {
+fn topics_text(topics: &ShareStatePartitionMetadata) -> String {
     let name = |id, name: &str| format!(r#""topicId":"{}","topicName":"{name}""#, encode_topic_id(id));
-    let shared = |topics: &[SharedTopic]| {
-        let text = |topic: &SharedTopic| {
+    let shared = |topics: &[TopicWithShareState]| {
+        let text = |topic: &TopicWithShareState| {
             let partitions = topic.partitions.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
             format!(r#"{{{},"partitions":[{partitions}]}}"#, name(topic.topic_id, &topic.name))
         };
@@ -49,7 +52,7 @@ fn kafka_share_group_records_decode_and_encode_identically() {
     for line in RECORDS.lines().skip(1) {
         let [version, key, value, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (key, value) = (hex(key), (value != "-").then(|| hex(value)));
-        if i16::from_be_bytes([key[0], key[1]]) < EPOCH {
+        if i16::from_be_bytes([key[0], key[1]]) < GROUP_EPOCH_RECORD_TYPE {
             continue; // a record of `__share_group_state`
         }
         let read = CoordinatorRecord::decode(&key, value.as_deref()).unwrap();

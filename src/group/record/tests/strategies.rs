@@ -90,13 +90,14 @@ pub(super) fn any_record() -> impl Strategy<Value = CoordinatorRecord> {
 fn any_consumer_group_record() -> impl Strategy<Value = ConsumerGroupRecord> {
     let epoch = any::<(i32, i64)>().prop_map(|(epoch, metadata_hash)| GroupEpoch { epoch, metadata_hash });
     let timestamp = option::of(any::<i64>().prop_filter("none", |timestamp| *timestamp != 0));
-    let target_epoch = (any::<i32>(), timestamp).prop_map(|(epoch, timestamp)| TargetEpoch { epoch, timestamp });
+    let target_epoch =
+        (any::<i32>(), timestamp).prop_map(|(epoch, timestamp)| TargetAssignmentEpoch { epoch, timestamp });
     prop_oneof![
         option::of(epoch).prop_map(ConsumerGroupRecord::Epoch),
         Just(ConsumerGroupRecord::PartitionMetadata { has_value: false }),
         (".{0,9}", option::of(any_consumer_member()))
             .prop_map(|(member_id, member)| ConsumerGroupRecord::Member { member_id, member }),
-        option::of(target_epoch).prop_map(ConsumerGroupRecord::TargetEpoch),
+        option::of(target_epoch).prop_map(ConsumerGroupRecord::TargetAssignmentEpoch),
         (".{0,9}", option::of(btree_set(any_partition(), 0..9)))
             .prop_map(|(member_id, partitions)| ConsumerGroupRecord::Target { member_id, partitions }),
         (".{0,9}", option::of(any_assignment()))
@@ -159,6 +160,6 @@ prop_compose! {
 
 prop_compose! {
     fn any_resolved()(topics in any_topics(), version in any::<i64>(), timestamp in any::<i64>()) -> ResolvedPattern {
-        ResolvedPattern { topics, version, timestamp }
+        ResolvedPattern { topics, topic_metadata_version: version, timestamp }
     }
 }

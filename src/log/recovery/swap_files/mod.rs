@@ -24,28 +24,28 @@ mod superseded;
 use std::io;
 use std::ops::Range;
 
-pub(crate) use self::plan::LeftoverPlan;
+pub(crate) use self::plan::SwapRecoveryPlan;
 use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
 use crate::error::{Error, Result};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
-use crate::segment::{CLEANED, SWAP, SegmentEnd, SegmentFile};
-use crate::sys::{SEGMENT_TEMPORARY, SyncPoint, UNVERIFIED_TEMPORARY};
+use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile};
+use crate::sys::{SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
 use crate::types::{Offset, OnCorruption};
 
-const DELETED: &str = ".deleted";
+const DELETED_SUFFIX: &str = ".deleted";
 
 /// Temporary names of copies that replace a segment.
-const SEGMENT_COPIES: [&str; 2] = [SEGMENT_TEMPORARY, UNVERIFIED_TEMPORARY];
+const SEGMENT_COPY_TEMP_FILES: [&str; 2] = [SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME];
 
 /// Extensions of the files that are named after an offset.
-const EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
+const SEGMENT_FILE_EXTENSIONS: [&str; 5] = ["log", "index", "timeindex", "txnindex", "snapshot"];
 
-/// The result of [`resolve_leftovers`].
+/// The result of [`recover_interrupted_segment_swaps`].
 #[derive(Debug, Default)]
-pub(in crate::log) struct ResolvedLeftovers {
+pub(in crate::log) struct SwapRecoveryOutcome {
     /// Number of files left by an interrupted segment replacement that were renamed or deleted.
     pub(in crate::log) count: usize,
     /// The files that were quarantined.
@@ -54,30 +54,33 @@ pub(in crate::log) struct ResolvedLeftovers {
 
 /// Completes the interrupted segment replacements that were committed, and deletes the redundant files that
 /// replacements left behind. `names` lists the partition's directory.
-pub(in crate::log) fn resolve_leftovers(
+pub(in crate::log) fn recover_interrupted_segment_swaps(
     context: &LogContext,
     names: &[String],
     checkpoint: Option<Checkpoint>,
-    left_by: LastShutdown,
-) -> Result<ResolvedLeftovers> {
+    last_shutdown: LastShutdown,
+) -> Result<SwapRecoveryOutcome> {
     let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
     // Searching for old segments whose deletion was undone costs one read per compacted segment. Skip the search after
     // a process kill, which cannot undo a deletion.
-    let may_have_superseded = checkpoint.is_some_and(|checkpoint| match left_by {
+    let may_have_superseded = checkpoint.is_some_and(|checkpoint| match last_shutdown {
         LastShutdown::Kill => false,
-        LastShutdown::Crash => checkpoint.gaps_below > 0,
+        LastShutdown::Crash => checkpoint.offset_gaps_allowed_below > 0,
         LastShutdown::Close => {
-            checkpoint.gaps_below > 0 && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
+            checkpoint.offset_gaps_allowed_below > 0
+                && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
         }
     });
-    if !may_have_superseded && !names.iter().any(|name| is_leftover(name) || SEGMENT_COPIES.contains(&name.as_str())) {
-        return Ok(ResolvedLeftovers::default());
+    if !may_have_superseded
+        && !names.iter().any(|name| is_segment_swap_temp_file(name) || SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()))
+    {
+        return Ok(SwapRecoveryOutcome::default());
     }
     let entries = context.disk.list(&context.dir).map_err(|error| io_error("list the directory", error))?;
     let files: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
-    let plan = LeftoverPlan::examine(&*context.disk, &context.dir, &files, checkpoint);
+    let plan = SwapRecoveryPlan::from_directory(&*context.disk, &context.dir, &files, checkpoint);
     let plan = plan.map_err(|error| io_error("read the files left by an interrupted segment replacement in", error))?;
-    if let Some((name, end, damage)) = &plan.corrupt {
+    if let Some((name, end, damage)) = &plan.corrupt_swap_file {
         return Err(corruption_error(
             context,
             &context.dir.join(name),
@@ -87,7 +90,8 @@ pub(in crate::log) fn resolve_leftovers(
     }
     // Ignore temporary copies of segments here. Such a copy replaces its segment in a single rename, so recovery
     // detects a missing segment without this check.
-    let blocking = plan.only_copies.iter().find(|(name, _)| !SEGMENT_COPIES.contains(&name.as_str()));
+    let blocking =
+        plan.files_with_unique_records.iter().find(|(name, _)| !SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()));
     if let Some((name, offset)) = blocking
         && checkpoint.is_some()
         && context.config.get_on_corruption() == OnCorruption::Fail
@@ -101,48 +105,49 @@ pub(in crate::log) fn resolve_leftovers(
             reason.to_owned(),
         ));
     }
-    run_steps(context, steps(&plan, &files)).map_err(|error| io_error("finish the replacement of segments in", error))
+    run_cleanup_steps(context, plan_cleanup_steps(&plan, &files))
+        .map_err(|error| io_error("finish the replacement of segments in", error))
 }
 
 /// Returns whether `name` is that of a temporary or obsolete file that an interrupted segment replacement can leave
 /// behind.
-pub(in crate::log) fn is_leftover(name: &str) -> bool {
-    [CLEANED, SWAP, DELETED].iter().any(|suffix| name.ends_with(suffix))
+pub(in crate::log) fn is_segment_swap_temp_file(name: &str) -> bool {
+    [CLEANED_SUFFIX, SWAP_SUFFIX, DELETED_SUFFIX].iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Returns the segment files in `names` whose base offset is in one of `ranges`. Excludes producer snapshots, and
 /// temporary or obsolete files of a segment replacement.
-pub(in crate::log) fn covered_files<'a>(
+pub(in crate::log) fn segment_files_in_ranges<'a>(
     names: &'a [String],
     ranges: &[Range<Offset>],
 ) -> impl Iterator<Item = &'a String> + use<'a> {
     let ranges = ranges.to_vec();
     names.iter().filter(move |name| {
         let is_covered = |base| ranges.iter().any(|range| range.contains(&base));
-        base_of(name).is_some_and(is_covered) && !name.ends_with(".snapshot")
+        parse_base_offset(name).is_some_and(is_covered) && !name.ends_with(".snapshot")
     })
 }
 
 /// Rolls back an unfinished segment replacement that no reader has seen. The first step marks the replacement as
 /// uncommitted, so that recovery would discard it too.
-pub(in crate::log) fn roll_back_replacement(context: &LogContext) -> io::Result<()> {
+pub(in crate::log) fn roll_back_segment_replacement(context: &LogContext) -> io::Result<()> {
     let (disk, dir) = (&*context.disk, &*context.dir);
     let names = disk.names(dir)?;
-    let swapped = names.iter().filter_map(|name| Some((name, name.strip_suffix(SWAP)?)));
+    let swapped = names.iter().filter_map(|name| Some((name, name.strip_suffix(SWAP_SUFFIX)?)));
     if let Some((name, stem)) = swapped.min() {
-        disk.rename(&dir.join(name), &dir.join(format!("{stem}{CLEANED}")))?;
+        disk.rename(&dir.join(name), &dir.join(format!("{stem}{CLEANED_SUFFIX}")))?;
         disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
     }
-    let others = names.iter().filter(|name| name.ends_with(SWAP)).skip(1);
+    let others = names.iter().filter(|name| name.ends_with(SWAP_SUFFIX)).skip(1);
     others.clone().try_for_each(|name| disk.remove_file(&dir.join(name)))?;
     disk.sync_dir(dir, SyncPoint::ReplacementStep)?;
-    let written = disk.names(dir)?.into_iter().filter(|name| name.ends_with(CLEANED));
+    let written = disk.names(dir)?.into_iter().filter(|name| name.ends_with(CLEANED_SUFFIX));
     written.rev().try_for_each(|name| disk.remove_file(&dir.join(name)))
 }
 
 /// One file operation of the cleanup. The operations run in order, and the next open completes any that a crash
 /// interrupts.
-enum CleanupStep {
+enum SwapCleanupStep {
     Remove(String),
     /// Deletes a file and ignores a failure, because the file only wastes space.
     Discard(String),
@@ -154,10 +159,10 @@ enum CleanupStep {
     Sync,
 }
 
-fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
+fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapCleanupStep> {
     let mut steps = Vec::new();
-    for (name, offset) in &plan.only_copies {
-        steps.push(CleanupStep::Quarantine(
+    for (name, offset) in &plan.files_with_unique_records {
+        steps.push(SwapCleanupStep::Quarantine(
             name.clone(),
             format!(
                 "the file was left by an interrupted segment replacement, and no segment holds its records from \
@@ -166,77 +171,86 @@ fn steps(plan: &LeftoverPlan, files: &[String]) -> Vec<CleanupStep> {
         ));
     }
     for name in files {
-        match base_of(name).filter(|base| plan.superseded.contains(base) && !name.ends_with(".snapshot")) {
-            Some(_) if SegmentFile::Log.base_of(name).is_some() => {
-                steps.push(CleanupStep::Quarantine(
+        match parse_base_offset(name)
+            .filter(|base| plan.superseded_base_offsets.contains(base) && !name.ends_with(".snapshot"))
+        {
+            Some(_) if SegmentFile::Log.parse_base_offset(name).is_some() => {
+                steps.push(SwapCleanupStep::Quarantine(
                     name.clone(),
                     "this segment is obsolete, because compaction merged it into an earlier segment".to_owned(),
                 ));
             }
-            Some(_) => steps.push(CleanupStep::Remove(name.clone())),
+            Some(_) => steps.push(SwapCleanupStep::Remove(name.clone())),
             None => {}
         }
     }
-    let redundant = || files.iter().filter(|name| plan.only_copies.iter().all(|(kept, _)| kept != *name));
-    let ending_in = |suffix| redundant().filter_map(move |name| Some((base_of(name.strip_suffix(suffix)?)?, name)));
-    let remove = |(_, name): (Offset, &String)| CleanupStep::Remove(name.clone());
+    let redundant = || files.iter().filter(|name| plan.files_with_unique_records.iter().all(|(kept, _)| kept != *name));
+    let ending_in =
+        |suffix| redundant().filter_map(move |name| Some((parse_base_offset(name.strip_suffix(suffix)?)?, name)));
+    let remove = |(_, name): (Offset, &String)| SwapCleanupStep::Remove(name.clone());
     // An index file with the `.swap` suffix is installed or deleted together with its `.log.swap`. If there is no
     // `.log.swap`, the index belongs to a segment that has already been renamed to `.log`.
     let is_installed = |(base, _): &(Offset, &String)| {
-        let has_log = files.contains(&format!("{base:020}.log{SWAP}"));
-        if has_log { plan.installs(*base) } else { *base < plan.uncommitted_from }
+        let has_log = files.contains(&format!("{base:020}.log{SWAP_SUFFIX}"));
+        if has_log { plan.installs_swap_file_at(*base) } else { *base < plan.first_uncommitted_swap_offset }
     };
-    let (installed, mut rejected): (Vec<_>, Vec<_>) = ending_in(SWAP).partition(is_installed);
+    let (installed, mut rejected): (Vec<_>, Vec<_>) = ending_in(SWAP_SUFFIX).partition(is_installed);
     rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
-    steps.push(CleanupStep::Sync);
+    steps.push(SwapCleanupStep::Sync);
     // Delete the `.cleaned` files in descending order, because the one with the smallest base offset marks the later
     // `.swap` files as uncommitted.
-    steps.extend(ending_in(CLEANED).rev().map(remove));
+    steps.extend(ending_in(CLEANED_SUFFIX).rev().map(remove));
     // Delete the old file before its `.swap` is renamed over it, as Kafka does.
     let is_replaced = |(base, name): &(Offset, &String)| {
-        plan.replaces(*base) && (!plan.superseded.contains(base) || name.ends_with(".snapshot"))
+        plan.replaces_segment_at(*base) && (!plan.superseded_base_offsets.contains(base) || name.ends_with(".snapshot"))
     };
     steps.extend(ending_in("").filter(is_replaced).map(remove));
-    steps.push(CleanupStep::Sync);
+    steps.push(SwapCleanupStep::Sync);
     for (_, name) in installed {
         steps.extend([
-            CleanupStep::Rename(name.clone(), name.strip_suffix(SWAP).unwrap_or(name).to_owned()),
-            CleanupStep::Sync,
+            SwapCleanupStep::Rename(name.clone(), name.strip_suffix(SWAP_SUFFIX).unwrap_or(name).to_owned()),
+            SwapCleanupStep::Sync,
         ]);
     }
-    steps.extend(ending_in(DELETED).map(remove));
-    if steps.iter().all(|step| matches!(step, CleanupStep::Sync)) {
+    steps.extend(ending_in(DELETED_SUFFIX).map(remove));
+    if steps.iter().all(|step| matches!(step, SwapCleanupStep::Sync)) {
         steps.clear();
     }
-    steps.extend(redundant().filter(|name| SEGMENT_COPIES.contains(&name.as_str())).cloned().map(CleanupStep::Discard));
+    steps.extend(
+        redundant()
+            .filter(|name| SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()))
+            .cloned()
+            .map(SwapCleanupStep::Discard),
+    );
     steps
 }
 
-fn run_steps(context: &LogContext, steps: Vec<CleanupStep>) -> io::Result<ResolvedLeftovers> {
+fn run_cleanup_steps(context: &LogContext, steps: Vec<SwapCleanupStep>) -> io::Result<SwapRecoveryOutcome> {
     let (disk, dir) = (&*context.disk, &*context.dir);
-    let count = steps.iter().filter(|step| !matches!(step, CleanupStep::Sync | CleanupStep::Discard(_))).count();
+    let count =
+        steps.iter().filter(|step| !matches!(step, SwapCleanupStep::Sync | SwapCleanupStep::Discard(_))).count();
     let mut kept = Vec::new();
     for step in steps {
         match step {
-            CleanupStep::Remove(name) => disk.remove_file(&dir.join(name))?,
-            CleanupStep::Discard(name) => _ = disk.remove_file(&dir.join(name)),
-            CleanupStep::Rename(from, to) => disk.rename(&dir.join(from), &dir.join(to))?,
-            CleanupStep::Quarantine(name, reason) => {
+            SwapCleanupStep::Remove(name) => disk.remove_file(&dir.join(name))?,
+            SwapCleanupStep::Discard(name) => _ = disk.remove_file(&dir.join(name)),
+            SwapCleanupStep::Rename(from, to) => disk.rename(&dir.join(from), &dir.join(to))?,
+            SwapCleanupStep::Quarantine(name, reason) => {
                 let path = dir.join(name);
                 if let Some(quarantine_path) = quarantine_file(disk, &path, disk.entry(&path)?.len)? {
                     kept.push(DamagedFile::new(path, format!("{reason}: kept as {}", quarantine_path.display())));
                 }
             }
-            CleanupStep::Sync => disk.sync_dir(dir, SyncPoint::ReplacementStep)?,
+            SwapCleanupStep::Sync => disk.sync_dir(dir, SyncPoint::ReplacementStep)?,
         }
     }
-    Ok(ResolvedLeftovers { count, quarantined: kept }) // the next open repeats any step that a power cut undoes
+    Ok(SwapRecoveryOutcome { count, quarantined: kept }) // the next open repeats any step that a power cut undoes
 }
 
 /// Returns the offset in the name of a log file, or `None` for any other name.
-fn base_of(name: &str) -> Option<Offset> {
+fn parse_base_offset(name: &str) -> Option<Offset> {
     let (stem, kind) = name.split_once('.')?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
-    if is_offset && EXTENSIONS.contains(&kind) { stem.parse().ok() } else { None }
+    if is_offset && SEGMENT_FILE_EXTENSIONS.contains(&kind) { stem.parse().ok() } else { None }
 }

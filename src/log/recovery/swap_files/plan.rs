@@ -6,100 +6,117 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use super::content::{FileContent, first_offset_in, uncovered};
-use super::superseded::superseded;
-use super::{DELETED, SEGMENT_COPIES, base_of};
+use super::content::{SegmentFileScan, first_stored_offset_in_ranges, subtract_ranges};
+use super::superseded::find_superseded_segments;
+use super::{DELETED_SUFFIX, SEGMENT_COPY_TEMP_FILES, parse_base_offset};
 use crate::log::flush::checkpoint::Checkpoint;
-use crate::segment::{CLEANED, Damage, SWAP, SegmentEnd, SegmentFile, end_offset, segment_path};
+use crate::segment::{CLEANED_SUFFIX, Damage, SWAP_SUFFIX, SegmentEnd, SegmentFile, end_offset, segment_path};
 use crate::sys::{Disk, OpenMode};
 use crate::types::Offset;
 
 /// The plan for the files that an interrupted segment replacement left in a partition's directory.
 #[derive(Debug, Default)]
-pub(crate) struct LeftoverPlan {
+pub(crate) struct SwapRecoveryPlan {
     /// The offset range of each `.log.swap` that replaces the segments starting in that range.
-    pub(crate) replacements: Vec<Range<Offset>>,
+    pub(crate) swap_file_offset_ranges: Vec<Range<Offset>>,
     /// The name of a committed `.log.swap` that is corrupt, with the position and kind of the damage.
-    pub(crate) corrupt: Option<(String, SegmentEnd, Damage)>,
+    pub(crate) corrupt_swap_file: Option<(String, SegmentEnd, Damage)>,
     /// Base offsets of the segments that an earlier segment has replaced.
-    pub(crate) superseded: Vec<Offset>,
+    pub(crate) superseded_base_offsets: Vec<Offset>,
     /// The files of an interrupted replacement that hold the only copy of some record, each with the first offset that
     /// no segment contains.
-    pub(crate) only_copies: Vec<(String, Offset)>,
+    pub(crate) files_with_unique_records: Vec<(String, Offset)>,
     /// The `.swap` files with this base offset or a higher one are uncommitted, because a `.cleaned` file precedes
     /// them.
-    pub(super) uncommitted_from: Offset,
+    pub(super) first_uncommitted_swap_offset: Offset,
 }
 
-impl LeftoverPlan {
+impl SwapRecoveryPlan {
     /// Builds the plan for the files `names` in `dir`. Reads the files that an interrupted replacement left behind, and
     /// the segments whose offsets overlap theirs.
-    pub(crate) fn examine(
+    pub(crate) fn from_directory(
         disk: &dyn Disk,
         dir: &Path,
         names: &[String],
         checkpoint: Option<Checkpoint>,
     ) -> io::Result<Self> {
-        let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.base_of(name)).collect();
+        let mut bases: Vec<_> = names.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).collect();
         bases.sort_unstable();
-        let superseded = superseded(disk, dir, &bases, checkpoint.map_or(0, |checkpoint| checkpoint.gaps_below))?;
+        let superseded = find_superseded_segments(
+            disk,
+            dir,
+            &bases,
+            checkpoint.map_or(0, |checkpoint| checkpoint.offset_gaps_allowed_below),
+        )?;
         bases.retain(|base| !superseded.contains(base));
-        let cleaned = names.iter().filter_map(|name| base_of(name.strip_suffix(CLEANED)?));
-        let plan =
-            LeftoverPlan { superseded, uncommitted_from: cleaned.min().unwrap_or(Offset::MAX), ..Self::default() };
-        let mut planner = LeftoverPlanner { disk, dir, checkpoint, bases, segments: BTreeMap::new(), plan };
-        planner.choose_replacements(names)?;
-        planner.find_only_copies(names)?;
+        let cleaned = names.iter().filter_map(|name| parse_base_offset(name.strip_suffix(CLEANED_SUFFIX)?));
+        let plan = SwapRecoveryPlan {
+            superseded_base_offsets: superseded,
+            first_uncommitted_swap_offset: cleaned.min().unwrap_or(Offset::MAX),
+            ..Self::default()
+        };
+        let mut planner = SwapRecoveryPlanner {
+            disk,
+            dir,
+            checkpoint,
+            segment_base_offsets: bases,
+            scanned_segments: BTreeMap::new(),
+            plan,
+        };
+        planner.choose_swap_files_to_install(names)?;
+        planner.find_files_with_unique_records(names)?;
         Ok(planner.plan)
     }
 
     /// Returns whether the `.log.swap` at `base` becomes a segment.
-    pub(crate) fn installs(&self, base: Offset) -> bool {
-        self.replacements.iter().any(|range| range.start == base)
+    pub(crate) fn installs_swap_file_at(&self, base: Offset) -> bool {
+        self.swap_file_offset_ranges.iter().any(|range| range.start == base)
     }
 
     /// Returns whether a `.log.swap` replaces the segment at `base`.
-    pub(crate) fn replaces(&self, base: Offset) -> bool {
-        self.installs(base) || self.replacements.iter().any(|range| range.contains(&base))
+    pub(crate) fn replaces_segment_at(&self, base: Offset) -> bool {
+        self.installs_swap_file_at(base) || self.swap_file_offset_ranges.iter().any(|range| range.contains(&base))
     }
 }
 
-struct LeftoverPlanner<'a> {
+struct SwapRecoveryPlanner<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     checkpoint: Option<Checkpoint>,
     /// Base offsets of the segments, sorted.
-    bases: Vec<Offset>,
+    segment_base_offsets: Vec<Offset>,
     /// The segments that have been read, by base offset.
-    segments: BTreeMap<Offset, FileContent>,
-    plan: LeftoverPlan,
+    scanned_segments: BTreeMap<Offset, SegmentFileScan>,
+    plan: SwapRecoveryPlan,
 }
 
-impl LeftoverPlanner<'_> {
+impl SwapRecoveryPlanner<'_> {
     fn log_start(&self) -> Offset {
         self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start)
     }
 
-    fn durable_end(&self) -> Offset {
+    fn durable_end_offset(&self) -> Offset {
         self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point)
     }
 
-    fn choose_replacements(&mut self, names: &[String]) -> io::Result<()> {
-        let swaps = names.iter().filter_map(|name| Some((SegmentFile::Log.base_of(name.strip_suffix(SWAP)?)?, name)));
+    fn choose_swap_files_to_install(&mut self, names: &[String]) -> io::Result<()> {
+        let swaps = names
+            .iter()
+            .filter_map(|name| Some((SegmentFile::Log.parse_base_offset(name.strip_suffix(SWAP_SUFFIX)?)?, name)));
         // Group adjacent `.swap` files if an old segment spans the boundary between them. Each group is installed or
         // rejected as a whole.
-        let mut groups: Vec<Vec<FileContent>> = Vec::new();
+        let mut groups: Vec<Vec<SegmentFileScan>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
-            let swap = FileContent::read(self.disk, &self.dir.join(name), base, self.log_start())?;
+            let swap = SegmentFileScan::read(self.disk, &self.dir.join(name), base, self.log_start())?;
             if let Some(damage) = swap.damage {
-                if base < self.plan.uncommitted_from {
-                    self.plan.corrupt.get_or_insert((name.clone(), swap.end, damage));
-                    self.plan.replacements.push(swap.range()); // a read-only broker reports it on read
+                if base < self.plan.first_uncommitted_swap_offset {
+                    self.plan.corrupt_swap_file.get_or_insert((name.clone(), swap.valid_end, damage));
+                    self.plan.swap_file_offset_ranges.push(swap.offset_range()); // a read-only broker reports it on read
                 }
                 continue;
             }
-            let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.end.offset);
-            let continues = previous_end == Some(base) && self.segment_across(base)?.is_some();
+            let previous_end = groups.last().and_then(|group| group.last()).map(|previous| previous.valid_end.offset);
+            let continues = previous_end == Some(base) && self.base_of_segment_spanning(base)?.is_some();
             match groups.last_mut() {
                 Some(group) if continues => group.push(swap),
                 _ if previous_end.is_some_and(|end| base < end) => {} // an older output, since merged into the previous one
@@ -107,64 +124,68 @@ impl LeftoverPlanner<'_> {
             }
         }
         for group in groups {
-            if self.should_install(&group)? {
-                self.plan.replacements.extend(group.iter().map(FileContent::range));
+            if self.should_install_swap_files(&group)? {
+                self.plan.swap_file_offset_ranges.extend(group.iter().map(SegmentFileScan::offset_range));
             }
         }
         Ok(())
     }
 
-    fn should_install(&mut self, group: &[FileContent]) -> io::Result<bool> {
+    fn should_install_swap_files(&mut self, group: &[SegmentFileScan]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(false) };
-        let range = first.base..last.end.offset;
+        let range = first.base..last.valid_end.offset;
         // If an existing segment extends beyond this group of `.swap` files, that segment is newer than the group. The
         // exception is Kafka's cleaner, which can drop the last records of a later segment.
-        if self.segment_across(range.start)?.is_some() {
+        if self.base_of_segment_spanning(range.start)?.is_some() {
             return Ok(false);
         }
         let has_checkpoint = self.checkpoint.is_some();
-        if self.segment_across(range.end)?.is_some_and(|base| has_checkpoint || base <= range.start) {
+        if self.base_of_segment_spanning(range.end)?.is_some_and(|base| has_checkpoint || base <= range.start) {
             return Ok(false);
         }
-        let old = self.segments_in(&range)?;
+        let old = self.scan_segments_overlapping(&range)?;
         let live = range.start.max(self.log_start())..range.end;
-        if !uncovered(live.clone(), old.iter().map(FileContent::range).collect()).is_empty() {
+        if !subtract_ranges(live.clone(), old.iter().map(SegmentFileScan::offset_range).collect()).is_empty() {
             return Ok(true); // old segments are deleted only after the commit, so it was committed
         }
         // Compaction never adds records. So if the `.swap` files have more records than the segments that they would
         // replace, they are older than those segments.
-        let records = |files: &[FileContent]| files.iter().map(|file| file.records).sum::<u64>();
-        Ok(!live.is_empty() && range.start < self.plan.uncommitted_from && records(group) <= records(&old))
+        let records = |files: &[SegmentFileScan]| files.iter().map(|file| file.record_count).sum::<u64>();
+        Ok(!live.is_empty() && range.start < self.plan.first_uncommitted_swap_offset && records(group) <= records(&old))
     }
 
-    fn find_only_copies(&mut self, names: &[String]) -> io::Result<()> {
-        let durable_end = self.durable_end();
+    fn find_files_with_unique_records(&mut self, names: &[String]) -> io::Result<()> {
+        let durable_end = self.durable_end_offset();
         for name in names {
             let path = self.dir.join(name);
-            let log_base = |suffix| SegmentFile::Log.base_of(name.strip_suffix(suffix)?);
-            let (base, needed) = if let Some(base) = log_base(CLEANED) {
+            let log_base = |suffix| SegmentFile::Log.parse_base_offset(name.strip_suffix(suffix)?);
+            let (base, needed) = if let Some(base) = log_base(CLEANED_SUFFIX) {
                 (base, self.log_start()..Offset::MAX)
-            } else if let Some(base) = log_base(SWAP).filter(|base| !self.plan.installs(*base)) {
+            } else if let Some(base) = log_base(SWAP_SUFFIX).filter(|base| !self.plan.installs_swap_file_at(*base)) {
                 (base, self.log_start()..Offset::MAX)
-            } else if let Some(base) = log_base(DELETED) {
+            } else if let Some(base) = log_base(DELETED_SUFFIX) {
                 // Kafka's retention renames segments to `.deleted` before it records the new log start offset, so the
                 // recorded offset may be too low.
-                let bases = self.bases.iter().copied().chain(self.plan.replacements.iter().map(|range| range.start));
+                let bases = self
+                    .segment_base_offsets
+                    .iter()
+                    .copied()
+                    .chain(self.plan.swap_file_offset_ranges.iter().map(|range| range.start));
                 (base, self.checkpoint.map_or(bases.min().unwrap_or(0), |checkpoint| checkpoint.log_start)..Offset::MAX)
-            } else if SEGMENT_COPIES.contains(&name.as_str()) {
+            } else if SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()) {
                 let mut base_offset = [0; 8];
                 self.disk.open(&path, OpenMode::Read)?.read_at(&mut base_offset, 0)?;
                 (Offset::from_be_bytes(base_offset).max(0), self.log_start()..durable_end)
             } else {
                 continue;
             };
-            let content = FileContent::read(self.disk, &path, base, 0)?;
+            let content = SegmentFileScan::read(self.disk, &path, base, 0)?;
             let is_whole = matches!(content.damage, None | Some(Damage::Zeros));
-            let end = if is_whole { content.end.offset } else { content.end.offset.max(durable_end) };
+            let end = if is_whole { content.valid_end.offset } else { content.valid_end.offset.max(durable_end) };
             if let Some(offset) =
-                self.first_uncovered_offset(&path, &content, base.max(needed.start)..end.min(needed.end))?
+                self.first_offset_missing_from_log(&path, &content, base.max(needed.start)..end.min(needed.end))?
             {
-                self.plan.only_copies.push((name.clone(), offset));
+                self.plan.files_with_unique_records.push((name.clone(), offset));
             }
         }
         Ok(())
@@ -172,24 +193,30 @@ impl LeftoverPlanner<'_> {
 
     /// Returns the first offset in `range` that the file at `path`, left by an interrupted replacement, contains and
     /// that the recovered log would lack.
-    fn first_uncovered_offset(
+    fn first_offset_missing_from_log(
         &mut self,
         path: &Path,
-        leftover: &FileContent,
+        leftover: &SegmentFileScan,
         range: Range<Offset>,
     ) -> io::Result<Option<Offset>> {
         // A torn file may have valid batches anywhere up to the end of the range. Start with the offsets of its valid
         // prefix, and read further segments only if it has later batches.
-        let mut read_range = range.start..range.end.min(leftover.end.offset);
-        let mut held = self.plan.replacements.clone();
+        let mut read_range = range.start..range.end.min(leftover.valid_end.offset);
+        let mut held = self.plan.swap_file_offset_ranges.clone();
         loop {
-            let segments = if read_range.is_empty() { Vec::new() } else { self.segments_in(&read_range)? };
-            held.extend(segments.iter().filter(|segment| !self.plan.replaces(segment.base)).map(FileContent::range));
-            let gaps = uncovered(range.clone(), held.clone());
+            let segments =
+                if read_range.is_empty() { Vec::new() } else { self.scan_segments_overlapping(&read_range)? };
+            held.extend(
+                segments
+                    .iter()
+                    .filter(|segment| !self.plan.replaces_segment_at(segment.base))
+                    .map(SegmentFileScan::offset_range),
+            );
+            let gaps = subtract_ranges(range.clone(), held.clone());
             if gaps.is_empty() {
                 return Ok(None);
             }
-            match first_offset_in(self.disk, path, leftover.base, &gaps, self.durable_end())? {
+            match first_stored_offset_in_ranges(self.disk, path, leftover.base, &gaps, self.durable_end_offset())? {
                 // Double the examined offset range each time, which bounds the number of passes over the file.
                 Some(offset) if read_range.end <= offset => {
                     read_range = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
@@ -200,16 +227,17 @@ impl LeftoverPlanner<'_> {
     }
 
     /// Reads the segments that hold offsets in `range`.
-    fn segments_in(&mut self, range: &Range<Offset>) -> io::Result<Vec<FileContent>> {
-        let from = self.bases.partition_point(|base| *base <= range.start).saturating_sub(1);
-        let bases: Vec<_> = self.bases.iter().skip(from).copied().take_while(|base| *base < range.end).collect();
+    fn scan_segments_overlapping(&mut self, range: &Range<Offset>) -> io::Result<Vec<SegmentFileScan>> {
+        let from = self.segment_base_offsets.partition_point(|base| *base <= range.start).saturating_sub(1);
+        let bases: Vec<_> =
+            self.segment_base_offsets.iter().skip(from).copied().take_while(|base| *base < range.end).collect();
         let mut found = Vec::new();
         for base in bases {
             let path = segment_path(self.dir, base, SegmentFile::Log);
-            let known = self.segments.get(&base).copied();
-            let segment = known.map_or_else(|| FileContent::read(self.disk, &path, base, self.log_start()), Ok)?;
-            self.segments.insert(base, segment);
-            if range.start < segment.end.offset {
+            let known = self.scanned_segments.get(&base).copied();
+            let segment = known.map_or_else(|| SegmentFileScan::read(self.disk, &path, base, self.log_start()), Ok)?;
+            self.scanned_segments.insert(base, segment);
+            if range.start < segment.valid_end.offset {
                 found.push(segment);
             }
         }
@@ -218,10 +246,12 @@ impl LeftoverPlanner<'_> {
 
     /// Returns the base offset of the segment that starts before `offset` and continues past it. A segment whose end is
     /// unknown is assumed to reach the next one.
-    fn segment_across(&self, offset: Offset) -> io::Result<Option<Offset>> {
-        let index = self.bases.partition_point(|base| *base < offset);
-        let Some(base) = index.checked_sub(1).and_then(|index| self.bases.get(index)) else { return Ok(None) };
-        let end = end_offset(self.disk, self.dir, *base)?.or(self.bases.get(index).copied());
+    fn base_of_segment_spanning(&self, offset: Offset) -> io::Result<Option<Offset>> {
+        let index = self.segment_base_offsets.partition_point(|base| *base < offset);
+        let Some(base) = index.checked_sub(1).and_then(|index| self.segment_base_offsets.get(index)) else {
+            return Ok(None);
+        };
+        let end = end_offset(self.disk, self.dir, *base)?.or(self.segment_base_offsets.get(index).copied());
         Ok(end.is_none_or(|end| offset < end).then_some(*base))
     }
 }

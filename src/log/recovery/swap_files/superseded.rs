@@ -7,7 +7,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use super::content::offsets_allowing_gaps;
+use super::content::scan_offsets_allowing_gaps;
 use crate::record::BatchHeader;
 use crate::segment::{SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode, is_out_of_handles};
@@ -15,12 +15,17 @@ use crate::types::{FilePos, Offset};
 
 /// Returns those of the sorted `bases` whose segments lie inside an earlier segment. Only segments below `gaps_below` can have been
 /// compacted.
-pub(super) fn superseded(disk: &dyn Disk, dir: &Path, bases: &[Offset], gaps_below: Offset) -> io::Result<Vec<Offset>> {
+pub(super) fn find_superseded_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    bases: &[Offset],
+    gaps_below: Offset,
+) -> io::Result<Vec<Offset>> {
     let (mut found, mut rest) = (Vec::new(), bases);
     while let [base, later @ ..] = rest
         && later.first().is_some_and(|next| *next < gaps_below)
     {
-        let count = match count_inside(disk, dir, *base, later) {
+        let count = match count_segments_replaced_by(disk, dir, *base, later) {
             Err(error) if is_out_of_handles(&error) => return Err(error),
             count => count.unwrap_or(0), // reading the segment reports the error, and the others stay available
         };
@@ -31,13 +36,13 @@ pub(super) fn superseded(disk: &dyn Disk, dir: &Path, bases: &[Offset], gaps_bel
     Ok(found)
 }
 
-/// Counts the segments at the start of `later` that the segment at `base` has replaced.
-fn count_inside(disk: &dyn Disk, dir: &Path, base: Offset, later: &[Offset]) -> io::Result<usize> {
+/// Counts the segments at the start of `later_bases` that the segment at `base` has replaced.
+fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_bases: &[Offset]) -> io::Result<usize> {
     // Compaction keeps the last batch of the segments that it merges, so a merged segment ends exactly where another
     // segment begins.
     let Some(end) = end_offset(disk, dir, base)? else { return Ok(0) };
-    let Ok(count) = later.binary_search(&end) else { return Ok(0) };
-    let Some(last_inside) = count.checked_sub(1).and_then(|at| later.get(at)) else { return Ok(0) };
+    let Ok(count) = later_bases.binary_search(&end) else { return Ok(0) };
+    let Some(last_inside) = count.checked_sub(1).and_then(|at| later_bases.get(at)) else { return Ok(0) };
     // No checksum covers a base offset, so a corrupt one can make the segment merely look as if it covered later
     // segments. Detect that by comparing its last batch with the later segment's batch at the same offset.
     let Some(merged) = batch_ending_at(disk, dir, base, end)? else { return Ok(0) };
@@ -57,7 +62,7 @@ fn count_inside(disk: &dyn Disk, dir: &Path, base: Offset, later: &[Offset]) -> 
 fn batch_ending_at(disk: &dyn Disk, dir: &Path, base: Offset, end: Offset) -> io::Result<Option<BatchHeader>> {
     let file = disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?;
     let (len, mut found) = (FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX), None);
-    scan_until(&*file, 0..len, offsets_allowing_gaps(base, base), |_, batch| {
+    scan_until(&*file, 0..len, scan_offsets_allowing_gaps(base, base), |_, batch| {
         if batch.next_offset() != end {
             return ControlFlow::Continue(());
         }

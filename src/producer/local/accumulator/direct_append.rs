@@ -9,7 +9,7 @@ use crate::config::Acks;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::sending::SendAttempt;
 use crate::record::BatchBuilder;
-use crate::segment::MAPPED_APPEND_MAX;
+use crate::segment::MAPPED_APPEND_BYTES_MAX;
 use crate::sync::{Arc, Ordering};
 use crate::types::{Compression, Offset, Timestamp};
 
@@ -27,7 +27,7 @@ pub(in crate::producer) struct DirectAppend {
 
 /// Maximum size in bytes of a directly appended record. The log's mapped append accepts no larger batch, and the
 /// encoding buffer is not counted against `buffer.memory`.
-pub(in crate::producer) const DIRECT_APPEND_MAX: usize = MAPPED_APPEND_MAX as usize;
+pub(in crate::producer) const UNBATCHED_APPEND_BYTES_MAX: usize = MAPPED_APPEND_BYTES_MAX as usize;
 
 /// Exponential backoff for the fast path that appends a record without batching. On a partition that requires fsyncs,
 /// the fast path always fails, and trying it would encode every record twice. On other partitions, a failure is usually
@@ -35,20 +35,23 @@ pub(in crate::producer) const DIRECT_APPEND_MAX: usize = MAPPED_APPEND_MAX as us
 #[derive(Debug, Default)]
 pub(super) struct DirectAppendBackoff {
     /// Number of records that take the batching path before the next attempt.
-    remaining: u8,
-    /// The value of `remaining` after the next failure.
-    next: u8,
+    records_until_next_attempt: u8,
+    /// The value of `records_until_next_attempt` after the next failure.
+    records_to_skip_after_failure: u8,
 }
 
 impl DirectAppendBackoff {
     fn should_try(&mut self) -> bool {
-        let should_try = self.remaining == 0;
-        self.remaining = self.remaining.saturating_sub(1);
+        let should_try = self.records_until_next_attempt == 0;
+        self.records_until_next_attempt = self.records_until_next_attempt.saturating_sub(1);
         should_try
     }
 
     fn on_failure(&mut self) {
-        *self = DirectAppendBackoff { remaining: self.next, next: self.next.saturating_mul(2).saturating_add(1) };
+        *self = DirectAppendBackoff {
+            records_until_next_attempt: self.records_to_skip_after_failure,
+            records_to_skip_after_failure: self.records_to_skip_after_failure.saturating_mul(2).saturating_add(1),
+        };
     }
 }
 
@@ -62,7 +65,7 @@ impl PartitionQueue {
     /// Appends the attempt's record as a batch of its own, and stores its location in `attempt`. Returns `None`, with
     /// nothing written, if the record must take the batching path.
     #[inline]
-    pub(in crate::producer) fn append_direct(
+    pub(in crate::producer) fn try_append_without_batching(
         self: &Arc<Self>,
         core: &ProducerCore,
         attempt: &mut SendAttempt<'_, '_>,
@@ -70,7 +73,7 @@ impl PartitionQueue {
     ) -> Option<()> {
         let record = attempt.record;
         let mut state = self.state.lock();
-        let is_idle = state.open_batch.is_none() && state.closed.is_empty() && state.in_flight.is_none();
+        let is_idle = state.open_batch.is_none() && state.closed_batches.is_empty() && state.in_flight.is_none();
         if !is_idle || state.limits.compression != Compression::None || state.limits.acks == Acks::None {
             return None;
         }
@@ -78,18 +81,18 @@ impl PartitionQueue {
         // So there is no need to check the queue again after unlocking.
         let mut writer = self.writer.try_lock()?;
         let partition = state.partition.as_ref()?;
-        let WriterState { sequence_state: identity, direct_backoff: alone_pause, .. } = &mut *writer;
-        if !alone_pause.should_try() {
+        let WriterState { sequence_state, direct_append_backoff: backoff, .. } = &mut *writer;
+        if !backoff.should_try() {
             return None;
         }
-        if identity.is_none() && core.config.get_enable_idempotence() {
+        if sequence_state.is_none() && core.config.get_enable_idempotence() {
             return None; // the batching path allocates the producer id
         }
         let append = |builder: &mut BatchBuilder| {
             builder.clear();
-            builder.push_within(usize::MAX, attempt.timestamp, record.key, record.value, &record.headers);
-            if let Some(identity) = &*identity {
-                identity.stamp(builder);
+            builder.push_if_fits(usize::MAX, attempt.timestamp, record.key, record.value, &record.headers);
+            if let Some(sequence_state) = &*sequence_state {
+                sequence_state.write_to_batch_header(builder);
             }
             let batch = builder.finish(Compression::None, None).ok()?;
             Some((batch.len(), partition.try_append_mapped(batch, now)?))
@@ -97,23 +100,23 @@ impl PartitionQueue {
         let appended =
             BUILDER.try_with(|builder| builder.try_borrow_mut().ok().and_then(|mut builder| append(&mut builder)));
         let Some((len, offset)) = appended.ok().flatten() else {
-            alone_pause.on_failure();
+            backoff.on_failure();
             return None;
         };
-        *alone_pause = DirectAppendBackoff::default();
-        if let Some(identity) = identity {
-            identity.advance(1);
+        *backoff = DirectAppendBackoff::default();
+        if let Some(sequence_state) = sequence_state {
+            sequence_state.advance(1);
         }
-        self.appended_end.store(offset + 1, Ordering::Release); // only ever increased under the writer lock
+        self.last_append_end_offset.store(offset + 1, Ordering::Release); // only ever increased under the writer lock
         self.direct_stats.record(len);
         drop(writer);
         attempt.pushed.size = len;
         attempt.pushed.is_full = true;
         let awaited = (!partition.has_nothing_to_notify()).then(|| Arc::clone(partition));
-        let send_order = (state.next_number, state.next_direct_index);
+        let send_order = (state.next_batch_number, state.next_direct_append_callback_order);
         attempt.direct =
-            Some(DirectAppend { queue: Arc::clone(self), offset, durable: partition.durable_end(), send_order });
-        state.next_direct_index = state.next_direct_index.saturating_add(1).min(-1);
+            Some(DirectAppend { queue: Arc::clone(self), offset, durable: partition.durable_end_offset(), send_order });
+        state.next_direct_append_callback_order = state.next_direct_append_callback_order.saturating_add(1).min(-1);
         drop(state);
         if let Some(partition) = awaited {
             partition.wake_waiters();

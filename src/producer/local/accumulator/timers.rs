@@ -8,14 +8,14 @@ use crate::error::{Error, ErrorKind};
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::{Arc, Ordering};
-use crate::topic::OpenBatches;
+use crate::topic::UnwrittenProducerBatches;
 
 impl PartitionQueue {
     /// Writes the batches whose linger time or retry backoff has expired at `now`.
-    pub(in crate::producer) fn run_due(self: &Arc<Self>, core: &ProducerCore, now: Instant) {
+    pub(in crate::producer) fn write_due_batches(self: &Arc<Self>, core: &ProducerCore, now: Instant) {
         {
             let mut state = self.state.lock();
-            state.scheduled_at = state.scheduled_at.filter(|listed| now < *listed);
+            state.linger_timer_deadline = state.linger_timer_deadline.filter(|listed| now < *listed);
             let is_due = |pending: &PendingBatch| {
                 pending.linger_deadline <= now || core.is_broker_closing() || core.memory.has_waiters()
             };
@@ -26,7 +26,9 @@ impl PartitionQueue {
         if core.is_broker_closing() {
             // The broker is closing and the timer will not run again, so wait for the current writer instead of
             // rescheduling.
-            while let WriteAttempt::Completed(batch, granted) = self.write_next(core, Some(self.writer.lock()), false) {
+            while let WriteAttempt::Completed(batch, granted) =
+                self.write_next_batch(core, Some(self.writer.lock()), false)
+            {
                 granted.wake();
                 self.notify_completed(&batch);
             }
@@ -40,7 +42,7 @@ impl PartitionQueue {
 
     /// Fails the batches that have exceeded `delivery.timeout.ms` at `now`. Returns whether the queue had any
     /// incomplete batches.
-    pub(in crate::producer) fn expire(self: &Arc<Self>, core: &ProducerCore, now: Instant) -> bool {
+    pub(in crate::producer) fn fail_expired_batches(self: &Arc<Self>, core: &ProducerCore, now: Instant) -> bool {
         let timeout = core.config.get_delivery_timeout();
         // A timeout with a cause promises that the record is not in the log. A batch that awaits a retry is therefore
         // completed under `writer`, which excludes a concurrent retry.
@@ -50,7 +52,7 @@ impl PartitionQueue {
             (is_expired && self.fail_expired(core, batch, core.delivery_timeout_error(cause)))
                 .then(|| Arc::clone(batch))
         });
-        self.schedule_remaining(core); // senders may have queued batches while the lock was held here
+        self.schedule_write_of_ready_batches(core); // senders may have queued batches while the lock was held here
         let (mut expired, mut has_incomplete) = (Vec::new(), expired_retry.is_some());
         if let Some(batch) = &expired_retry {
             self.notify_completed(batch);
@@ -60,7 +62,7 @@ impl PartitionQueue {
             if state.open_batch.as_ref().is_some_and(|pending| pending.batch.opened + timeout <= now) {
                 self.close_open_batch(&mut state); // only a stuck writer leaves a batch open this long
             }
-            let closed = state.in_flight.iter().chain(state.closed.iter().map(|pending| &pending.batch));
+            let closed = state.in_flight.iter().chain(state.closed_batches.iter().map(|pending| &pending.batch));
             for batch in closed.filter(|batch| !batch.is_completed()) {
                 has_incomplete = true;
                 if batch.opened + timeout <= now {
@@ -90,7 +92,7 @@ impl PartitionQueue {
 
     /// Stops accepting records, and fails all unwritten batches with `error`. A batch that another thread is writing is
     /// left to that thread, which either writes it or fails it without retrying.
-    pub(in crate::producer) fn retire(self: &Arc<Self>, core: &ProducerCore, error: &Error) {
+    pub(in crate::producer) fn close_and_fail_unwritten_batches(self: &Arc<Self>, core: &ProducerCore, error: &Error) {
         let mut failed = Vec::new();
         let mut completed = Vec::new();
         {
@@ -103,16 +105,16 @@ impl PartitionQueue {
                 state.in_flight = None;
             }
             failed.extend(retrying);
-            failed.extend(std::mem::take(&mut state.closed));
+            failed.extend(std::mem::take(&mut state.closed_batches));
         }
-        for PendingBatch { reservation: share, batch, split_progress: mut pieces, .. } in failed {
-            let outcome = pieces.fail_remaining(error.clone().in_partition(&self.name));
-            complete_batch(core, &batch, Some(outcome), share.builder.count());
-            self.queued_bytes.fetch_sub(share.builder.len() as u64, Ordering::Relaxed);
-            core.memory.release(share);
+        for PendingBatch { reservation, batch, mut split_progress, .. } in failed {
+            let outcome = split_progress.fail_remaining(error.clone().in_partition(&self.name));
+            complete_batch(core, &batch, Some(outcome), reservation.builder.count());
+            self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+            core.memory.release(reservation);
             completed.push(batch);
         }
-        core.stats.merge_direct_counts(&self.direct_stats);
+        core.stats.merge_direct_append_counts(&self.direct_stats);
         // Deliver deferred notifications now, because the timer will not visit this queue again.
         self.notify_written();
         for batch in &completed {

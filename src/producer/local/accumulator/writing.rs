@@ -7,7 +7,7 @@ use super::{BatchLimits, PartitionQueue, PendingBatch};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::AppendInfo;
 use crate::producer::local::batch::{BatchResult, SentBatch};
-use crate::producer::local::memory::{GrantedRequests, Reservation};
+use crate::producer::local::memory::{BufferReservation, GrantedRequests};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::split::split;
 use crate::record::{BatchBuilder, Malformed};
@@ -21,7 +21,7 @@ pub(super) struct WriterState {
     /// Used instead of `sequence_state` by a transactional producer, which never appends directly.
     txn_sequence_state: Option<SequenceState>,
     pub(super) retrying: Option<RetryingBatch>,
-    pub(super) direct_backoff: DirectAppendBackoff,
+    pub(super) direct_append_backoff: DirectAppendBackoff,
 }
 
 /// The id and epoch of an idempotent producer, and the sequence number of its next record in one partition.
@@ -35,7 +35,7 @@ pub(super) struct SequenceState {
 impl SequenceState {
     /// Writes the producer id, epoch and base sequence into the batch header.
     #[inline]
-    pub(super) fn stamp(&self, builder: &mut BatchBuilder) {
+    pub(super) fn write_to_batch_header(&self, builder: &mut BatchBuilder) {
         builder.set_producer(self.producer_id, self.epoch, self.sequence);
     }
 
@@ -50,7 +50,7 @@ impl SequenceState {
 #[derive(Debug)]
 pub(super) struct RetryingBatch {
     pub(super) pending: PendingBatch,
-    at: Instant,
+    retry_at: Instant,
     attempts: u32,
     /// The error of the last attempt.
     pub(super) error: Error,
@@ -70,7 +70,7 @@ pub(super) enum WriteAttempt {
 
 impl PartitionQueue {
     /// Writes the oldest closed batch, if there is one. `writer` is `None` if the caller could not get the lock.
-    pub(super) fn write_next(
+    pub(super) fn write_next_batch(
         &self,
         core: &ProducerCore,
         writer: Option<MutexGuard<'_, WriterState>>,
@@ -78,20 +78,20 @@ impl PartitionQueue {
     ) -> WriteAttempt {
         let Some(mut writer) = writer else { return WriteAttempt::WriterBusy };
         let (pending, attempts) = match writer.retrying.take() {
-            Some(retrying) if core.engine.clock.instant() < retrying.at && !self.is_shutting_down(core) => {
-                let at = retrying.at;
+            Some(retrying) if core.engine.clock.instant() < retrying.retry_at && !self.is_shutting_down(core) => {
+                let at = retrying.retry_at;
                 writer.retrying = Some(retrying);
                 return WriteAttempt::RetryAt(at);
             }
             Some(RetryingBatch { pending, attempts, .. }) => (pending, attempts),
-            None => match self.take_next(core) {
+            None => match self.take_next_ready_batch(core) {
                 Some(pending) => (pending, 0),
                 None => return WriteAttempt::Empty,
             },
         };
         let mut pending = pending;
         if pending.batch.is_completed() {
-            return self.finish(core, writer, pending, None); // it has already expired
+            return self.complete_and_release_batch(core, writer, pending, None); // it has already expired
         }
         let attempted = self.append(core, &mut writer, &mut pending, synced_by_caller);
         let outcome = match attempted {
@@ -102,7 +102,7 @@ impl PartitionQueue {
                 match core.next_retry_at(&error, attempts, pending.batch.opened, now) {
                     Some(Ok(at)) => {
                         core.stats.record_retry(pending.reservation.builder.count());
-                        writer.retrying = Some(RetryingBatch { pending, at, attempts: attempts + 1, error });
+                        writer.retrying = Some(RetryingBatch { pending, retry_at: at, attempts: attempts + 1, error });
                         return WriteAttempt::RetryAt(at);
                     }
                     Some(Err(timeout)) => pending.split_progress.fail_remaining(timeout),
@@ -110,7 +110,7 @@ impl PartitionQueue {
                 }
             }
         };
-        self.finish(core, writer, pending, Some(outcome))
+        self.complete_and_release_batch(core, writer, pending, Some(outcome))
     }
 
     /// Returns whether the broker is closing or the queue is retired, in which case a failed write is not retried.
@@ -119,30 +119,30 @@ impl PartitionQueue {
     }
 
     /// Completes a batch, removes it from the queue and releases its memory.
-    fn finish(
+    fn complete_and_release_batch(
         &self,
         core: &ProducerCore,
         writer: MutexGuard<'_, WriterState>,
         pending: PendingBatch,
         outcome: Option<BatchResult>,
     ) -> WriteAttempt {
-        let PendingBatch { reservation: share, batch, .. } = pending;
-        complete_batch(core, &batch, outcome, share.builder.count());
-        self.queued_bytes.fetch_sub(share.builder.len() as u64, Ordering::Relaxed);
-        if let Some(end) = batch.end() {
-            self.appended_end.fetch_max(end, Ordering::AcqRel);
+        let PendingBatch { reservation, batch, .. } = pending;
+        complete_batch(core, &batch, outcome, reservation.builder.count());
+        self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+        if let Some(end) = batch.end_offset() {
+            self.last_append_end_offset.fetch_max(end, Ordering::AcqRel);
         }
         self.state.lock().in_flight = None; // before unlocking, because the next writer sets it
         MutexGuard::unlock_fair(writer); // the sync leader may be waiting, and many threads wait for it
-        WriteAttempt::Completed(batch, core.memory.release_without_waking(share))
+        WriteAttempt::Completed(batch, core.memory.release_without_waking(reservation))
     }
 
-    fn take_next(&self, core: &ProducerCore) -> Option<PendingBatch> {
+    fn take_next_ready_batch(&self, core: &ProducerCore) -> Option<PendingBatch> {
         let mut state = self.state.lock();
-        if state.closed.is_empty() && state.has_ready_batch(core) {
+        if state.closed_batches.is_empty() && state.has_ready_batch(core) {
             self.close_open_batch(&mut state);
         }
-        let pending = state.closed.pop_front()?;
+        let pending = state.closed_batches.pop_front()?;
         state.in_flight = Some(Arc::clone(&pending.batch));
         Some(pending)
     }
@@ -159,21 +159,16 @@ impl PartitionQueue {
         synced_by_caller: bool,
     ) -> Result<BatchResult> {
         let limits = self.state.lock().limits;
-        let PendingBatch {
-            reservation: Reservation { builder, .. },
-            batch,
-            durability: wanted,
-            split_progress: pieces,
-            ..
-        } = pending;
+        let PendingBatch { reservation: BufferReservation { builder, .. }, batch, durability, split_progress, .. } =
+            pending;
         let started = core.engine.clock.instant();
         let mut append = |builder: &mut BatchBuilder| {
             let appended = self.append_builder(core, writer, builder, &limits, |bytes| {
-                batch.partition.append(bytes, *wanted, synced_by_caller)
+                batch.partition.append(bytes, *durability, synced_by_caller)
             })?;
             Ok(appended)
         };
-        let whole = if pieces.has_started() { None } else { Some(append(builder)) };
+        let whole = if split_progress.has_started() { None } else { Some(append(builder)) };
         let outcome = match whole {
             Some(Err(error)) if is_too_large(&error) && builder.count() > 1 => {
                 core.stats.record_split();
@@ -186,8 +181,8 @@ impl PartitionQueue {
         let outcome = match outcome {
             Some(outcome) => outcome,
             None => {
-                split(builder, pieces, &mut append)?;
-                pieces.take_result()
+                split(builder, split_progress, &mut append)?;
+                split_progress.take_result()
             }
         };
         let ended = core.engine.clock.instant();
@@ -205,12 +200,12 @@ impl PartitionQueue {
         append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
     ) -> Result<AppendInfo> {
         if let Some(transactional) = &core.transactional {
-            let producer = transactional.producer();
+            let producer = transactional.producer_id_and_epoch();
             let known =
                 writer.txn_sequence_state.filter(|it| (it.producer_id, it.epoch) == (producer.id, producer.epoch));
             let first = SequenceState { producer_id: producer.id, epoch: producer.epoch, sequence: 0 };
             let identity = writer.txn_sequence_state.insert(known.unwrap_or(first));
-            identity.stamp(builder);
+            identity.write_to_batch_header(builder);
             builder.set_transactional(true);
             let append = |bytes: &mut [u8]| transactional.append(core, producer, &self.name, || append(bytes));
             return self
@@ -225,7 +220,7 @@ impl PartitionQueue {
             identity => identity,
         };
         if let Some(identity) = identity {
-            identity.stamp(builder);
+            identity.write_to_batch_header(builder);
         }
         let count = builder.count();
         let appended = self.compress_and_append(core, builder, limits, append);
