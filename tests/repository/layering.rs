@@ -118,7 +118,7 @@ fn may_use(from: &str, to: &str) -> bool {
     }
 }
 
-/// Returns `log` for `log/read.rs` and `types` for `types.rs`. Returns `None` for the crate root, which may use
+/// Returns `log` for `log/fetch/read.rs` and `types` for `types.rs`. Returns `None` for the crate root, which may use
 /// everything.
 fn module_of(path: &Path) -> Option<String> {
     let first = path.components().next()?.as_os_str().to_str()?;
