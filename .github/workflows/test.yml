@@ -22,6 +22,7 @@ jobs:
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: cargo test --no-fail-fast
         env:
+          THALWEG_FULL: "1"
           THALWEG_LONG: ${{ github.event_name == 'schedule' && '1' || '' }}
 
   long:
