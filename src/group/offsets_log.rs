@@ -214,6 +214,7 @@ impl OffsetsLog {
     }
 
     /// Creates the topic with `partitions` partitions, none of which has a directory yet, unless it exists.
+    #[cfg(feature = "simulation")]
     pub(super) fn create_topic(&self, partitions: i32) -> Result<()> {
         self.topic.get_or_create(partitions, None).map(drop)
     }

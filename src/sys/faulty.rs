@@ -303,8 +303,8 @@ impl DiskFile for FaultyFile {
         self.file.drop_cache()
     }
 
-    fn matches_device(&self, range: std::ops::Range<u64>) -> bool {
-        self.file.matches_device(range)
+    fn page_cache_matches_disk(&self, range: std::ops::Range<u64>) -> bool {
+        self.file.page_cache_matches_disk(range)
     }
 
     fn as_file(&self) -> &File {

@@ -87,7 +87,7 @@ impl InFlightRecords {
     /// Returns the ranges that record `changes` in the state log. Ranges that lie entirely below `start` are left out.
     pub(in crate::share) fn ranges_of_changes(changes: &[StateChange], start: Offset) -> Vec<StateRange> {
         let mut ranges: Vec<_> =
-            changes.iter().map(StateChange::to_state_range).filter(|range| start <= range.last).collect();
+            changes.iter().map(StateChange::as_state_range).filter(|range| start <= range.last).collect();
         ranges.sort_unstable_by_key(|range| range.first);
         merge_adjacent(ranges)
     }
@@ -146,7 +146,7 @@ impl InFlightRecords {
 }
 
 impl StateChange {
-    fn to_state_range(&self) -> StateRange {
+    fn as_state_range(&self) -> StateRange {
         let available = |part: &DeliveryRange, count, not_before| StateRange {
             first: part.first,
             last: part.last,

@@ -1,7 +1,6 @@
 //! Full disks, and the reserve file (`store.reserve.bytes`) that keeps space for cleaning up.
 
 #![cfg(target_os = "linux")]
-#![expect(clippy::print_stdout, reason = "reports skipped tests and tolerated errors")]
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,5 @@
 //! Simulated power cuts, followed by recovery and the offline tools.
 
-#![expect(clippy::print_stdout, reason = "prints what the offline tools reported")]
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
