@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn spilling_stays_within_memory_limit() {
-        let memory = CleanerMemoryLimit { bytes: MEMORY.dedupe_buffer_bytes / search_size(2, 1), ..MEMORY };
+        let memory =
+            CleanerMemoryLimit { dedupe_buffer_bytes: MEMORY.dedupe_buffer_bytes / search_size(2, 1), ..MEMORY };
         let dir = tempfile::tempdir().unwrap();
         let mut spilled = SpilledKeys::create(&RealDisk::default(), &dir.path().join("keys"), memory).unwrap();
         while let Some(number) = spilled.assign_record_ordinals(1) {
