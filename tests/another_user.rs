@@ -64,7 +64,7 @@ fn create_as_root(count: usize) -> tempfile::TempDir {
 }
 
 #[test]
-fn is_cached_is_false_when_kernel_hides_page_cache_state_from_other_user() {
+fn is_cached_returns_false_for_files_of_another_user() {
     let is_cached = |directory: &Path| {
         let broker = ReadOnlyBroker::open(directory).unwrap();
         let partition = broker.partition(&name()).unwrap();
@@ -76,10 +76,7 @@ fn is_cached_is_false_when_kernel_hides_page_cache_state_from_other_user() {
     }
     let dir = create_as_root(3);
     assert!(is_cached(&dir.path().join("data")), "freshly written data should be cached");
-    run_as_other_user(
-        "is_cached_is_false_when_kernel_hides_page_cache_state_from_other_user",
-        &dir.path().join("data"),
-    );
+    run_as_other_user("is_cached_returns_false_for_files_of_another_user", &dir.path().join("data"));
 }
 
 /// Makes the other user the owner of `path` and everything below it.

@@ -36,7 +36,7 @@ fn fetch(broker: &Broker, topic: &str, offset: Offset) -> Fetched {
 }
 
 #[test]
-fn records_survive_kill_and_topic_is_deletable_while_read() {
+fn kill_recovery_and_topic_deletion_work_on_this_platform() {
     if let Some(directory) = env::var_os(CHILD) {
         send_until_killed(Path::new(&directory));
     }
@@ -53,7 +53,7 @@ fn kill_and_delete(durability: Durability) {
     assert_eq!(first.wait().unwrap().offset, 0);
     broker.close().unwrap(); // leaves index files that do not cover the child's records
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "records_survive_kill_and_topic_is_deletable_while_read", "--nocapture"])
+        .args(["--exact", "kill_recovery_and_topic_deletion_work_on_this_platform", "--nocapture"])
         .env(CHILD, dir.path())
         .stdout(Stdio::piped())
         .spawn()
@@ -201,7 +201,7 @@ fn torn_tail_is_truncated_after_simulated_kill() {
 }
 
 #[test]
-fn non_portable_topic_names_and_second_broker_are_rejected() {
+fn non_portable_topic_names_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let needs_opt_in = cfg!(not(any(windows, target_vendor = "apple")));
     let broker = Broker::open_with(dir.path(), BrokerConfig::new().portable_topic_names(needs_opt_in)).unwrap();

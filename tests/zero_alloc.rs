@@ -193,7 +193,7 @@ fn reading_uncompressed_batches_allocates_nothing() {
 }
 
 #[test]
-fn fixture_for_allocation_tests_has_fetches_that_span_two_segments() {
+fn allocation_fixture_has_fetches_that_span_two_segments() {
     let topic = topic(Compression::None);
     let options = FetchOptions::new().max_bytes(600 << 10);
     let (mut offset, mut over) = (0, 0);
@@ -303,7 +303,7 @@ fn bombs(compression: Compression, count: usize, size: usize) -> Topic {
 }
 
 #[test]
-fn decode_of_many_highly_compressed_batches_stops_at_size_limit() {
+fn decoding_stops_at_decompressed_size_limit() {
     const SIZE: usize = 32 << 10;
     for compression in codecs() {
         let topic = bombs(compression, 2000, SIZE);

@@ -66,7 +66,7 @@ fn produced_lines_are_consumed_unchanged() {
 }
 
 #[test]
-fn flags_of_kafkas_tools_are_accepted() {
+fn cli_accepts_the_flags_of_kafkas_command_line_tools() {
     let dir = Directory::new();
     dir.text(&["topics", "--create", "--topic", "t", "--partitions", "2"], b"");
     let properties = ["--property", "parse.key=true", "--property", "key.separator=:"];
@@ -84,7 +84,7 @@ fn flags_of_kafkas_tools_are_accepted() {
 }
 
 #[test]
-fn group_resumes_at_its_offsets_and_can_be_reset_and_deleted() {
+fn group_offsets_can_be_managed_from_the_command_line() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], b"1\n2\n3\n4\n");
     assert_eq!(dir.text(&["consume", "t", "--group", "g", "-n", "2"], b""), "1\n2\n");
@@ -128,7 +128,7 @@ fn topic_settings_accept_units_and_properties_files() {
 }
 
 #[test]
-fn command_errors_print_one_helpful_line_and_exit_with_the_right_code() {
+fn command_errors_have_one_line_message_and_correct_exit_code() {
     let dir = Directory::new();
     for arguments in [&["topics"][..], &["consume", "t"], &["log", "compact"], &["topics", "delete", "t"]] {
         let (code, text) = dir.run_failing(arguments);
@@ -240,7 +240,7 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
 }
 
 #[test]
-fn stats_command_reads_metrics_file_if_present_and_logs_otherwise() {
+fn stats_command_works_with_and_without_a_metrics_file() {
     let dir = Directory::new();
     dir.text(&["produce", "t"], b"1\n2\n");
     dir.text(&["consume", "t", "--group", "g", "-n", "1"], b"");

@@ -17,7 +17,7 @@ macro_rules! acknowledgement_tests {
             use super::*;
 
             #[test]
-            fn ack_is_pending_until_fsync_and_can_be_waited_on_again_after_timeout() {
+            fn ack_stays_pending_until_fsync() {
                 let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
                 let $broker = &simulated.broker;
                 let $keep;

@@ -154,7 +154,7 @@ fn second_producer_with_same_transactional_id_fences_first() {
 }
 
 #[test]
-fn out_of_order_calls_and_failed_records_return_errors() {
+fn misusing_the_transaction_api_returns_errors() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().max_message_bytes(75)); // smaller than a marker batch
     assert_fails!(broker.producer(ProducerConfig::new()).unwrap().init_transactions(), IllegalState);
@@ -180,7 +180,7 @@ fn out_of_order_calls_and_failed_records_return_errors() {
 }
 
 #[test]
-fn transactions_time_out_and_idle_transactional_ids_expire() {
+fn transaction_is_aborted_after_its_timeout() {
     let world = SimulatedBroker::with_topic(1, no_fsync());
     let (producer, dropped) = (begin(&world.broker, "id"), begin(&world.broker, "dropped"));
     write(&dropped, 0, "dropped");
@@ -206,7 +206,7 @@ fn transactions_time_out_and_idle_transactional_ids_expire() {
 }
 
 #[test]
-fn transactional_offsets_take_effect_on_commit_and_the_last_written_one_wins() {
+fn transactional_offsets_take_effect_when_transaction_commits() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["0", "1", "2"]);
@@ -250,7 +250,7 @@ fn stale_group_member_cannot_commit_transaction() {
 }
 
 #[test]
-fn open_transaction_blocks_compaction_but_not_record_or_topic_deletion() {
+fn open_transaction_blocks_compaction_but_not_deletion() {
     let config =
         no_fsync().cleanup_policy(CleanupPolicy::Compact).internal_segment_bytes(256).min_cleanable_dirty_ratio(0.0);
     let SimulatedBroker { broker, store, .. } = SimulatedBroker::with_topic(1, config);
@@ -299,7 +299,7 @@ fn fetch_stops_listing_aborted_transaction_after_compaction_removes_its_marker()
 }
 
 #[test]
-fn send_still_pending_when_its_transaction_ends_is_not_part_of_next_transaction() {
+fn pending_send_does_not_leak_into_next_transaction() {
     for (commits, creates_topic) in [(false, true), (true, true), (false, false)] {
         let world = SimulatedBroker::new(BrokerConfig::new());
         let (producer, task) = (begin(&world.broker, "id"), WakeCounter::new());
@@ -473,14 +473,14 @@ fn transactions_are_atomic_across_power_cuts() {
 }
 
 #[test]
-fn negative_control_omitting_a_transaction_fsync_fails_the_power_cut_check() {
+fn negative_control_missing_transaction_fsync_is_detected() {
     cut_everywhere(Some(SyncPoint::Commit)).unwrap_err();
     assert!(cut_everywhere(Some(SyncPoint::AbortedIndex)).unwrap_err().contains("index"));
 }
 
 /// Defends D25.
 #[test]
-fn transaction_is_atomic_after_kill_whichever_disk_operation_of_its_commit_failed() {
+fn transaction_stays_atomic_when_disk_fails_during_commit() {
     for count in 0.. {
         let SimulatedBroker { broker, disk, store } = with_input();
         let producer = begin(&broker, "id");
@@ -545,7 +545,7 @@ fn transactions_are_atomic_in_backups() {
 }
 
 #[test]
-fn transaction_state_topic_written_by_kafka_is_renamed_stray_but_thalwegs_own_is_loaded() {
+fn open_sets_aside_transaction_state_written_by_kafka() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let (dir, segment) = (store.dir.path(), "__transaction_state-0/00000000000000000000.log");

@@ -85,7 +85,7 @@ fn retention_keeps_jobs_blocked_by_an_earlier_job_with_the_same_key() {
 }
 
 #[test]
-fn finished_jobs_are_not_deleted_within_retention_ms_or_while_another_group_needs_them() {
+fn retention_keeps_finished_jobs_that_are_recent_or_still_needed() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
     let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
     let hour = Duration::from_secs(3600);
@@ -121,7 +121,7 @@ fn retention_deletes_finished_jobs_that_were_pushed_in_transactions() {
 }
 
 #[test]
-fn push_on_full_disk_reclaims_space_of_finished_jobs_without_waiting_for_retention_check() {
+fn push_on_full_disk_reclaims_space_of_finished_jobs() {
     for is_store in [true, false] {
         let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
         let config = BrokerConfig::new().store_max_bytes(is_store.then_some(1 << 20));
@@ -137,7 +137,7 @@ fn push_on_full_disk_reclaims_space_of_finished_jobs_without_waiting_for_retenti
 }
 
 #[test]
-fn rejected_job_is_dead_lettered_and_queue_continues_after_store_or_disk_was_full() {
+fn rejected_job_is_eventually_dead_lettered_despite_full_disk() {
     for is_store in [true, false] {
         let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
         let config = BrokerConfig::new().store_max_bytes(is_store.then_some(1 << 20));
@@ -179,7 +179,7 @@ fn corrupt_state(dir: &Path, group: &str) {
 }
 
 #[test]
-fn lost_share_state_is_reported_and_blocks_retention_of_only_its_topic() {
+fn corrupt_share_state_blocks_retention_of_only_its_topic() {
     let dir = tempfile::tempdir().unwrap();
     let config = BrokerConfig::new().share_coordinator_state_topic_num_partitions(1);
     let broker = Broker::open_with(dir.path(), config.clone()).unwrap();

@@ -286,7 +286,7 @@ fn read_only_broker_reads_kafka_groups() {
 
 /// The group's member acquired no record, so Kafka stored no start offset.
 #[test]
-fn kafka_share_group_without_start_offset_uses_auto_offset_reset_of_joining_consumer() {
+fn imported_share_group_without_start_offset_uses_auto_offset_reset() {
     for (reset, expected) in [(AutoOffsetReset::Earliest, 7), (AutoOffsetReset::Latest, 0)] {
         let dir = directory();
         let found = verify(dir.path()).unwrap();

@@ -59,7 +59,7 @@ fn allowed_syscalls_are_subset_of_systemd_system_service_set() {
 }
 
 #[test]
-fn library_works_under_seccomp_filter_for_systemd_system_service_set() {
+fn library_works_under_systemd_seccomp_filter() {
     for action in [KILL, EPERM] {
         let dir = directory();
         for case in ["write and die", "recover"] {
@@ -79,7 +79,7 @@ fn seccomp_filter_blocks_syscall_outside_allow_list() {
 }
 
 #[test]
-fn segment_mmaps_leave_half_of_limited_address_space_to_allocator() {
+fn segment_mmaps_use_at_most_half_of_address_space_limit() {
     assert_finished("address space", &command("address space", directory().path()).output().unwrap());
 }
 

@@ -27,13 +27,13 @@ fn table_of_fsyncs_in_manual_matches_sync_points_in_code() {
 }
 
 #[test]
-fn every_guarantee_in_manual_lists_tests_that_refer_back_to_it() {
+fn every_documented_guarantee_is_linked_to_its_tests() {
     let wrong = find_inconsistencies(MANUAL, &sources());
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn checker_of_documented_guarantees_detects_each_inconsistency() {
+fn documented_guarantee_checker_detects_each_kind_of_inconsistency() {
     let manual = |promise: &str, row: &str| {
         format!("## The promises\n- **D1** It keeps.\n{promise}## Tests that defend them\n|p|t|\n|---|---|\n{row}")
     };

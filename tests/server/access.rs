@@ -159,7 +159,7 @@ fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
 }
 
 #[test]
-fn connection_closes_on_login_timeout_oversized_request_before_login_or_session_expiry() {
+fn server_closes_connections_that_exceed_authentication_limits() {
     let (files, soon) = (AccessFiles::new(""), Duration::from_millis(100));
     let short_timeout = serve(files.with_passwords().authentication_timeout(soon));
     let mut talker = WireClient::to(&short_timeout);
@@ -190,7 +190,7 @@ fn reloaded_users_and_acls_apply_to_open_connections() {
 }
 
 #[test]
-fn bind_rejects_malformed_acls_and_credentials_readable_by_others() {
+fn server_bind_rejects_invalid_or_insecure_access_control_files() {
     let (files, server) = (AccessFiles::new(""), serve(ServerConfig::new()));
     let bind_error = |file: &Path| {
         let error = Server::bind(server.broker(), files.with_passwords()).unwrap_err();
@@ -387,7 +387,7 @@ fn waiting_requests_fail_after_their_permission_or_user_is_removed() {
 }
 
 #[test]
-fn wildcard_in_quoted_acl_name_is_literal_and_removing_a_ca_disconnects_its_clients() {
+fn removing_a_certificate_authority_disconnects_its_clients() {
     let files =
         AccessFiles::new("allow \"a\"* all topic t\nallow \"*.edge,1\" all topic *\ndeny \"*.edge,1\" all topic t");
     let names = [("server", "server"), ("alice", "alice"), ("edge", "*.edge,1")];

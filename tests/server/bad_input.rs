@@ -65,7 +65,7 @@ fn disconnect_during_a_fetch_frees_the_connection_slot() {
 }
 
 #[test]
-fn idle_stalled_and_non_reading_clients_are_disconnected() {
+fn server_disconnects_unresponsive_clients() {
     let soon = Duration::from_millis(200);
     assert_connection_slot_is_freed(ServerConfig::new().connections_max_idle(soon), |_, _| {});
     assert_connection_slot_is_freed(ServerConfig::new().socket_transfer_timeout(soon), |_, wire| {
@@ -79,7 +79,7 @@ fn idle_stalled_and_non_reading_clients_are_disconnected() {
 }
 
 #[test]
-fn producers_succeed_with_small_memory_pool_while_other_clients_send_only_request_headers() {
+fn clients_sending_only_request_headers_do_not_starve_producers() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     let mut halves: Vec<_> = (0..20).map(|_| WireClient::to(&server)).collect();
     halves.iter_mut().for_each(|wire| wire.0.write_all(&[1, 0, 0, 0, 0, 0, 0, 9]).unwrap());
@@ -92,7 +92,7 @@ fn producers_succeed_with_small_memory_pool_while_other_clients_send_only_reques
 }
 
 #[test]
-fn half_sent_requests_and_requests_queued_behind_waiting_fetch_do_not_starve_producers() {
+fn stalled_requests_do_not_starve_producers() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     server.broker().create_topic("quiet", 1, Default::default()).unwrap();
     let request = produce("t", &batch(&vec![1; 900_000]));
@@ -109,7 +109,7 @@ fn half_sent_requests_and_requests_queued_behind_waiting_fetch_do_not_starve_pro
 }
 
 #[test]
-fn unread_responses_and_decompression_respect_the_memory_limit() {
+fn server_memory_limit_covers_responses_and_decompression() {
     let little = ServerConfig::new().queued_max_request_bytes(1 << 20);
     assert_connection_slot_is_freed(little.clone(), |_, wire| {
         let mut request = fetch(&"x".repeat(30_000), 0);

@@ -206,7 +206,7 @@ fn consumer_protocol_divides_partitions_between_local_and_remote_members() {
 }
 
 #[test]
-fn group_join_is_rejected_for_oversized_metadata_complex_regex_or_too_many_members() {
+fn group_join_is_rejected_when_it_exceeds_server_limits() {
     let server = serve(ServerConfig::new());
     let (mut wire, mut huge) = (WireClient::to(&server), join("g"));
     huge.protocols[0].metadata = vec![0; 1 << 20].into();
@@ -223,7 +223,7 @@ fn group_join_is_rejected_for_oversized_metadata_complex_regex_or_too_many_membe
 }
 
 #[test]
-fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
+fn server_limits_memory_used_by_group_members() {
     let server = serve(ServerConfig::new().queued_max_request_bytes(1 << 20));
     let join_with = |group, len| {
         let mut request = join(group);
@@ -237,7 +237,7 @@ fn member_memory_limit_rejects_large_members_but_admits_small_ones() {
 }
 
 #[test]
-fn last_entry_wins_when_offset_commit_has_negative_and_valid_offset_for_one_partition() {
+fn last_entry_wins_when_offset_commit_repeats_a_partition() {
     let server = serve(ServerConfig::new());
     let mut wire = WireClient::to(&server);
     for offsets in [[-1, 5], [6, -1]] {
@@ -256,7 +256,7 @@ fn last_entry_wins_when_offset_commit_has_negative_and_valid_offset_for_one_part
 }
 
 #[test]
-fn static_member_rejoins_with_its_assignment_and_fences_its_old_id() {
+fn rejoining_static_member_keeps_its_assignment() {
     let server = serve(ServerConfig::new());
     let (mut wire, group_instance_id) = (WireClient::to(&server), Some(s("one")));
     let request = k::JoinGroupRequestData { group_instance_id: group_instance_id.clone(), ..join("g") };

@@ -21,7 +21,7 @@ pub(crate) fn list_offset(topic: &str, timestamp: i64) -> k::ListOffsetsRequestD
 }
 
 #[test]
-fn fetch_returns_exact_segment_file_bytes_for_every_produce_and_fetch_api_version() {
+fn fetch_returns_exact_segment_bytes_in_every_api_version() {
     let (server, batch) = (serve(ServerConfig::new()), batch(&[7; 200_000]));
     let mut wire = WireClient::to(&server); // skips ApiVersions, as kafkajs does
     for (offset, version) in (0..).zip(3..=12) {
@@ -140,7 +140,7 @@ fn invalid_batches_get_kafkas_error_codes() {
 }
 
 #[test]
-fn produce_at_store_limit_is_rejected_or_evicts_old_records_depending_on_store_full_policy() {
+fn produce_request_at_store_size_limit_follows_store_full_policy() {
     let request = produce("t", &batch(&[1; 200_000]));
     for (policy, code) in [("refuse", Code::KafkaStorageError), ("drop-oldest", Code::None)] {
         let config =
@@ -153,7 +153,7 @@ fn produce_at_store_limit_is_rejected_or_evicts_old_records_depending_on_store_f
 }
 
 #[test]
-fn many_waiting_fetches_share_one_thread_and_wake_on_a_local_append() {
+fn one_network_thread_serves_many_waiting_fetches() {
     let server = serve(ServerConfig::new().num_network_threads(1));
     let mut waiting: Vec<_> = (0..100).map(|_| WireClient::to(&server)).collect();
     waiting.iter_mut().for_each(|wire| wire.send(12, &fetch("t", 0)));

@@ -263,7 +263,7 @@ fn share_fetch_adds_a_second_batch_only_within_max_bytes() {
 }
 
 #[test]
-fn read_committed_share_fetch_waits_for_the_commit_and_skips_aborted_records() {
+fn read_committed_share_fetch_returns_only_committed_records() {
     let server = serve(ServerConfig::new());
     let mut member = RemoteShareMember::join(&server, "a");
     assert_eq!(set_group_config(&mut member.wire, "share.isolation.level", "read_committed"), Code::None);
@@ -327,7 +327,7 @@ fn one_invalid_acknowledgement_rejects_the_whole_request() {
 }
 
 #[test]
-fn records_are_redelivered_after_session_close_disconnect_or_heartbeat_timeout() {
+fn records_are_redelivered_when_share_member_leaves_or_times_out() {
     let server = with_records(2);
     let [mut a, mut b, mut c, mut d] = ["a", "b", "c", "d"].map(|id| RemoteShareMember::join(&server, id));
     assert_eq!(set_group_config(&mut a.wire, "share.record.lock.duration.ms", "600000"), Code::None);
@@ -368,7 +368,7 @@ fn renewal_restarts_the_acquisition_lock() {
 }
 
 #[test]
-fn member_epochs_session_epochs_and_size_limits_are_enforced() {
+fn share_requests_with_invalid_epoch_or_over_limits_are_rejected() {
     let server = serve(ServerConfig::new().group_share_max_size(1));
     let _does_not_count = local_worker(server.broker(), ShareConsumerConfig::new());
     let mut a = RemoteShareMember::join(&server, "a");
@@ -433,7 +433,7 @@ fn acknowledgements_and_settings_survive_a_restart() {
 }
 
 #[test]
-fn share_settings_of_in_process_consumer_apply_to_remote_members_that_joined_earlier() {
+fn local_share_consumer_settings_apply_to_existing_remote_members() {
     let server = with_records(3);
     let mut a = RemoteShareMember::join(&server, "a");
     for (key, value) in [
@@ -454,7 +454,7 @@ fn share_settings_of_in_process_consumer_apply_to_remote_members_that_joined_ear
 }
 
 #[test]
-fn share_settings_of_in_process_consumer_apply_to_remote_member_after_restart() {
+fn local_share_consumer_settings_apply_to_remote_members_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     for is_first_life in [true, false] {
         let broker = Broker::open(dir.path()).unwrap();

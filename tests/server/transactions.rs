@@ -124,7 +124,7 @@ fn stable_offsets(wire: &mut WireClient) -> (i64, Vec<i64>) {
 }
 
 #[test]
-fn transactional_records_and_offsets_stay_unstable_until_end_txn_in_every_api_version() {
+fn transactional_writes_stay_invisible_until_commit_in_every_api_version() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().compression_type(Compression::Lz4)).unwrap();
     let (mut writer, mut wire, mut offset) =
@@ -199,7 +199,7 @@ fn restoring_backup_aborts_open_transaction_and_producer_can_start_a_new_one() {
 }
 
 #[test]
-fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gone() {
+fn open_transaction_survives_restart_unless_its_records_were_lost() {
     for (acks, is_truncated) in [(-1, false), (1, false), (-1, true), (1, true)] {
         let dir = tempfile::tempdir().unwrap();
         let start = || {
@@ -242,7 +242,7 @@ fn an_open_transaction_survives_restarts_unless_its_acknowledged_records_are_gon
 }
 
 #[test]
-fn transactional_records_are_synced_before_acknowledgement_even_with_os_durability() {
+fn transactional_records_are_always_synced_before_acknowledgement() {
     let server = serve(ServerConfig::new());
     server.broker().alter_topic("t", TopicConfig::new().durability(thalweg::Durability::Os)).unwrap();
     let (mut writer, local) = (

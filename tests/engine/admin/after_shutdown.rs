@@ -16,7 +16,7 @@ fn error_of<T>(outcome: Result<T>) -> Option<Error> {
 }
 
 #[test]
-fn calls_after_broker_shutdown_fail_with_closed_error_unless_documented_to_work() {
+fn operations_after_broker_shutdown_fail_with_closed_error() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let (producer, partition, schemas) = (producer(&broker), broker.partition(&tp(0)).unwrap(), broker.schemas());

@@ -131,7 +131,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// Defends D17.
 #[test]
-fn backup_during_appends_is_prefix_of_log_and_no_committed_offset_exceeds_its_end() {
+fn backup_taken_during_appends_is_consistent() {
     for durability in [Durability::Os, Durability::Fsync] {
         let store = TestDir::new();
         let config = TopicConfig::new().durability(durability).internal_segment_bytes(10_000).index_interval_bytes(200);
@@ -213,7 +213,7 @@ fn backup_preserves_log_end_offset_when_log_ends_in_offset_gap() {
 
 #[test]
 #[cfg(unix)]
-fn backup_into_source_is_rejected_through_symlinks_and_dot_dot() {
+fn backup_rejects_indirect_paths_into_the_source_directory() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let elsewhere = tempfile::tempdir().unwrap();

@@ -61,7 +61,7 @@ fn every_topic_setting_survives_restart() {
 }
 
 #[test]
-fn invalid_name_partition_count_or_config_creates_nothing() {
+fn invalid_topic_creation_request_creates_nothing() {
     let store = TestDir::new();
     let broker = store.open();
     let names =
@@ -81,7 +81,7 @@ fn invalid_name_partition_count_or_config_creates_nothing() {
 }
 
 #[test]
-fn duplicate_name_and_dot_underscore_collision_are_rejected() {
+fn topic_creation_rejects_name_that_collides_with_existing_topic() {
     let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("a.b", 1, TopicConfig::new()).unwrap();
@@ -181,7 +181,7 @@ fn codec_that_is_not_compiled_in_is_rejected() {
 }
 
 #[test]
-fn portable_topic_names_setting_rejects_non_portable_names() {
+fn non_portable_topic_names_are_rejected_when_configured() {
     let store = TestDir::new();
     let broker = store.open_with(BrokerConfig::new().portable_topic_names(true));
     broker.create_topic("Orders", 1, no_fsync()).unwrap();

@@ -54,7 +54,7 @@ fn metrics_file_tracks_topics_groups_and_queues() {
 }
 
 #[test]
-fn appended_bytes_metric_counts_only_appends_since_broker_was_opened() {
+fn appended_bytes_metric_starts_at_zero_after_restart() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     assert_eq!(broker.stats().appended_bytes, 0);

@@ -42,7 +42,7 @@ fn stats_count_topics_partitions_segments_and_bytes() {
 }
 
 #[test]
-fn deleted_segments_count_as_pinned_bytes_until_last_reader_is_dropped() {
+fn stats_count_deleted_segments_as_pinned_until_readers_are_dropped() {
     if skip_without_mmap() {
         return;
     }
@@ -72,7 +72,7 @@ fn deleted_segments_count_as_pinned_bytes_until_last_reader_is_dropped() {
 }
 
 #[test]
-fn deleted_segment_in_use_counts_as_pinned_bytes_after_eviction_from_mmap_cache() {
+fn stats_count_deleted_segment_as_pinned_while_reader_holds_it() {
     if skip_without_mmap() {
         return;
     }
@@ -98,7 +98,7 @@ fn deleted_segment_in_use_counts_as_pinned_bytes_after_eviction_from_mmap_cache(
 }
 
 #[test]
-fn deleted_topic_counts_as_pinned_bytes_until_its_fetched_records_are_dropped() {
+fn stats_count_deleted_topic_as_pinned_while_its_records_are_held() {
     if skip_without_mmap() {
         return;
     }

@@ -51,7 +51,7 @@ fn altered_config_applies_immediately_and_survives_restart() {
 }
 
 #[test]
-fn altering_topic_config_changes_its_retention_and_cleanup_policy() {
+fn altered_retention_and_cleanup_policy_take_effect() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, (0..50u8).map(|value| [value; 40]));
@@ -65,7 +65,7 @@ fn altering_topic_config_changes_its_retention_and_cleanup_policy() {
 
 /// Defends D5.
 #[test]
-fn pending_send_is_acknowledged_with_topic_durability_raised_after_the_send() {
+fn raising_topic_durability_also_applies_to_pending_sends() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let producer = producer(&broker);
@@ -155,7 +155,7 @@ fn directories_of_interrupted_create_partitions_are_removed() {
 }
 
 #[test]
-fn topic_deletion_invalidates_partition_handles_and_committed_offsets_and_frees_the_name() {
+fn topic_deletion_leaves_no_state_behind() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync().internal_segment_bytes(500));
     let id = broker.topic("t").unwrap().id();
@@ -263,7 +263,7 @@ fn consumer_position_does_not_carry_over_to_recreated_topic() {
 }
 
 #[test]
-fn topic_deletion_fails_poll_of_manually_assigned_consumer_but_not_of_subscriber() {
+fn topic_deletion_fails_poll_only_for_manually_assigned_consumers() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let [mut assigned, mut subscribed] = ["g", "h"].map(|group| consumer(&broker, group));
@@ -349,7 +349,7 @@ fn topic_with_longest_name_can_be_deleted() {
 }
 
 #[test]
-fn open_removes_directories_with_kafka_delete_suffix_and_ignores_future_and_stray_suffixes() {
+fn open_removes_directories_that_kafka_marked_for_deletion() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let unique = "0123456789abcdef0123456789abcdef";

@@ -92,7 +92,7 @@ fn verify_reports_corrupt_swap_file_as_error() {
 }
 
 #[test]
-fn verify_finds_corrupt_segment_despite_interrupted_swap_of_another_segment() {
+fn interrupted_compaction_does_not_hide_corruption_from_verify() {
     let store = store(1);
     let bases = bases(&store.file(""));
     fs::rename(store.file(&log(bases[1])), store.file(&format!("{}.swap", log(bases[1])))).unwrap();
@@ -123,7 +123,7 @@ fn verify_reports_half_created_or_half_deleted_topic_with_note_severity() {
 }
 
 #[test]
-fn verify_reports_extra_partition_directory_as_note_if_empty_and_as_warning_otherwise() {
+fn verify_warns_of_extra_partition_directory_only_if_it_has_records() {
     let store = store(1);
     let (old, added) = (store.dir.path().join("t-0"), store.dir.path().join("t-1"));
     fs::create_dir(&added).unwrap();
@@ -160,7 +160,7 @@ fn emptied_partition_directory_is_an_error_until_repaired_with_accept_loss() {
 }
 
 #[test]
-fn delete_topic_fails_if_extra_partition_directory_would_revive_topic_on_next_open() {
+fn delete_topic_fails_if_topic_has_an_unexpected_partition_directory() {
     let store = store(1);
     copy_dir(store.dir.path().join("t-0"), store.dir.path().join("t-3"));
     let broker = store.open();

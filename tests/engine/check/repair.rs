@@ -107,7 +107,7 @@ fn repair_of_intact_directory_does_nothing() {
 }
 
 #[test]
-fn repair_with_cut_damage_truncates_log_at_corrupt_batch_and_quarantines_rest() {
+fn repair_can_truncate_log_at_corrupt_batch() {
     let store = store();
     let (log, segments) = (logs(&store)[2].clone(), logs(&store).len());
     let broker = store.open();
@@ -145,7 +145,7 @@ fn repair_with_cut_damage_truncates_log_at_corrupt_batch_and_quarantines_rest() 
 }
 
 #[test]
-fn repair_with_cut_damage_keeps_all_records_before_the_corrupt_batch() {
+fn truncating_repair_keeps_all_records_before_the_corrupt_batch() {
     let options = RepairOptions::new().cut_damage(true);
     for segment in (0..8).step_by(search_size(7, 1)) {
         for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1] {
@@ -165,7 +165,7 @@ fn repair_with_cut_damage_keeps_all_records_before_the_corrupt_batch() {
 }
 
 #[test]
-fn repair_truncates_log_at_missing_middle_segment_and_raises_log_start_past_missing_first_one() {
+fn repair_recovers_log_with_a_missing_segment() {
     let store = store();
     let log = logs(&store)[2].clone();
     fs::remove_file(&log).unwrap();
@@ -186,7 +186,7 @@ fn repair_truncates_log_at_missing_middle_segment_and_raises_log_start_past_miss
 }
 
 #[test]
-fn repair_with_accept_loss_makes_log_shorter_than_its_recovery_point_usable() {
+fn repair_recovers_log_that_ends_before_its_recovery_point() {
     let store = store();
     let last = logs(&store).pop().unwrap();
     let content = fs::read(&last).unwrap();
@@ -202,7 +202,7 @@ fn repair_with_accept_loss_makes_log_shorter_than_its_recovery_point_usable() {
 }
 
 #[test]
-fn repair_with_accept_loss_recreates_missing_log_empty_at_its_start_offset() {
+fn repair_recreates_lost_log_as_an_empty_log() {
     for keep in [1, 0] {
         let store = store();
         let broker = store.open();
@@ -255,7 +255,7 @@ fn repair_removes_corrupt_index_files() {
 }
 
 #[test]
-fn repair_with_rebuild_topics_rewrites_corrupt_topic_file() {
+fn repair_can_rebuild_corrupt_topic_metadata_file() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     send_each(&broker, (0..5).map(value));
@@ -294,7 +294,7 @@ fn repair_can_truncate_log_to_any_offset() {
 }
 
 #[test]
-fn truncate_to_rounds_down_to_batch_boundary_and_empties_log_if_below_log_start() {
+fn repair_rounds_truncation_offset_down_to_batch_boundary() {
     use thalweg::{ProducerConfig, ProducerRecord};
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(700));
@@ -325,7 +325,7 @@ fn truncate_to_rounds_down_to_batch_boundary_and_empties_log_if_below_log_start(
 }
 
 #[test]
-fn repair_rejects_open_directory_unknown_partition_and_negative_offset() {
+fn repair_rejects_locked_directory_and_invalid_arguments() {
     let store = store();
     let broker = store.open();
     let error = repair(store.dir.path(), &RepairOptions::new()).unwrap_err();
@@ -338,7 +338,7 @@ fn repair_rejects_open_directory_unknown_partition_and_negative_offset() {
 }
 
 #[test]
-fn truncate_to_succeeds_only_for_offset_at_or_before_corrupt_batch() {
+fn repair_rejects_truncation_offset_beyond_a_corrupt_batch() {
     for (segment, back, end) in [(2, 5, None), (2, 0, None), (2, -1, Some(1))] {
         let store = store();
         let log = logs(&store)[segment].clone();
@@ -368,7 +368,7 @@ fn unrepairable_segment_does_not_block_repair_of_other_partitions() {
 }
 
 #[test]
-fn truncate_to_offset_past_log_end_leaves_log_start_unchanged() {
+fn repair_truncating_past_log_end_leaves_log_start_unchanged() {
     let store = store();
     let broker = store.open();
     broker.partition(&tp(0)).unwrap().delete_records(20).unwrap();

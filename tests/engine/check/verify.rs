@@ -66,7 +66,7 @@ fn intact_directory_has_no_findings() {
 }
 
 #[test]
-fn verify_rejects_locked_directory_and_directory_that_is_not_a_data_directory() {
+fn verify_requires_an_unlocked_data_directory() {
     let store = store(1);
     let broker = store.open();
     let error = verify(store.dir.path()).unwrap_err();
@@ -198,7 +198,7 @@ fn verify_reports_corrupt_and_missing_metadata_files() {
 }
 
 #[test]
-fn verify_notes_unknown_files_and_reports_missing_partition() {
+fn verify_reports_unexpected_and_missing_files() {
     let store = store(40);
     let root = store.dir.path();
     for (name, text) in [
@@ -243,7 +243,7 @@ fn verify_reports_any_missing_segment() {
 }
 
 #[test]
-fn verify_warns_of_torn_tail_past_recovery_point_and_predicts_bytes_truncated_on_open() {
+fn verify_predicts_how_many_torn_bytes_recovery_will_truncate() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();

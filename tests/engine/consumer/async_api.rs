@@ -137,7 +137,7 @@ fn cancelled_async_poll_loses_no_records() {
 /// Dropping a `next()` future does not notify the stream, so its pending wait must notice later changes to the
 /// consumer.
 #[test]
-fn pending_consumer_stream_reacts_to_seek_pause_and_subscription_changes() {
+fn pending_consumer_stream_notices_later_changes_to_the_consumer() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     broker.create_topic("u", 1, no_fsync()).unwrap();
@@ -189,7 +189,7 @@ fn dropped_consumer_releases_task_waker() {
 }
 
 #[test]
-fn stream_yields_wakeup_error_and_ends_on_broker_close() {
+fn consumer_stream_ends_when_broker_closes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");

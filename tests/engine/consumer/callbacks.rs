@@ -217,7 +217,7 @@ impl FaultScenario {
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[test]
-fn consumer_recovers_from_panicking_callback_and_other_consumers_are_unaffected() {
+fn consumer_recovers_from_panicking_callback() {
     for_each_callback_site(|protocol, site| {
         let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated: _simulated } =
             FaultScenario::new(protocol, site, None);
@@ -245,7 +245,7 @@ fn consumer_recovers_from_panicking_callback_and_other_consumers_are_unaffected(
 }
 
 #[test]
-fn consumer_blocked_in_callback_is_evicted_from_group_while_other_consumers_continue() {
+fn consumer_blocked_in_callback_does_not_block_other_consumers() {
     for_each_callback_site(|protocol, site| {
         let FaultScenario { functions, mut faulty, mut same_group, mut other_group, simulated } =
             FaultScenario::new(protocol, site, Some(Mutex::new(())));

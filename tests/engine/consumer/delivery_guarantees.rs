@@ -61,7 +61,7 @@ fn records_after_last_commit_are_redelivered() {
 }
 
 #[test]
-fn auto_commit_loses_records_still_being_processed_by_worker_when_consumer_dies() {
+fn auto_commit_can_lose_records_handed_to_a_worker_thread() {
     let simulated = with_records(12);
     let mut first = subscribed(&simulated.broker, automatic());
     assert_eq!(poll(&mut first).len(), 12); // passed to a worker that never finishes
@@ -146,7 +146,7 @@ fn commit_before_processing_can_lose_records() {
 }
 
 #[test]
-fn manually_assigned_consumers_in_one_group_overwrite_commits() {
+fn manually_assigned_consumers_overwrite_each_others_commits() {
     let simulated = with_records(9);
     let assigned = |group: &str| {
         let mut consumer = simulated.broker.consumer(manual().group_id(group)).unwrap();
@@ -162,7 +162,7 @@ fn manually_assigned_consumers_in_one_group_overwrite_commits() {
 }
 
 #[test]
-fn retrying_failed_async_commit_after_newer_commit_moves_committed_offset_backwards() {
+fn retrying_old_async_commit_can_rewind_committed_offset() {
     let simulated = with_records(1);
     let mut consumer = simulated.broker.consumer(manual()).unwrap(); // unassigned, or it would notice that the topic was recreated
     let old = vec![(tp(0), 2000.into())];

@@ -7,54 +7,54 @@
 //! | poll | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
 //! | poll | NoOffsetForPartition | consumer::errors::poll_error_lists_partitions_without_offset_when_auto_offset_reset_is_none |
 //! | poll | OffsetOutOfRange | consumer::poll::out_of_range_position_is_reset_or_fails |
-//! | poll | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
+//! | poll | LogTruncation | consumer::seek::poll_reports_log_truncation_when_auto_offset_reset_is_none |
 //! | poll | CorruptRecord | consumer::poll::corrupt_batch_fails_poll_after_preceding_records_until_skipped |
 //! | poll | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
-//! | poll | RecordDeserialization | typed::consumer::deserialization_error_follows_preceding_records_and_repeats_until_seek |
+//! | poll | RecordDeserialization | typed::consumer::deserialization_error_repeats_until_consumer_seeks_past_record |
 //! | poll | GroupMaxSizeReached | groups::membership::join_beyond_group_max_size_is_rejected |
 //! | poll | InconsistentGroupProtocol | consumer::errors::member_sharing_no_assignor_with_its_group_is_rejected, groups::consumer_protocol::group_protocol_can_change_only_while_group_is_empty |
 //! | poll | InvalidSessionTimeout | consumer::errors::session_timeout_outside_broker_range_is_rejected |
 //! | poll | UnsupportedAssignor | consumer::errors::unknown_server_side_assignor_is_rejected |
 //! | poll | FencedInstanceId | groups::rebalance::duplicate_instance_id_permanently_fences_older_member |
 //! | poll | UnreleasedInstanceId | groups::membership::static_member_rejoining_within_session_keeps_partitions |
-//! | poll | CallbackFailed | groups::rebalance::listener_error_or_panic_fails_one_poll_and_keeps_assignment, groups::consumer_protocol::rebalance_listener_that_failed_is_called_again_and_can_commit_on_revocation, consumer::callbacks::invalid_assignment_from_custom_assignor_fails_poll |
+//! | poll | CallbackFailed | groups::rebalance::rebalance_listener_failure_fails_only_one_poll, groups::consumer_protocol::failed_rebalance_listener_still_receives_later_callbacks, consumer::callbacks::invalid_assignment_from_custom_assignor_fails_poll |
 //! | poll | Wakeup | consumer::wakeup::wakeup_interrupts_blocked_poll_once |
 //! | poll | Closed | consumer::poll::closing_broker_makes_blocked_poll_return_error |
 //! | subscribe | IllegalState, IllegalArgument | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
 //! | subscribe | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
 //! | subscribe | InvalidTopic | consumer::errors::invalid_topic_name_is_reported_and_other_topics_are_read |
 //! | subscribe_pattern | IllegalArgument | consumer::errors::invalid_subscription_pattern_is_rejected |
-//! | subscribe_group_pattern | IllegalState, IllegalArgument | groups::consumer_protocol::subscribe_group_pattern_is_evaluated_by_coordinator |
+//! | subscribe_group_pattern | IllegalState, IllegalArgument | groups::consumer_protocol::coordinator_evaluates_pattern_subscriptions |
 //! | enforce_rebalance | IllegalState | groups::rebalance::enforce_rebalance_takes_effect_only_in_classic_group |
 //! | group_metadata | InvalidGroupId | groups::rebalance::group_metadata_reports_member_id_and_generation |
 //! | assign | IllegalState, UnknownTopicOrPartition | consumer::poll::subscribe_and_assign_are_mutually_exclusive |
 //! | unsubscribe, close | CallbackFailed | consumer::errors::close_returns_rebalance_listener_error_and_still_leaves_group |
-//! | close | CommitFailed | consumer::errors::close_returns_first_error |
+//! | close | CommitFailed | consumer::errors::consumer_close_returns_first_of_several_errors |
 //! | commit_sync | CommitFailed | groups::membership::member_exceeding_max_poll_interval_leaves_despite_heartbeats |
 //! | commit_sync | RebalanceInProgress | consumer::errors::commit_during_rebalance_fails_and_succeeds_afterwards |
 //! | commit_sync | FencedInstanceId | groups::rebalance::duplicate_instance_id_permanently_fences_older_member |
 //! | commit_sync | InvalidGroupId | groups::commits::invalid_commit_is_rejected_and_changes_nothing |
 //! | commit_sync | UnknownTopicOrPartition | consumer::errors::deleted_assigned_partition_fails_every_poll_and_commit |
 //! | commit_sync | Wakeup | consumer::wakeup::commit_interrupted_by_wakeup_still_takes_effect |
-//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::commit_seek_and_pause_on_recreated_topic_fail_until_next_poll |
+//! | commit_sync, commit_async, seek, seek_to_beginning, pause, position | InconsistentTopicId | consumer::recreated_topic::operations_on_recreated_topic_fail_until_consumer_polls_again |
 //! | commit_sync, commit_async | Closed | consumer::errors::poll_and_commit_fail_after_broker_close |
-//! | subscribe | Closed | admin::after_shutdown::calls_after_broker_shutdown_fail_with_closed_error_unless_documented_to_work |
+//! | subscribe | Closed | admin::after_shutdown::operations_after_broker_shutdown_fail_with_closed_error |
 //! | close | Closed | admin::after_shutdown::consumer_close_after_broker_close_reports_uncommitted_offsets |
-//! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::commit_rejects_negative_offset_long_metadata_and_unknown_partition |
+//! | commit_sync_offsets | IllegalArgument, OffsetMetadataTooLarge, UnknownTopicOrPartition | consumer::errors::commit_rejects_invalid_arguments |
 //! | commit_async | InvalidGroupId, CommitFailed, FencedInstanceId, RetriableCommitFailed, IllegalArgument, OffsetMetadataTooLarge | consumer::errors::commit_async_reports_errors_through_callback |
-//! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_requires_group_id_and_honors_wakeup |
+//! | committed | InvalidGroupId, Wakeup | consumer::errors::committed_offset_lookup_requires_group_id_and_honors_wakeup |
 //! | seek | IllegalState, IllegalArgument | consumer::poll::seek_moves_position_and_drops_buffered_records |
 //! | seek_to_beginning, seek_to_end | IllegalState | consumer::seek::seek_changes_no_position_if_any_given_partition_is_unassigned |
 //! | pause, resume | IllegalState | consumer::pause::pause_and_resume_change_nothing_if_any_partition_is_unassigned |
 //! | current_lag | IllegalState | consumer::lookups::current_lag_is_none_until_position_is_known |
-//! | position | IllegalState | consumer::seek::seek_with_leader_epoch_past_log_truncation_resumes_where_log_diverged |
+//! | position | IllegalState | consumer::seek::consumer_resumes_at_divergence_point_after_log_truncation |
 //! | position | NoOffsetForPartition | consumer::poll::auto_offset_reset_selects_initial_position |
-//! | position | LogTruncation | consumer::seek::truncation_without_reset_policy_returns_log_truncation |
-//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::wakeup_interrupts_offset_and_metadata_lookups_but_not_seek_pause_or_known_position |
-//! | offsets_for_times | IllegalArgument | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
-//! | offsets_for_times, beginning_offsets, end_offsets | UnknownTopicOrPartition | consumer::lookups::lookups_reject_negative_timestamp_and_unknown_partition |
+//! | position | LogTruncation | consumer::seek::poll_reports_log_truncation_when_auto_offset_reset_is_none |
+//! | position, offsets_for_times, beginning_offsets, end_offsets, partitions_for, list_topics | Wakeup | consumer::wakeup::wakeup_interrupts_offset_and_metadata_lookups |
+//! | offsets_for_times | IllegalArgument | consumer::lookups::offset_lookups_reject_invalid_arguments |
+//! | offsets_for_times, beginning_offsets, end_offsets | UnknownTopicOrPartition | consumer::lookups::offset_lookups_reject_invalid_arguments |
 //! | offsets_for_times | CorruptRecord | consumer::errors::offsets_for_times_fails_on_corrupt_batch |
-//! | offsets_for_times, beginning_offsets, partitions_for, list_topics | Closed | consumer::lookups::lookups_fail_after_broker_close |
+//! | offsets_for_times, beginning_offsets, partitions_for, list_topics | Closed | consumer::lookups::offset_lookups_fail_after_broker_close |
 //!
 //! Kafka's other errors involve a network or thread interruption: `Authentication`, `Authorization`, `Timeout`,
 //! `UnsupportedVersion` and `Interrupt`. Kafka's `IllegalArgument` for a negative timeout cannot occur with `Duration`.
@@ -227,7 +227,7 @@ fn bad_offsets() -> [(Vec<(TopicPartition, OffsetAndMetadata)>, &'static str); 3
 }
 
 #[test]
-fn commit_rejects_negative_offset_long_metadata_and_unknown_partition() {
+fn commit_rejects_invalid_arguments() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let mut consumer = broker.consumer(config()).unwrap();
@@ -293,7 +293,7 @@ fn commit_async_reports_errors_through_callback() {
 }
 
 #[test]
-fn committed_requires_group_id_and_honors_wakeup() {
+fn committed_offset_lookup_requires_group_id_and_honors_wakeup() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     assert_eq!(kind(broker.consumer(ConsumerConfig::new()).unwrap().committed(&[tp(0)])), "InvalidGroupId");
@@ -342,7 +342,7 @@ fn close_returns_rebalance_listener_error_and_still_leaves_group() {
 }
 
 #[test]
-fn close_returns_first_error() {
+fn consumer_close_returns_first_of_several_errors() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     let mut consumer = broker.consumer(config().enable_auto_commit(true)).unwrap();
     consumer.subscribe_with(&["t"], FailingListener).unwrap();

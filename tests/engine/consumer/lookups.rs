@@ -34,7 +34,7 @@ fn offsets_for_times_returns_first_record_at_or_after_timestamp() {
 }
 
 #[test]
-fn lookups_reject_negative_timestamp_and_unknown_partition() {
+fn offset_lookups_reject_invalid_arguments() {
     let store = TestDir::new();
     let broker = with_times(&store);
     let consumer = unassigned(&broker);
@@ -47,7 +47,7 @@ fn lookups_reject_negative_timestamp_and_unknown_partition() {
 }
 
 #[test]
-fn beginning_and_end_offsets_report_readable_range_without_seeking() {
+fn beginning_and_end_offsets_report_the_readable_range() {
     let simulated = SimulatedBroker::with_topic(2, TopicConfig::new());
     send_batch(&simulated.broker, 0, 1000);
     simulated.sync_all();
@@ -93,7 +93,7 @@ fn list_topics_includes_internal_topics() {
 }
 
 #[test]
-fn lookups_fail_after_broker_close() {
+fn offset_lookups_fail_after_broker_close() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let consumer = unassigned(&broker);

@@ -96,7 +96,7 @@ fn metrics_count_commits_heartbeats_and_rebalances() {
 }
 
 #[test]
-fn rebalance_abandoned_by_unsubscribe_is_excluded_from_rebalance_latency_metric() {
+fn rebalance_latency_metric_excludes_abandoned_rebalances() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut first = member(&simulated.broker, "first", &config(), &ListenerLog::default());
     poll_until_stable(&mut [&mut first]);

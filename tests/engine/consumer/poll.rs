@@ -263,7 +263,7 @@ fn partition_error_is_not_starved_by_busy_partitions() {
 }
 
 #[test]
-fn records_are_ordered_per_partition_and_totally_ordered_in_single_partition_topic() {
+fn poll_preserves_record_order_within_each_partition() {
     for partitions in [3, 1] {
         let store = TestDir::new();
         let broker = store.open_with_topic(partitions, no_fsync());
@@ -298,7 +298,7 @@ fn make_control(store: &TestDir, numbers: std::ops::Range<usize>, count: usize) 
 
 /// The caller has to learn that the position moved past records that applications never see.
 #[test]
-fn poll_that_finds_only_control_batches_returns_no_records_but_advances_next_offset() {
+fn poll_advances_position_past_control_batches() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
@@ -327,7 +327,7 @@ fn poll_that_finds_only_control_batches_returns_no_records_but_advances_next_off
 }
 
 #[test]
-fn flush_ignores_failed_partitions_that_producer_did_not_use() {
+fn producer_flush_ignores_failed_partitions_it_never_wrote_to() {
     let store = TestDir::new();
     let broker = with_damaged_partition(&store);
     let producer = producer(&broker);

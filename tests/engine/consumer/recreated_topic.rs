@@ -23,7 +23,7 @@ fn offsets(broker: &Broker, group: &str, count: usize) -> Vec<Offset> {
 }
 
 #[test]
-fn offsets_read_before_topic_was_recreated_are_rejected_by_commit_and_seek() {
+fn consumer_rejects_offsets_from_before_topic_was_recreated() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["old"; 10]);
@@ -73,7 +73,7 @@ fn committed(broker: &Broker) -> [Option<Offset>; 2] {
 
 /// A seek or a pause that was accepted here would be discarded by the next poll.
 #[test]
-fn commit_seek_and_pause_on_recreated_topic_fail_until_next_poll() {
+fn operations_on_recreated_topic_fail_until_consumer_polls_again() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
         let config = ConsumerConfig::new().enable_auto_commit(false).group_protocol(protocol);
@@ -163,7 +163,7 @@ fn manually_reassigned_partition_resumes_at_previous_position() {
 }
 
 #[test]
-fn records_deleted_before_being_consumed_count_in_deleted_unread_instead_of_lag() {
+fn group_reports_deleted_unread_records_separately_from_lag() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(500));
     send_each(&broker, ["v"; 6]);
@@ -190,7 +190,7 @@ fn records_deleted_before_being_consumed_count_in_deleted_unread_instead_of_lag(
 }
 
 #[test]
-fn records_consumed_but_not_committed_before_deletion_do_not_count_in_deleted_unread() {
+fn group_does_not_report_consumed_records_as_deleted_unread() {
     for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, no_fsync());

@@ -79,7 +79,7 @@ fn seek_changes_no_position_if_any_given_partition_is_unassigned() {
 }
 
 #[test]
-fn seek_overrides_committed_offset_which_overrides_reset_policy() {
+fn seek_takes_precedence_over_committed_offset() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let producer = producer(&broker);
@@ -97,7 +97,7 @@ fn seek_overrides_committed_offset_which_overrides_reset_policy() {
 }
 
 #[test]
-fn seek_clears_missing_offset_error_that_was_pending_for_next_poll() {
+fn seek_clears_pending_no_offset_for_partition_error() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, no_fsync());
     let producer = producer(&broker);
@@ -159,7 +159,7 @@ fn with_lost_record() -> (TestDir, Broker, (TopicPartition, OffsetAndMetadata)) 
 
 /// KIP-320: without the leader epoch, the saved offset would skip a record.
 #[test]
-fn seek_with_leader_epoch_past_log_truncation_resumes_where_log_diverged() {
+fn consumer_resumes_at_divergence_point_after_log_truncation() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::Latest);
     consumer.seek(&partition, next.offset()).unwrap();
@@ -178,7 +178,7 @@ fn seek_with_leader_epoch_past_log_truncation_resumes_where_log_diverged() {
 }
 
 #[test]
-fn truncation_without_reset_policy_returns_log_truncation() {
+fn poll_reports_log_truncation_when_auto_offset_reset_is_none() {
     let (_store, broker, (partition, next)) = with_lost_record();
     let mut consumer = assigned(&broker, AutoOffsetReset::None);
     consumer.seek(&partition, next).unwrap();

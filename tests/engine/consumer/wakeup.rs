@@ -44,7 +44,7 @@ fn pending_wakeup_interrupts_next_poll_without_losing_records() {
 }
 
 #[test]
-fn wakeup_interrupts_offset_and_metadata_lookups_but_not_seek_pause_or_known_position() {
+fn wakeup_interrupts_offset_and_metadata_lookups() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let config = ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest);

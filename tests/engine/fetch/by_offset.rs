@@ -23,7 +23,7 @@ fn fetch(partition: &Partition, offset: i64, max_bytes: usize) -> (usize, i64) {
 }
 
 #[test]
-fn fetch_returns_whole_batches_within_byte_limit_but_always_at_least_one_batch() {
+fn fetch_rounds_its_byte_limit_to_whole_batches() {
     let store = TestDir::new();
     let (_broker, partition) = partition_with_batches(&store, 10, no_fsync());
     let size = fetch(&partition, 0, 0).0;
@@ -103,7 +103,7 @@ fn fetched_records_outlive_broker() {
 }
 
 #[test]
-fn records_share_method_returns_none_for_slice_outside_the_fetched_records() {
+fn sharing_a_slice_outside_the_fetched_records_returns_none() {
     let store = TestDir::new();
     let (_broker, partition) = partition_with_batches(&store, 1, no_fsync());
     let records = partition.fetch(0, &FetchOptions::new()).unwrap().decode(true).unwrap();

@@ -144,7 +144,7 @@ fn read_in_every_mode(partition: &Partition, what: &str) -> Vec<ReadOutcome> {
 }
 
 #[test]
-fn reads_of_corrupted_kafka_logs_terminate_with_same_results_in_mmap_and_pread_modes() {
+fn mmap_and_pread_modes_read_corrupt_kafka_logs_identically() {
     let seed = std::env::var("THALWEG_TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let rounds = std::env::var("THALWEG_TEST_ROUNDS").map_or(search_size(2, 15), |rounds| rounds.parse().unwrap());
     let (done, is_done) = channel();
@@ -201,7 +201,7 @@ fn reads_of_corrupted_kafka_logs_terminate_with_same_results_in_mmap_and_pread_m
 /// The last batch of a segment claims an offset of the next segment. `Fetched::decode` and `Fetched::batches` must
 /// agree.
 #[test]
-fn decode_and_batches_methods_agree_on_batch_whose_offsets_overlap_next_segment() {
+fn read_apis_agree_when_batch_offsets_overlap_next_segment() {
     let dir = copy();
     let path = dir.path().join("compacted-0/00000000000000000080.log");
     let mut content = std::fs::read(&path).unwrap();

@@ -39,7 +39,7 @@ fn unknown() -> ErrorKind {
 
 /// The reasons are a zero `max_wait`, a zero `min_bytes`, enough data, and an error.
 #[test]
-fn async_fetch_is_ready_on_first_poll_given_enough_data_zero_wait_or_error() {
+fn async_fetch_is_ready_immediately_when_it_need_not_wait() {
     let (simulated, partition) = with_segments(false);
     let poll = |offset, options: FetchOptions| WakeCounter::new().poll(&mut partition.fetch_async(offset, &options));
     let waiting = || FetchOptions::new().max_wait(FOREVER);
@@ -372,7 +372,7 @@ fn fetch_future_wakes_the_waker_of_its_most_recent_poll() {
 }
 
 #[test]
-fn async_fetch_returns_records_appended_between_its_creation_and_first_poll() {
+fn async_fetch_sees_records_appended_before_its_first_poll() {
     let (simulated, partition) = with_segments(false);
     let mut future = partition.fetch_async(0, &at_least(1).max_wait(FOREVER));
     send_batch(&simulated.broker, 0, 1000);
@@ -428,7 +428,7 @@ fn send_small(broker: &thalweg::Broker) {
 }
 
 #[test]
-fn blocking_fetch_completes_on_append_deletion_and_close() {
+fn blocking_fetch_is_woken_by_partition_state_changes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let partition = broker.partition(&tp(0)).unwrap();

@@ -147,7 +147,7 @@ fn fetched_slices_stay_readable_after_topic_is_recreated() {
 }
 
 #[test]
-fn fetched_slices_stay_readable_after_broker_restarts_and_deletes_their_records() {
+fn fetched_slices_stay_readable_after_broker_restart() {
     let store = TestDir::new();
     let (broker, partition, held) = held(&store);
     broker.close().unwrap();

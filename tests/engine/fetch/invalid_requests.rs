@@ -12,7 +12,7 @@ const SIZES: [usize; 6] = [0, 1, 1000, i32::MAX as usize, i64::MAX as usize, usi
 
 /// Combines extreme sizes and waits with offsets inside the log, at its ends and far outside it.
 #[test]
-fn fetch_waits_or_returns_correctly_for_every_combination_of_extreme_options() {
+fn fetch_handles_every_combination_of_extreme_options() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     for _ in 0..3 {
         send_batch(&simulated.broker, 0, 1000);
@@ -123,7 +123,7 @@ fn dropping_broker_fails_waiting_fetches() {
 
 /// No notification arrives when another process appends, so an async fetch that would have to wait fails instead.
 #[test]
-fn fetch_on_read_only_partition_can_block_for_new_records_but_fails_if_async() {
+fn only_blocking_fetch_can_wait_on_a_read_only_partition() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_batch(&broker, 0, 1000);

@@ -176,7 +176,7 @@ fn fetched_bytes_outlive_topic_broker_and_directory() {
 
 /// A waiting fetch of a `ReadOnlyBroker` checks the files every 10 ms.
 #[test]
-fn fetch_on_read_only_broker_sees_owners_appends_segment_rolls_and_deletions() {
+fn read_only_fetch_sees_changes_made_by_the_writing_broker() {
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         let dir = dir();
         let owner = Broker::open(dir.path()).unwrap();
@@ -325,7 +325,7 @@ fn is_cached_and_warm_up_handle_extreme_arguments() {
 
 /// The log start moves into the middle of a batch. Fetches at or above the new start keep waiting.
 #[test]
-fn delete_records_to_middle_of_batch_fails_only_fetches_waiting_below_new_log_start() {
+fn delete_records_fails_only_fetches_waiting_below_new_log_start() {
     let dir = dir();
     let broker = Broker::open(dir.path()).unwrap();
     broker.create_topic("t", 1, fast()).unwrap();

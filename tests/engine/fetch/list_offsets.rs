@@ -157,7 +157,7 @@ fn max_timestamp_returns_first_record_with_largest_timestamp() {
 
 /// The result carries that record's own timestamp, even if later records have earlier ones.
 #[test]
-fn timestamp_lookup_returns_lowest_matching_offset_when_timestamps_are_out_of_order() {
+fn timestamp_lookup_handles_out_of_order_timestamps() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_at(&broker, &[START + 50, START + 10, START + 30]);

@@ -497,7 +497,7 @@ fn unmodified_batches_round_trip_through_test_helpers() {
 
 /// A batch claims offsets past the log end. `Records::next_offset` must still not exceed `Fetched::next_offset`.
 #[test]
-fn next_offset_after_decoding_stays_within_fetched_range_despite_oversized_offset_delta() {
+fn corrupt_last_offset_delta_cannot_push_next_offset_past_fetched_range() {
     let (dir, log) = create_log(Compression::None, 4);
     let mut batches = RawBatch::all(&std::fs::read(&log).unwrap());
     batches[2].set_last_delta(10);
@@ -538,7 +538,7 @@ fn oversized_last_offset_delta_causes_no_offset_reset_loop() {
 }
 
 #[test]
-fn corrupt_last_offset_delta_skips_no_records_silently_when_crc_check_is_disabled() {
+fn corrupt_last_offset_delta_never_silently_skips_records() {
     let (dir, log) = create_log(Compression::None, 6);
     let original = std::fs::read(&log).unwrap();
     let at: usize = RawBatch::all(&original)[..1].iter().map(|batch| batch.bytes().len()).sum();

@@ -125,7 +125,7 @@ fn fetcher_moves_partitions_that_returned_data_to_end_of_fetch_order() {
 
 /// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn fetcher_does_not_starve_quiet_partitions_when_one_partition_fills_max_bytes() {
+fn fetcher_does_not_let_busy_partition_starve_quiet_ones() {
     const PARTITIONS: i32 = 6;
     for (hot, first) in (0..PARTITIONS).flat_map(|hot| [(hot, 0), (hot, 3)]) {
         let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
@@ -157,7 +157,7 @@ fn fetcher_does_not_starve_quiet_partitions_when_one_partition_fills_max_bytes()
 
 /// One partition fills the whole budget by itself, and the others get an occasional batch.
 #[test]
-fn consumer_does_not_starve_quiet_partitions_when_one_partition_fills_fetch_max_bytes() {
+fn consumer_does_not_let_busy_partition_starve_quiet_ones() {
     const PARTITIONS: i32 = 5;
     for hot in 0..PARTITIONS {
         let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
@@ -185,7 +185,7 @@ fn consumer_does_not_starve_quiet_partitions_when_one_partition_fills_fetch_max_
 
 /// A fetcher without partitions also returns immediately.
 #[test]
-fn error_in_one_partition_completes_fetch_immediately_with_results_of_the_others() {
+fn error_in_one_partition_completes_multi_partition_fetch_immediately() {
     let simulated = SimulatedBroker::with_topic(3, no_fsync());
     send_batch(&simulated.broker, 1, 1000);
     for (third, is_ready) in [(99, true), (-1, true), (0, false)] {
@@ -293,7 +293,7 @@ fn partition_failure_completes_waiting_fetch_with_its_error() {
 }
 
 #[test]
-fn max_wait_completes_multi_partition_fetch() {
+fn multi_partition_fetch_returns_when_max_wait_expires() {
     let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let options = FetchOptions::new().min_bytes(5000).max_wait(Duration::from_millis(500));
     let mut fetcher = fetcher(&simulated.broker, options, &[(0, 0), (1, 0)]);
@@ -309,7 +309,7 @@ fn max_wait_completes_multi_partition_fetch() {
 }
 
 #[test]
-fn dropped_fetcher_future_releases_its_waker_and_leaves_positions_and_order_unchanged() {
+fn dropping_pending_future_leaves_fetcher_unchanged() {
     let simulated = SimulatedBroker::with_topic(2, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0), (1, 0)]);
     let (mut future, wakes) = (fetcher.fetch_async(), WakeCounter::new());
@@ -360,7 +360,7 @@ fn fetcher_waker_interrupts_current_wait() {
 }
 
 #[test]
-fn wakeup_before_fetch_interrupts_only_the_next_fetch_that_would_wait() {
+fn early_wakeup_interrupts_only_the_next_waiting_fetch() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let mut fetcher = fetcher(&simulated.broker, waiting(1), &[(0, 0)]);
     send_batch(&simulated.broker, 0, 1000);

@@ -123,7 +123,7 @@ fn fetch_causes_no_disk_read_when_is_cached_returns_true() {
 
 /// Another broker has since opened the directory and recreated the topic under the same name.
 #[test]
-fn partition_of_closed_broker_never_returns_records_of_recreated_topic() {
+fn stale_partition_handle_never_returns_records_of_recreated_topic() {
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         for segment in [2000, 1 << 20] {
             let dir = tempfile::tempdir().unwrap();

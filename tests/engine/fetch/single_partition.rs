@@ -153,7 +153,7 @@ fn rows() -> Vec<FetchCase> {
 }
 
 #[test]
-fn fetch_returns_expected_bytes_for_each_offset_and_limit_in_one_and_two_segments() {
+fn fetch_returns_expected_bytes_for_each_offset_and_byte_limit() {
     for (segments, row) in [1, 2].into_iter().flat_map(|segments| rows().into_iter().map(move |row| (segments, row))) {
         let table = TestLog::new(segments, BrokerConfig::new(), row.high_watermark, row.log_start);
         for (offset, cap) in row.offsets.iter().flat_map(|offset| row.caps.iter().map(move |cap| (*offset, *cap))) {

@@ -64,7 +64,7 @@ fn cancelled_fetch_loses_no_records() {
 }
 
 #[test]
-fn fetcher_keeps_positions_and_order_after_cancellation() {
+fn cancelled_fetch_leaves_fetcher_positions_unchanged() {
     let store = TestDir::new();
     let (broker, _) = with_partition(&store);
     let mut fetcher = Fetcher::new(waiting().min_bytes(1500));
@@ -86,7 +86,7 @@ fn fetcher_keeps_positions_and_order_after_cancellation() {
 }
 
 #[test]
-fn waiting_tasks_complete_on_wakeup_topic_deletion_and_close() {
+fn tokio_tasks_complete_when_their_waiting_fetch_is_interrupted() {
     let store = TestDir::new();
     let (broker, partition) = with_partition(&store);
     broker.create_topic("other", 1, no_fsync()).unwrap();

@@ -115,7 +115,7 @@ fn waker_panicking_on_drop_does_not_block_other_fetch_deadlines() {
 
 /// Combines each action inside `wake` with each event that wakes a fetch.
 #[test]
-fn waker_can_call_broker_without_deadlock_whichever_event_wakes_it() {
+fn waker_can_call_broker_without_deadlock() {
     for act in
         ["append", "fetch", "drop itself", "drop another", "close", "delete", "create", "interrupt", "poll itself"]
     {

@@ -34,7 +34,7 @@ fn poll_count(consumer: &mut Consumer) -> usize {
 }
 
 #[test]
-fn close_during_cooperative_rebalance_commits_offsets_of_partitions_still_owned() {
+fn close_during_cooperative_rebalance_commits_retained_partitions() {
     // The group waits either for members to join or for the leader's assignment.
     for is_complete in [false, true] {
         let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
@@ -61,7 +61,7 @@ fn close_during_cooperative_rebalance_commits_offsets_of_partitions_still_owned(
 }
 
 #[test]
-fn group_leader_closing_mid_rebalance_commits_offsets_of_partitions_still_owned() {
+fn group_leader_commits_its_offsets_when_closed_during_rebalance() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(4, no_fsync());
     let config = config().partition_assignment_strategy([AssignmentStrategy::CooperativeSticky]);
     let (config, events) = (config.enable_auto_commit(true), ListenerLog::default());
@@ -257,7 +257,7 @@ fn commit_retry_from_callback_does_not_block_poll() {
 }
 
 #[test]
-fn close_waits_for_pending_commit_that_precedes_an_empty_one() {
+fn consumer_close_waits_for_earlier_async_commits() {
     let simulated = SimulatedBroker::with_topic(1, thalweg::TopicConfig::new());
     let mut consumer = consumer(&simulated.broker, "g");
     let pending = consumer.commit_async_offsets(&[(TopicPartition::new("t", 0), 0.into())]);

@@ -146,7 +146,7 @@ fn invalid_commit_is_rejected_and_changes_nothing() {
 }
 
 #[test]
-fn auto_commit_commits_only_offsets_of_records_returned_by_earlier_polls() {
+fn auto_commit_covers_only_records_returned_by_earlier_polls() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "c"]);
@@ -197,7 +197,7 @@ fn committed_offset_is_clamped_to_log_end_after_crash_loses_log_tail() {
 }
 
 #[test]
-fn subscription_covers_several_topics_including_missing_ones() {
+fn subscription_can_name_several_topics_or_a_missing_topic() {
     let store = TestDir::new();
     let broker = store.open_with_topic(2, no_fsync());
     broker.create_topic("u", 1, no_fsync()).unwrap();

@@ -31,7 +31,7 @@ fn assignment_balances_name_and_pattern_subscriptions() {
 }
 
 #[test]
-fn subscribe_group_pattern_is_evaluated_by_coordinator() {
+fn coordinator_evaluates_pattern_subscriptions() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let [mut one, mut all] = [(); 2].map(|()| broker.consumer(config()).unwrap());
     one.subscribe(&["t"]).unwrap();
@@ -134,7 +134,7 @@ impl RebalanceListener for FailOnceListener {
 }
 
 #[test]
-fn rebalance_listener_that_failed_is_called_again_and_can_commit_on_revocation() {
+fn failed_rebalance_listener_still_receives_later_callbacks() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     send_each(broker, ["x"]);
     let mut a = broker.consumer(config().client_id("a")).unwrap();

@@ -70,7 +70,7 @@ fn unused_offset_expires_and_stays_deleted_after_restart() {
 
 /// Defends D7.
 #[test]
-fn offset_retention_period_starts_when_last_member_leaves_even_across_restarts() {
+fn offset_retention_starts_when_last_member_leaves_group() {
     [GroupProtocol::Classic, GroupProtocol::Consumer].into_iter().for_each(check_retention_counts_from_last_member);
 }
 
@@ -101,7 +101,7 @@ fn check_retention_counts_from_last_member(protocol: GroupProtocol) {
 
 /// Defends D7.
 #[test]
-fn wall_clock_jump_suspends_record_expiry_for_a_day_and_restarts_offset_retention_period() {
+fn wall_clock_jump_postpones_expiry_of_records_and_offsets() {
     let SimulatedBroker { broker, disk, store } = simulated();
     send_each(&broker, ["v"; 3]);
     commit(&broker, "g", &[(0, 1)]);
@@ -126,7 +126,7 @@ fn wall_clock_jump_suspends_record_expiry_for_a_day_and_restarts_offset_retentio
 
 /// Defends D7.
 #[test]
-fn expiry_stays_suspended_after_wall_clock_jump_across_restarts_and_in_backups() {
+fn records_do_not_expire_when_restart_follows_wall_clock_jump() {
     let years = i64::try_from((50 * 365 * DAY).as_millis()).unwrap();
     for (is_noticed, is_killed) in [(false, false), (false, true), (true, false), (true, true)] {
         let SimulatedBroker { broker, disk, store } = simulated();
@@ -261,7 +261,7 @@ fn group_with_longest_id_and_many_offsets_can_be_deleted() {
 }
 
 #[test]
-fn offsets_topic_size_stays_below_twice_the_latest_commits_plus_one_segment() {
+fn compaction_keeps_offsets_topic_size_bounded() {
     const SEGMENT: u64 = 1 << 20;
     const GROUPS: i64 = 100;
     const METADATA: u64 = 4000;
@@ -298,7 +298,7 @@ fn offsets_topic(broker: &Broker) -> TopicConfig {
 }
 
 #[test]
-fn offsets_topic_of_older_release_switches_to_smaller_segment_size_unless_disk_is_full() {
+fn open_reduces_segment_size_of_offsets_topic_from_older_release() {
     let SimulatedBroker { broker, disk, store } = simulated();
     commit(&broker, "g", &[(0, 0)]);
     let settings = offsets_topic(&broker);

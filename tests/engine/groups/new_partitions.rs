@@ -68,7 +68,7 @@ fn partitions_created_between_polls_are_read_from_start_after_restart() {
 }
 
 #[test]
-fn start_offset_stored_for_new_partition_is_not_returned_by_committed() {
+fn new_partition_reports_no_committed_offset() {
     let SimulatedBroker { broker, store: _store, .. } = SimulatedBroker::with_topic(1, no_fsync());
     for policy in [AutoOffsetReset::Latest, AutoOffsetReset::None] {
         let count = broker.topic("t").unwrap().partitions();
@@ -89,7 +89,7 @@ fn start_offset_stored_for_new_partition_is_not_returned_by_committed() {
 
 /// Subscribing to a missing topic changes no assignment, but the group must still record the subscription.
 #[test]
-fn new_topic_is_read_from_start_only_if_group_was_subscribed_when_it_was_created() {
+fn already_subscribed_group_reads_new_topic_from_the_beginning() {
     for protocol in PROTOCOLS {
         let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
         let mut consumer = member(&broker, *protocol, |consumer| consumer.subscribe(&["t", "given-up"]).unwrap());

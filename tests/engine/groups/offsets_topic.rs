@@ -106,7 +106,7 @@ fn offsets_topic_partition_is_created_lazily_when_a_group_first_uses_it() {
 }
 
 #[test]
-fn missing_directory_of_previously_used_offsets_partition_is_reported_as_data_loss() {
+fn missing_offsets_partition_directory_is_reported_as_data_loss() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     commit(&broker, "g");
@@ -146,7 +146,7 @@ fn offsets_partition_creation_never_overwrites_existing_directory() {
 
 /// This happens after a downgrade to the first release, which has no lazy partitions and treats them as missing.
 #[test]
-fn offsets_partition_created_during_downgrade_to_older_release_is_loaded() {
+fn open_loads_offsets_partition_created_by_older_release() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     commit(&broker, "g");
@@ -196,7 +196,7 @@ fn groups_keep_their_partition_when_offsets_topic_file_is_lost() {
 }
 
 #[test]
-fn first_group_join_costs_eight_fsyncs_and_recovers_from_power_cut_at_any_operation() {
+fn first_group_join_is_safe_against_power_cuts() {
     let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
     let syncs = |disk: &SimulatedDisk| SyncPoint::ALL.iter().map(|point| disk.count(*point)).sum::<usize>();
     let (before, first) = (syncs(&disk), disk.operations());

@@ -55,7 +55,7 @@ fn files(dir: &Path) -> Vec<(std::path::PathBuf, u64, std::time::SystemTime)> {
 }
 
 #[test]
-fn read_only_broker_describes_groups_like_the_broker_that_owns_the_directory() {
+fn read_only_broker_describes_groups_like_the_writing_broker() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let reader = open_read_only(store.dir.path()).unwrap();
@@ -184,7 +184,7 @@ fn recorded(partition: &SharePartitionDescription) -> (TopicPartition, [Offset; 
 }
 
 #[test]
-fn read_only_broker_describes_share_group_like_the_broker_that_owns_the_directory() {
+fn read_only_broker_describes_share_groups_like_the_writing_broker() {
     let store = TestDir::new();
     let broker = store.open_with(single_partition_config());
     let reader = open_read_only(store.dir.path()).unwrap();

@@ -81,7 +81,7 @@ fn seek_without_poll_survives_reassignment() {
 
 /// With `earliest`, a consumer that cycles through partitions reads each of them in full every time.
 #[test]
-fn reassigned_partition_uses_committed_offset_or_earliest_reset_instead_of_previous_position() {
+fn reassigned_partition_prefers_committed_offset_to_previous_position() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let reassign = |consumer: &mut Consumer| {
         consumer.assign(&[tp(1)]).unwrap();
@@ -108,7 +108,7 @@ fn reassigned_partition_uses_committed_offset_or_earliest_reset_instead_of_previ
 }
 
 #[test]
-fn remembered_position_of_unassigned_partition_is_discarded_when_topic_is_recreated() {
+fn consumer_forgets_previous_position_when_topic_is_recreated() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let mut consumer = reader(broker, latest(None));
     consumer.assign(&[tp(1)]).unwrap();
@@ -150,7 +150,7 @@ fn member_regaining_partition_resumes_at_previous_position() {
 }
 
 #[test]
-fn unsubscribe_commits_nothing_and_resubscribe_resumes_at_previous_position() {
+fn resubscribing_consumer_resumes_at_previous_position() {
     let by_name: ConsumerAction = |consumer| consumer.subscribe(&["t"]);
     let by_pattern: ConsumerAction = |consumer| consumer.subscribe_pattern("t", ());
     let by_group_pattern: ConsumerAction = |consumer| consumer.subscribe_group_pattern("t", ());

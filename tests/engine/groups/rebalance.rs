@@ -203,7 +203,7 @@ impl RebalanceListener for FailingListener {
 }
 
 #[test]
-fn listener_error_or_panic_fails_one_poll_and_keeps_assignment() {
+fn rebalance_listener_failure_fails_only_one_poll() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(1, no_fsync());
     send_each(broker, ["x"]);
     let fails = FailingListener(|| Err("intentional failure".into()));
@@ -303,7 +303,7 @@ impl PartitionAssignor for WakingAssignor {
 }
 
 #[test]
-fn wakeup_during_rebalance_still_interrupts_poll_and_does_not_skip_auto_commit() {
+fn wakeup_during_rebalance_does_not_skip_auto_commit() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
     let (events, waking) = (ListenerLog::default(), WakingAssignor::default());
     let config =

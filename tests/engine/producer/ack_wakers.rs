@@ -28,7 +28,7 @@ impl Wake for RunOnce {
 
 /// The waker runs its task inline, and the task waits for another partition of the same group commit.
 #[test]
-fn waker_of_ack_can_block_on_send_to_another_partition_without_deadlock() {
+fn ack_waker_can_send_to_another_partition_without_deadlock() {
     let _watchdog = Watchdog::new("Ack::wait inside a waker, for another partition of the same group commit");
     let dir = tempfile::tempdir().unwrap();
     let disk = SimulatedDisk::new();
@@ -174,7 +174,7 @@ fn ack_waker_can_drop_the_broker() {
 
 /// Syncs run back to back, so a broker thread leads the sync and also runs the waker. It must not wait for itself.
 #[test]
-fn waker_of_ack_can_block_on_partition_that_other_threads_wait_for_without_deadlock() {
+fn ack_waker_can_block_on_contended_partition_without_deadlock() {
     let _watchdog = Watchdog::new("Ack::wait inside a waker, for a partition that other threads wait for");
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();

@@ -108,7 +108,7 @@ fn acks_all_completes_when_topic_durability_is_met() {
 
 /// `wait_timeout`, like `.await`, leaves the sync to the background thread.
 #[test]
-fn wait_timeout_can_be_retried_after_timeout() {
+fn ack_wait_timeout_can_be_called_again_after_timing_out() {
     let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
@@ -150,7 +150,7 @@ fn ack_try_wait_does_not_send_lingering_batch_early() {
 }
 
 #[test]
-fn awaiting_ack_writes_lingering_batch_early_and_completes_after_background_sync() {
+fn awaiting_ack_writes_lingering_batch_early() {
     let simulated = SimulatedBroker::with_topic(1, in_mode(Durability::Fsync));
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let (mut ack, wakes) = (producer.send(ProducerRecord::new("t", "v")).unwrap(), WakeCounter::new());
@@ -343,7 +343,7 @@ fn close_timeout_fails_records_queued_behind_a_blocked_disk_write() {
 
 /// The queue holds more batches than one `send` call writes on behalf of other threads.
 #[test]
-fn drop_writes_all_queued_batches() {
+fn dropping_producer_writes_all_queued_batches() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(ProducerConfig::new().batch_size(0)).unwrap();
     thread::scope(|scope| {
@@ -361,7 +361,7 @@ fn drop_writes_all_queued_batches() {
 /// The other thread stands in for the timer thread, which may write at any time. On the simulated clock, `drop` does
 /// not wait for it, so queued records may fail. Their acknowledgements must report that.
 #[test]
-fn drop_during_concurrent_write_loses_no_record_silently() {
+fn dropping_producer_during_write_loses_no_record_silently() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = producer_with_acks(&simulated.broker, Acks::All);
     let is_dropping = AtomicBool::new(false);

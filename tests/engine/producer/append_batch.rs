@@ -177,7 +177,7 @@ fn append_batch_fails_at_store_limit() {
 }
 
 #[test]
-fn append_batch_fails_on_deleted_read_only_or_closed_partition() {
+fn append_batch_fails_when_partition_is_not_writable() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     let batch = encoded_batch(Compression::None, &[None]);

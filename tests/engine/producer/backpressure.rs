@@ -50,7 +50,7 @@ struct Counts {
 }
 
 #[test]
-fn every_send_completes_and_all_buffer_memory_is_released_under_random_load() {
+fn all_sends_complete_without_leaking_buffer_memory_under_random_load() {
     let rounds: u64 = std::env::var(ROUNDS).map_or(search_size(6, 20), |rounds| rounds.parse().unwrap());
     let counts = Arc::new(Counts::default());
     for seed in 0..rounds {

@@ -313,7 +313,7 @@ fn producer_drop_and_broker_close_run_pending_callbacks() {
 }
 
 #[test]
-fn drop_on_full_disk_fails_each_callback_once() {
+fn dropping_producer_on_full_disk_fails_each_callback_once() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = simulated.broker.producer(long_linger()).unwrap();
     let calls = CallbackLog::default();
@@ -362,7 +362,7 @@ fn redirecting(
 }
 
 #[test]
-fn interceptor_sees_acknowledgement_and_record_headers_before_callback_runs() {
+fn interceptor_sees_acknowledgement_before_callback_runs() {
     let store = TestDir::new();
     let broker = store.open_with_topic(3, no_fsync());
     let calls = CallbackLog::default();

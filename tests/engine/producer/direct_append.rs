@@ -27,7 +27,7 @@ fn values(broker: &Broker, number: i32) -> Vec<String> {
 }
 
 #[test]
-fn sender_that_waits_for_each_ack_bypasses_batching_while_pipelined_sends_are_batched() {
+fn producer_skips_batching_when_caller_waits_for_each_ack() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
@@ -50,7 +50,7 @@ fn sender_that_waits_for_each_ack_bypasses_batching_while_pipelined_sends_are_ba
 }
 
 #[test]
-fn callbacks_of_direct_appends_run_in_order() {
+fn callbacks_of_unbatched_sends_run_in_order() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -66,7 +66,7 @@ fn callbacks_of_direct_appends_run_in_order() {
 }
 
 #[test]
-fn callbacks_of_direct_appends_run_in_send_order_not_registration_order() {
+fn callbacks_of_unbatched_sends_ignore_registration_order() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));
     let producer = broker.producer(ProducerConfig::new()).unwrap();
@@ -273,7 +273,7 @@ fn partition_writer_evicts_oldest_records_at_store_limit() {
 /// The settings change and the broker shuts down during appends. A failed append must not be in the log, and no append
 /// may succeed after it.
 #[test]
-fn partition_writer_appends_that_fail_during_shutdown_are_not_in_the_log() {
+fn failed_partition_writer_append_leaves_no_record_in_log() {
     for round in 0..search_size(4, 20) {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, TopicConfig::new().durability(Durability::Os));

@@ -302,7 +302,7 @@ fn waiting_send_resumes_when_topic_or_partition_is_created() {
 }
 
 #[test]
-fn close_fails_send_waiting_for_topic() {
+fn closing_fails_send_that_waits_for_a_missing_topic() {
     for ends_broker in [false, true] {
         let simulated = SimulatedBroker::new(Default::default());
         let producer = Arc::new(simulated.broker.producer(ProducerConfig::new().max_block(FOREVER)).unwrap());

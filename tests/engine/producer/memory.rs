@@ -189,7 +189,7 @@ fn sends_waiting_for_buffer_memory_are_served_in_fifo_order() {
 }
 
 #[test]
-fn dropped_send_future_leaves_memory_wait_queue_and_releases_its_memory() {
+fn dropped_send_future_releases_its_buffer_memory() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = three_batches(&simulated.broker, FOREVER);
     let (all, full) = (value_for_batch_size(3000), value_for_batch_size(1000));
@@ -415,7 +415,7 @@ fn memory_is_released_when_producer_or_broker_closes() {
 }
 
 #[test]
-fn memory_is_released_when_blocked_write_finishes_after_close_timed_out() {
+fn buffer_memory_is_released_even_after_close_times_out() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     let producer = three_batches(&simulated.broker, FOREVER);
     thread::scope(|scope| {

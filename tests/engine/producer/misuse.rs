@@ -138,7 +138,7 @@ fn polling_completed_send_future_sends_nothing() {
 }
 
 #[test]
-fn records_of_split_oversized_batch_all_succeed_despite_transient_disk_full_error() {
+fn split_batch_is_fully_written_despite_transient_disk_full_error() {
     for writes in 0..25 {
         let simulated = SimulatedBroker::with_topic(1, no_fsync());
         let config = ProducerConfig::new().linger(Duration::from_secs(5)).batch_size(1 << 20).enable_idempotence(false);

@@ -175,7 +175,7 @@ fn delivery_timeout_fails_records_queued_after_blocked_write() {
 }
 
 #[test]
-fn close_and_drop_fail_batch_waiting_for_retry() {
+fn closing_producer_fails_batch_waiting_for_retry() {
     type End = fn(&mut Option<Producer>, &mut Option<SimulatedBroker>);
     let ends: [(&str, End); 3] = [
         ("close", |producer, _| drop(producer.as_ref().unwrap().close_timeout(Duration::ZERO))),

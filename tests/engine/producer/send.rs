@@ -148,7 +148,7 @@ fn rejected_record_fails_its_ack_and_no_other_record() {
 }
 
 #[test]
-fn batch_of_exactly_max_message_bytes_is_largest_accepted() {
+fn batch_size_may_equal_but_not_exceed_max_message_bytes() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().max_message_bytes(2000));
     let producer = producer(&broker);

@@ -28,7 +28,7 @@ impl Wake for InlineWaker {
 }
 
 #[test]
-fn waker_of_ack_can_block_on_another_topic_of_the_same_group_commit_without_deadlock() {
+fn ack_waker_can_send_to_another_topic_without_deadlock() {
     let (ended, has_ended) = channel();
     // A separate thread turns a deadlock into a test failure.
     thread::spawn(move || {

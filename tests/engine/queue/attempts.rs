@@ -28,7 +28,7 @@ fn reasons(broker: &Broker, queue: &str) -> Vec<String> {
 }
 
 #[test]
-fn job_that_crashes_process_does_not_use_up_attempts_of_jobs_in_other_queues() {
+fn crashing_job_does_not_use_up_attempts_of_other_jobs() {
     for (bad_tries, healthy_tries) in [(5, 5), (8, 1), (1, 2)] {
         let world = SimulatedDir::new();
         let mut broker = world.open();
@@ -55,7 +55,7 @@ fn job_that_crashes_process_does_not_use_up_attempts_of_jobs_in_other_queues() {
 }
 
 #[test]
-fn job_suspected_of_crashing_process_blocks_other_queues_only_for_a_limited_time() {
+fn suspected_poison_job_blocks_other_queues_only_temporarily() {
     let world = SimulatedDir::new();
     let mut broker = world.open();
     let queues = |broker: &Broker| ["a", "b"].map(|name| broker.queue(name).unwrap());
@@ -105,7 +105,7 @@ fn keyed_with_time_limit(tries: i32) -> QueueConfig {
 }
 
 #[test]
-fn job_of_hanging_handler_and_jobs_with_same_key_are_not_given_to_other_handlers() {
+fn job_is_not_redelivered_while_its_handler_hangs() {
     let failed = || End::Fail("timeout".to_owned());
     for (tries, end, later) in
         [(5, End::Accept, &[1][..]), (1, End::Accept, &[1]), (5, failed(), &[0, 1]), (1, failed(), &[1])]
@@ -152,7 +152,7 @@ fn reopened_queue_does_not_start_a_job_whose_handler_still_runs() {
 }
 
 #[test]
-fn job_failure_reasons_survive_state_snapshots_clean_restarts_and_kills() {
+fn job_failure_reasons_survive_restart() {
     for is_killed in [false, true] {
         let world = SimulatedDir::new();
         let broker = world.open();
@@ -214,7 +214,7 @@ fn job_failure_reason_includes_the_chain_of_error_sources() {
 }
 
 #[test]
-fn duration_max_as_retry_or_postpone_delay_does_not_overflow_even_after_restart() {
+fn maximum_retry_delay_does_not_overflow() {
     let world = SimulatedDir::new();
     let config = QueueConfig::new().first_retry_after(Duration::MAX).time_for_a_job(Duration::MAX);
     let broker = world.open();

@@ -32,7 +32,7 @@ fn drain<E: thalweg::queue::IntoEnd>(queue: &Queue, handler: impl Fn(&thalweg::q
 }
 
 #[test]
-fn jobs_pushed_before_first_worker_starts_are_run_and_their_disk_space_is_freed() {
+fn queue_runs_jobs_pushed_before_first_worker_starts() {
     let store = TestDir::new();
     let broker = store.open();
     let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
@@ -106,7 +106,7 @@ fn dead_letters_can_be_listed_redriven_and_discarded() {
 /// The queue's topic has the same name as its group. A redrive group that read that topic would block its retention
 /// forever.
 #[test]
-fn listing_redriving_or_discarding_creates_no_group_if_queue_has_no_dead_letters() {
+fn dead_letter_operations_create_no_group_when_there_are_no_dead_letters() {
     let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();
@@ -170,7 +170,7 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
 }
 
 #[test]
-fn key_order_survives_restart() {
+fn per_key_job_order_survives_restart() {
     let store = TestDir::new();
     let config = || QueueConfig::new().one_at_a_time_by_key();
     let broker = store.open();
@@ -370,7 +370,7 @@ fn retention_never_deletes_unfinished_jobs() {
 }
 
 #[test]
-fn partly_failed_redrive_leaves_only_the_dead_letter_that_could_not_be_sent() {
+fn partly_failed_redrive_keeps_only_unsent_dead_letters() {
     let store = TestDir::new();
     let broker = store.open();
     let config = QueueConfig::new().topic(TopicConfig::new().max_message_bytes(3 << 20));
@@ -393,7 +393,7 @@ fn partly_failed_redrive_leaves_only_the_dead_letter_that_could_not_be_sent() {
 }
 
 #[test]
-fn closing_queue_leaves_its_group_and_failing_to_open_queue_creates_no_topic() {
+fn closed_or_unopenable_queue_holds_no_broker_resources() {
     let store = TestDir::new();
     let broker = store.open();
     let queue = broker.queue("mails").unwrap();

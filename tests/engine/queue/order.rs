@@ -104,7 +104,7 @@ fn backlog_of_one_key_does_not_block_other_keys() {
 }
 
 #[test]
-fn job_with_new_key_is_not_starved_by_long_backlogs_of_two_earlier_keys() {
+fn backlogs_of_busy_keys_do_not_starve_job_with_new_key() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue_with("q", QueueConfig::new().one_at_a_time_by_key()).unwrap();
@@ -115,7 +115,7 @@ fn job_with_new_key_is_not_starved_by_long_backlogs_of_two_earlier_keys() {
 }
 
 #[test]
-fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
+fn queue_reports_jobs_awaiting_retry_or_dead_lettering() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();
@@ -133,7 +133,7 @@ fn due_retries_and_pending_dead_letters_are_counted_and_listed() {
 }
 
 #[test]
-fn queue_len_includes_overdue_scheduled_jobs_and_jobs_in_added_partitions() {
+fn queue_len_includes_overdue_scheduled_jobs() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let queue = broker.queue("q").unwrap();

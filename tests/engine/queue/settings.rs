@@ -53,7 +53,7 @@ fn opening_queue_with_new_config_also_changes_settings_of_existing_handles() {
 }
 
 #[test]
-fn push_to_queue_without_stored_settings_does_not_apply_default_attempt_limit_to_other_jobs() {
+fn pushing_a_job_does_not_impose_default_attempt_limit() {
     let world = SimulatedDir::new();
     let broker = world.open();
     // A share consumer stores no settings, like a queue of an earlier release.
@@ -132,7 +132,7 @@ fn first_open_of_queue_keeps_dead_letters_copied_from_another_broker() {
 }
 
 #[test]
-fn corrupt_stored_queue_settings_fail_queue_open_until_new_settings_are_given() {
+fn queue_with_corrupt_stored_settings_opens_only_with_explicit_config() {
     let world = SimulatedDir::new();
     let broker = world.open();
     for name in ["damaged", "intact"] {

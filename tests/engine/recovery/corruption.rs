@@ -215,7 +215,7 @@ fn read_around(broker: &Broker, from: Offset, logs: &[(PathBuf, Vec<u8>)], cell:
 }
 
 #[test]
-fn recovery_follows_decision_table_at_log_ends() {
+fn recovery_applies_corruption_policy_to_damage_at_log_end() {
     use RecoveryAction::{MovedStart, ReadOnly, Truncated};
     let rows = [
         (DamageKind::Torn, DamageLocation::PastRecoveryPoint, [Truncated(0), Truncated(0), Truncated(0)]),
@@ -237,7 +237,7 @@ fn recovery_follows_decision_table_at_log_ends() {
 }
 
 #[test]
-fn recovery_follows_decision_table_for_middle_segments() {
+fn recovery_applies_corruption_policy_to_damage_in_middle_segments() {
     // There is one quarantine file per later segment, and one for the damaged segment's tail if that is kept.
     let (store, _) = damaged(DamageKind::Damaged, DamageLocation::ImportedMiddle, FAIL);
     let count = segments(&store).len();
@@ -261,7 +261,7 @@ fn recovery_follows_decision_table_for_middle_segments() {
 }
 
 #[test]
-fn recovery_that_truncates_only_an_unacknowledged_batch_does_not_bump_leader_epoch() {
+fn truncating_unacknowledged_batch_does_not_bump_leader_epoch() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, TopicConfig::new());
     send_each(&broker, ["a"]);

@@ -209,7 +209,7 @@ fn torn_tail_of_any_length_is_truncated_and_reported() {
 }
 
 #[test]
-fn recovery_discards_trailing_zeros_of_segment_but_quarantines_trailing_garbage() {
+fn recovery_quarantines_trailing_garbage_but_not_trailing_zeros() {
     for (tail, is_preallocated) in [(vec![0; 10_000], true), (vec![0xab; 10_000], false)] {
         let store = TestDir::new();
         let broker = store.open_with_topic(1, no_fsync());
@@ -287,7 +287,7 @@ fn torn_write_in_sealed_segment_makes_recovery_drop_all_later_segments() {
 
 /// Defends D6.
 #[test]
-fn recovery_truncates_log_at_shortened_middle_segment_instead_of_leaving_offset_gap() {
+fn recovery_truncates_log_at_incomplete_middle_segment() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     let content = fs::read(&logs[1]).unwrap();
@@ -298,7 +298,7 @@ fn recovery_truncates_log_at_shortened_middle_segment_instead_of_leaving_offset_
 }
 
 #[test]
-fn recovery_quarantines_batch_with_corrupt_length_instead_of_discarding_it_as_torn_write() {
+fn recovery_quarantines_batch_with_corrupt_length() {
     let store = with_first_checkpoint();
     let logs = segments(&store);
     for path in logs[1..].iter() {

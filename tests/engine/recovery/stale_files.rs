@@ -32,7 +32,7 @@ fn append_and_compact(store: &TestDir, unique_key: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn stale_swap_cleaned_or_deleted_file_does_not_replace_newer_segment() {
+fn leftover_compaction_file_does_not_replace_newer_segment() {
     for suffix in ["log.swap", "log.cleaned", "log.deleted"] {
         let store = TestDir::new();
         append_and_compact(&store, "first");
@@ -45,7 +45,7 @@ fn stale_swap_cleaned_or_deleted_file_does_not_replace_newer_segment() {
 }
 
 #[test]
-fn cleaned_or_deleted_file_that_is_the_only_copy_of_a_segment_is_kept_and_reported() {
+fn open_keeps_leftover_file_holding_only_copy_of_segment() {
     for suffix in ["log.cleaned", "log.deleted"] {
         let store = TestDir::new();
         let expected = append_and_compact(&store, "first");
@@ -62,7 +62,7 @@ fn cleaned_or_deleted_file_that_is_the_only_copy_of_a_segment_is_kept_and_report
 }
 
 #[test]
-fn delete_suffixed_directory_that_is_the_only_copy_of_a_partition_is_kept_and_reported() {
+fn open_keeps_only_copy_of_partition_despite_delete_suffix() {
     let store = TestDir::new();
     append_and_compact(&store, "first");
     let renamed = store.dir.path().join(format!("t-0.{}-delete", "a".repeat(32)));
@@ -72,7 +72,7 @@ fn delete_suffixed_directory_that_is_the_only_copy_of_a_partition_is_kept_and_re
 }
 
 #[test]
-fn stale_temporary_file_hard_linked_to_topic_file_does_not_corrupt_topic_file() {
+fn reusing_stale_temporary_file_does_not_corrupt_topic_file() {
     let store = TestDir::new();
     store.open_with_topic(1, no_fsync()).close().unwrap();
     let topic_file = store.dir.path().join("t.topic");
@@ -125,7 +125,7 @@ fn log_from(log_start: i64, value_len: usize, has_owner: bool) -> TestDir {
 }
 
 #[test]
-fn open_rewrites_last_block_of_segment_only_if_an_older_release_closed_the_log() {
+fn open_resyncs_segment_only_if_older_release_closed_the_log() {
     for has_owner in [false, true] {
         let (store, disk) = (log_from(0, 10, has_owner), SimulatedDisk::new());
         let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
@@ -135,7 +135,7 @@ fn open_rewrites_last_block_of_segment_only_if_an_older_release_closed_the_log()
 }
 
 #[test]
-fn checkpoint_file_copied_from_another_log_is_reported_and_causes_no_record_loss() {
+fn checkpoint_copied_from_another_log_causes_no_record_loss() {
     // Without owner entries, the second copy or the batch positions reveal the mismatch.
     for (has_owner, value_len, files, left) in
         [(true, 5, 1, 17), (true, 5, 2, 20), (false, 5, 1, 17), (false, 2, 2, 20)]
@@ -166,7 +166,7 @@ fn checkpoint_file_stays_valid_when_partition_directory_is_moved_to_another_topi
 }
 
 #[test]
-fn dead_letter_topic_has_its_full_config_or_is_absent_after_power_cut_during_creation() {
+fn dead_letter_topic_creation_is_atomic_across_power_cuts() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
     let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();

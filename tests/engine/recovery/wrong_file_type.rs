@@ -9,7 +9,7 @@ use crate::recovery::open::segments;
 use crate::support::open;
 
 #[test]
-fn directory_replacing_metadata_file_is_reported_by_verify_and_open() {
+fn directory_in_place_of_metadata_file_is_reported() {
     for name in [".kafka_cleanshutdown", "meta.properties", "t.topic", "t-0/thalweg-checkpoint"] {
         let store = store(OnCorruption::Fail);
         let path = store.dir.path().join(name);
@@ -24,7 +24,7 @@ fn directory_replacing_metadata_file_is_reported_by_verify_and_open() {
 }
 
 #[test]
-fn verify_reports_directory_replacing_segment_without_checkpoint() {
+fn verify_reports_directory_in_place_of_segment_file() {
     let store = store(OnCorruption::Fail);
     let last = segments(&store).pop().unwrap();
     fs::remove_file(store.file("thalweg-checkpoint")).unwrap();

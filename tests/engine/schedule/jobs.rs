@@ -47,7 +47,7 @@ fn queue_backlog_counts_each_due_scheduled_job_exactly_once() {
 }
 
 #[test]
-fn queue_backlog_counts_due_scheduled_jobs_that_cannot_be_appended_to_full_disk() {
+fn queue_backlog_counts_due_jobs_even_when_disk_is_full() {
     const ENOSPC: i32 = 28;
     let world = ScheduleFixture::new(1, no_fsync());
     let (_queue, start) = (world.broker().queue("t").unwrap(), now(&world.disk));

@@ -230,7 +230,7 @@ fn corrupt_schedule_entry_loses_only_that_record() {
 }
 
 #[test]
-fn record_scheduled_300_hours_ahead_is_written_twice_to_schedule_and_once_to_its_topic() {
+fn far_future_record_is_rewritten_only_once_before_delivery() {
     let world = ScheduleFixture::new(1, no_fsync());
     let at = now(&world.disk) + 300 * HOUR_MS;
     schedule(world.broker(), "v", at);
@@ -549,7 +549,7 @@ fn undeliverable_record_is_rejected_at_schedule_time() {
 }
 
 #[test]
-fn scheduled_records_whose_topic_was_deleted_or_now_rejects_them_are_counted_as_lost() {
+fn undeliverable_scheduled_records_are_counted_as_lost() {
     let world = ScheduleFixture::new(1, no_fsync());
     let (broker, at) = (world.broker(), now(&world.disk) + 1000);
     for topic in ["gone", "compacted", "short"] {
@@ -633,7 +633,7 @@ fn scheduled_records_for_failed_partition_are_delivered_after_reopen() {
 /// The failed slot's hour still ends, its delivered records are not repeated when the wheel wraps around, and its later
 /// records are still delivered.
 #[test]
-fn failed_sync_of_one_hour_of_schedule_does_not_block_records_due_in_other_hours() {
+fn failed_schedule_fsync_does_not_block_records_due_in_other_hours() {
     for is_reopened in [false, true] {
         let mut world = ScheduleFixture::new(1, no_fsync());
         let at = now(&world.disk) + HOUR_MS;

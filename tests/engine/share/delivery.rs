@@ -131,7 +131,7 @@ fn eight_workers_process_each_record_once() {
 }
 
 #[test]
-fn backlog_excludes_accepted_records_while_an_earlier_record_is_unfinished() {
+fn backlog_excludes_records_accepted_out_of_order() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -396,7 +396,7 @@ fn poison_record_that_kills_process_is_isolated_and_dead_lettered() {
 }
 
 #[test]
-fn record_that_makes_consumer_release_whole_polls_is_delivered_alone_and_dead_lettered() {
+fn poison_record_is_isolated_from_its_batch_and_dead_lettered() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 500);
@@ -520,7 +520,7 @@ fn implicit_acknowledgement_mode_accepts_records_of_previous_poll() {
 }
 
 #[test]
-fn explicit_mode_requires_acknowledging_every_polled_record_and_applies_acks_atomically() {
+fn explicit_acknowledgement_mode_requires_acknowledging_every_polled_record() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 10);
@@ -612,7 +612,7 @@ fn retention_keeps_records_until_they_are_accepted() {
 }
 
 #[test]
-fn new_records_are_not_delivered_while_max_waiting_records_await_retry() {
+fn too_many_pending_retries_pause_delivery_of_new_records() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 200);
@@ -642,7 +642,7 @@ fn member_with_different_group_settings_is_rejected() {
 }
 
 #[test]
-fn handler_result_accepts_postpones_or_rejects_record() {
+fn handler_return_value_determines_how_record_is_acknowledged() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 4);
@@ -681,7 +681,7 @@ fn system_suspend_does_not_expire_acquisition_lock() {
 }
 
 #[test]
-fn share_topic_order_setting_delivers_topics_round_robin_or_in_subscription_order() {
+fn share_consumer_reads_topics_in_configured_order() {
     for (order, expected) in [(ShareTopicOrder::Rotate, "abab"), (ShareTopicOrder::Subscription, "aabb")] {
         let store = TestDir::new();
         let broker = store.open();

@@ -81,7 +81,7 @@ fn acknowledgement_that_fails_on_full_disk_can_be_retried() {
 }
 
 #[test]
-fn expiring_acquisition_lock_is_retried_with_backoff_while_share_state_is_unwritable() {
+fn acquisition_lock_expiry_backs_off_when_disk_is_full() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -213,7 +213,7 @@ fn workers_survive_topic_deletion_and_read_recreated_topic() {
 }
 
 #[test]
-fn deleting_topic_of_running_suspected_poison_record_unblocks_records_of_other_topics() {
+fn deleting_topic_of_suspected_poison_record_unblocks_other_topics() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let twice = || config().share_delivery_count_limit(2).share_retry_backoff(Duration::ZERO);
@@ -272,7 +272,7 @@ fn added_partitions_are_delivered_from_first_record() {
 
 /// A subscribe that fails halfway must not make the retry deliver older records.
 #[test]
-fn auto_offset_reset_latest_still_skips_old_records_when_failed_subscribe_is_retried() {
+fn retried_subscribe_still_honors_auto_offset_reset_latest() {
     let world = SimulatedDir::new();
     let broker = world.open();
     broker.create_topic("t", 3, TopicConfig::new()).unwrap();
@@ -293,7 +293,7 @@ fn auto_offset_reset_latest_still_skips_old_records_when_failed_subscribe_is_ret
 }
 
 #[test]
-fn task_waiting_for_record_lock_is_woken_by_accept() {
+fn accepting_a_record_wakes_task_blocked_by_record_lock_limit() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -353,7 +353,7 @@ fn compacting_away_unfinished_record_unblocks_next_record_with_same_key() {
 }
 
 #[test]
-fn join_racing_with_share_group_deletion_succeeds_only_if_group_exists_afterwards() {
+fn join_racing_with_share_group_deletion_leaves_consistent_state() {
     let world = SimulatedDir::new();
     let broker = world.open();
     fill(&broker, 1);
@@ -371,7 +371,7 @@ fn join_racing_with_share_group_deletion_succeeds_only_if_group_exists_afterward
 }
 
 #[test]
-fn records_at_reset_share_offset_are_not_deleted_by_concurrent_retention() {
+fn concurrent_retention_spares_records_needed_after_share_offset_reset() {
     let world = SimulatedDir::new();
     let broker = world.open();
     let topic = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
@@ -475,7 +475,7 @@ fn dead_letters_are_written_once_during_concurrent_topic_deletions() {
 }
 
 #[test]
-fn polled_records_can_be_acknowledged_after_the_first_of_them_are_deleted() {
+fn polled_records_can_be_acknowledged_after_some_are_deleted() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 10);
@@ -490,7 +490,7 @@ fn polled_records_can_be_acknowledged_after_the_first_of_them_are_deleted() {
 }
 
 #[test]
-fn batch_optimized_acquire_mode_with_key_ordering_returns_one_record_per_key() {
+fn key_ordering_limits_batch_optimized_poll_to_one_record_per_key() {
     let store = TestDir::new();
     let broker = store.open();
     broker.create_topic("t", 1, TopicConfig::new()).unwrap();

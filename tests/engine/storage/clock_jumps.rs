@@ -42,7 +42,7 @@ fn survivors(broker: &Broker) -> [bool; 3] {
 }
 
 #[test]
-fn data_expires_eventually_but_never_early_when_wall_clock_jumps_forward_every_night() {
+fn data_expires_on_time_despite_nightly_wall_clock_jumps() {
     for restarts in [false, true] {
         let (disk, store) = (SimulatedDisk::new(), TestDir::new());
         let mut broker = open(&disk, &store);
@@ -62,7 +62,7 @@ fn data_expires_eventually_but_never_early_when_wall_clock_jumps_forward_every_n
 }
 
 #[test]
-fn ten_year_wall_clock_jump_amid_nightly_jumps_expires_no_data() {
+fn ten_year_wall_clock_jump_expires_no_data() {
     let (disk, store) = (SimulatedDisk::new(), TestDir::new());
     let broker = open(&disk, &store);
     write(&broker);

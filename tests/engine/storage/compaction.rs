@@ -330,7 +330,7 @@ fn start_of(broker: &Broker) -> Offset {
 
 /// The process has crashed while it replaced segments with a compacted `.swap` file.
 #[test]
-fn read_only_broker_reads_same_records_as_recovery_after_interrupted_compaction_swap() {
+fn read_only_broker_reads_all_records_after_interrupted_compaction() {
     let store = TestDir::new();
     let broker = store.open_with(manual_compaction());
     broker.create_topic("t", 1, compacted()).unwrap();

@@ -242,8 +242,8 @@ fn durable_records_survive_power_cuts_on_full_disk() {
 }
 
 #[test]
-fn disk_space_reserve_configured_larger_than_disk_still_leaves_space_for_records() {
-    let _watchdog = Watchdog::new("disk_space_reserve_configured_larger_than_disk_still_leaves_space_for_records");
+fn oversized_disk_space_reserve_still_leaves_space_for_records() {
+    let _watchdog = Watchdog::new("oversized_disk_space_reserve_still_leaves_space_for_records");
     struct Mounted(tempfile::TempDir);
     impl Drop for Mounted {
         fn drop(&mut self) {

@@ -213,7 +213,7 @@ fn data_only_in_page_cache_is_not_treated_as_durable() {
 ///
 /// Defends D1 and D15.
 #[test]
-fn recovery_after_kill_checks_unsynced_tail_on_device_before_treating_it_as_durable() {
+fn recovery_after_process_kill_verifies_unsynced_records_on_disk() {
     for is_read in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
@@ -245,7 +245,7 @@ fn recovery_after_kill_checks_unsynced_tail_on_device_before_treating_it_as_dura
 ///
 /// Defends D6.
 #[test]
-fn recovery_trusts_unsynced_data_in_page_cache_only_if_machine_has_not_rebooted() {
+fn recovery_does_not_trust_unsynced_data_after_reboot() {
     for has_boot_id in [true, false] {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -282,7 +282,7 @@ fn recovery_trusts_unsynced_data_in_page_cache_only_if_machine_has_not_rebooted(
 ///
 /// Defends D15.
 #[test]
-fn io_error_removes_marker_file_that_lets_next_open_trust_page_cache() {
+fn io_error_makes_next_open_distrust_the_page_cache() {
     const ENOSPC: i32 = 28;
     for (fault, stays) in [
         (None, true),

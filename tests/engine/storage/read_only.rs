@@ -39,7 +39,7 @@ fn read_to_end(partition: &Partition, mut offset: Offset) -> Offset {
 }
 
 #[test]
-fn read_only_partition_sees_owners_appends_segment_rolls_and_deletions() {
+fn read_only_partition_sees_changes_made_by_the_writing_broker() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync().internal_segment_bytes(600).index_interval_bytes(100));
     let reader = open_read_only(store.dir.path()).unwrap();

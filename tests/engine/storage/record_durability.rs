@@ -48,14 +48,14 @@ fn survives_eviction(initial: Durability, altered: Option<Durability>, requested
 }
 
 #[test]
-fn record_with_fsync_durability_survives_power_cut_after_file_handle_eviction() {
+fn fsync_record_stays_durable_when_segment_file_handle_is_evicted() {
     assert!(survives_eviction(Durability::Fsync, None, Durability::Fsync), "control");
     assert!(survives_eviction(Durability::Interval, None, Durability::Fsync), "interval");
     assert!(survives_eviction(Durability::Os, None, Durability::Fsync), "os");
 }
 
 #[test]
-fn topic_changed_to_fsync_durability_syncs_segment_before_evicting_its_file_handle() {
+fn segment_is_synced_before_closing_once_topic_switches_to_fsync() {
     assert!(survives_eviction(Durability::Os, Some(Durability::Fsync), Durability::Os));
 }
 
@@ -171,7 +171,7 @@ fn awaited_fsync_record_completes_after_topic_durability_is_lowered() {
 }
 
 #[test]
-fn record_with_interval_durability_is_synced_in_time_although_topic_has_os_durability() {
+fn record_with_interval_durability_is_synced_despite_weaker_topic_durability() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SimulatedDisk::new();
     let broker = disk.open_broker(dir.path().join("data"), BrokerConfig::new()).unwrap();

@@ -64,7 +64,7 @@ fn delete_records_is_durable_across_restarts() {
 }
 
 #[test]
-fn cleanup_policy_keep_ignores_retention_limits_but_allows_delete_records() {
+fn cleanup_policy_keep_deletes_records_only_on_request() {
     let store = TestDir::new();
     let config = small().retention(Some(Duration::from_millis(1))).retention_bytes(Some(1));
     drop(with_records(&store, config.cleanup_policy(CleanupPolicy::Keep)));
@@ -161,7 +161,7 @@ fn size_retention_never_shrinks_log_below_retention_bytes() {
 }
 
 #[test]
-fn time_retention_deletes_all_expired_segments_including_active() {
+fn time_retention_also_deletes_expired_active_segment() {
     let store = TestDir::new();
     let broker = with_records(&store, small().retention(Some(Duration::from_secs(3600))));
     assert!(broker.enforce_retention().unwrap() > 0);

@@ -254,7 +254,7 @@ fn drop_oldest_policy_never_evicts_compacted_or_internal_topics() {
 }
 
 #[test]
-fn drop_oldest_policy_accepts_all_records_when_producer_is_faster_than_fsync() {
+fn drop_oldest_policy_accepts_records_when_producer_outpaces_fsync() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();
@@ -284,7 +284,7 @@ impl std::task::Wake for SendsWhenWoken {
 }
 
 #[test]
-fn waker_sending_during_eviction_does_not_deadlock() {
+fn ack_waker_can_send_during_record_eviction_without_deadlock() {
     let store = TestDir::new();
     let broker = store.open_with(limited(StoreFullPolicy::DropOldest));
     broker.create_topic("t", 1, small().durability(Durability::Fsync)).unwrap();

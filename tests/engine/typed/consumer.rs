@@ -121,7 +121,7 @@ fn null_is_not_passed_to_deserializer() {
 }
 
 #[test]
-fn deserialization_error_follows_preceding_records_and_repeats_until_seek() {
+fn deserialization_error_repeats_until_consumer_seeks_past_record() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
     send_each(&broker, ["a", "b", "bad", "c", "panic", "d"]);

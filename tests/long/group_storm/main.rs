@@ -90,7 +90,7 @@ fn group_invariants_hold_under_random_steps_and_faults() {
 
 /// Negative control: the checks must detect a commit and a seek that bypass the model.
 #[test]
-fn negative_control_commit_and_seek_unknown_to_the_model_are_detected() {
+fn negative_control_unmodeled_commit_or_seek_is_detected() {
     let begin = [
         StormStep::Join(0, ConsumerSpec::default()),
         StormStep::Send(0, 5),

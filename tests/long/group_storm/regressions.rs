@@ -4,7 +4,7 @@ use crate::run;
 use crate::step::{ConsumerSpec, StormStep};
 
 #[test]
-fn partitions_added_while_static_group_leader_is_offline_or_after_it_rejoins_are_consumed() {
+fn partitions_added_around_static_leader_restart_are_consumed() {
     let spec = ConsumerSpec { instance: Some(0), ..ConsumerSpec::default() };
     let (leave, come) = (
         [StormStep::Join(0, spec), StormStep::Converge, StormStep::CloseWithoutLeaving(0)],
@@ -105,7 +105,7 @@ fn partition_error_is_dropped_when_the_partition_is_unassigned() {
 }
 
 #[test]
-fn member_whose_commit_reveals_its_eviction_discards_its_group_state() {
+fn evicted_member_discards_its_group_state_when_commit_fails() {
     let manual = ConsumerSpec { group: 1, strategy: 1, topics: 2, ..ConsumerSpec::default() };
     let automatic = ConsumerSpec { auto_commits: true, instance: Some(0), ..manual };
     let replaced = [StormStep::DeleteTopic(0), StormStep::CreateTopic(0), StormStep::Poll(0), StormStep::Poll(4)];

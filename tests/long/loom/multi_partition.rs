@@ -47,20 +47,20 @@ fn advance_both_partitions(check: SecondCheck) {
 }
 
 #[test]
-fn waiter_is_woken_once_when_progress_summed_over_two_partitions_reaches_its_target() {
+fn waiter_is_woken_once_when_two_partitions_together_have_enough_data() {
     explore(|| advance_both_partitions(SecondCheck::Counted));
 }
 
 /// If progress before the registration is not counted, the total is never reached.
 #[test]
 #[should_panic(expected = "deadlock")]
-fn negative_control_ignoring_progress_made_before_waiter_registers_deadlocks() {
+fn negative_control_waiter_deadlocks_if_it_ignores_earlier_appends() {
     explore(|| advance_both_partitions(SecondCheck::Compared));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn negative_control_multi_partition_wait_without_recheck_after_registering_deadlocks() {
+fn negative_control_waiter_deadlocks_unless_it_rechecks_partitions() {
     explore(|| advance_both_partitions(SecondCheck::LeftOut));
 }
 
@@ -72,7 +72,7 @@ fn negative_control_multi_partition_wait_without_memory_fences_fails() {
 
 /// One partition advances in two steps, which together reach the total.
 #[test]
-fn two_advances_of_one_partition_each_count_once_toward_waiters_target() {
+fn waiter_counts_each_append_to_a_partition_once() {
     explore(|| {
         let partitions = [Partition::new(), Partition::new()];
         let mover = Arc::clone(&partitions[0]);

@@ -138,7 +138,7 @@ fn negative_control_relaxed_ordering_exposes_unwritten_bytes_to_reader() {
 
 #[test]
 #[should_panic]
-fn negative_control_relaxed_ordering_fails_when_a_third_thread_publishes_log_end() {
+fn negative_control_relaxed_ordering_breaks_log_end_publication_across_threads() {
     explore_with(Flaw::Relaxed, published_by_syncer);
 }
 

@@ -98,7 +98,7 @@ fn negative_control_wakeup_is_lost_without_memory_fences() {
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn negative_control_wakeup_is_lost_without_recheck_after_registering() {
+fn negative_control_wakeup_is_lost_unless_waiter_rechecks_log_end() {
     explore(|| {
         let partition = Partition::new();
         let mover = Arc::clone(&partition);
@@ -159,13 +159,13 @@ fn pending_async_task_is_woken_when_log_end_advances() {
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn negative_control_async_task_is_never_woken_without_recheck_after_registering() {
+fn negative_control_async_task_hangs_unless_it_rechecks_log_end() {
     explore(|| poll_once(false));
 }
 
 #[test]
 #[should_panic(expected = "never polled again")]
-fn negative_control_async_task_is_never_woken_without_memory_fences() {
+fn negative_control_async_task_hangs_without_memory_fences() {
     explore_with(Flaw::NoFence, || poll_once(true));
 }
 
@@ -233,13 +233,13 @@ fn wait_for_close(check_again: bool) {
 }
 
 #[test]
-fn close_wakes_concurrent_waiter() {
+fn closing_partition_wakes_concurrent_waiter() {
     explore(|| wait_for_close(true));
 }
 
 #[test]
 #[should_panic(expected = "deadlock")]
-fn negative_control_waiter_misses_close_without_recheck_after_registering() {
+fn negative_control_waiter_hangs_unless_it_rechecks_closed_flag() {
     explore(|| wait_for_close(false));
 }
 

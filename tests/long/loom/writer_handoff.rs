@@ -113,7 +113,7 @@ fn no_batch_is_left_unwritten_when_two_senders_race() {
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
-fn negative_control_batch_is_left_unwritten_if_sender_skips_recheck_after_unlock() {
+fn negative_control_batch_stays_unwritten_unless_sender_rechecks_queue() {
     explore(|| two_senders(Recheck::Disabled));
 }
 
@@ -133,7 +133,7 @@ fn no_batch_is_left_unwritten_when_sender_races_with_fsync() {
 
 #[test]
 #[should_panic(expected = "a batch is stranded in the queue")]
-fn negative_control_batch_is_left_unwritten_if_syncing_thread_skips_recheck_after_unlock() {
+fn negative_control_batch_stays_unwritten_unless_syncing_thread_rechecks_queue() {
     explore(|| sender_and_sync(Recheck::Disabled));
 }
 
@@ -181,6 +181,6 @@ fn every_callback_runs_when_two_threads_complete_sends_concurrently() {
 
 #[test]
 #[should_panic(expected = "a callback is not run")]
-fn negative_control_callback_is_never_run_without_recheck_after_unlock() {
+fn negative_control_callback_never_runs_unless_queue_is_rechecked() {
     explore(|| two_completions(Recheck::Disabled));
 }

@@ -54,7 +54,7 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn fixed_compaction_script_passes_when_no_bug_is_injected_into_the_model() {
+fn hand_written_compaction_script_matches_bug_free_model() {
     for setup in [setup(), Setup { compression: Compression::Lz4, ..setup() }] {
         run_with_injected_bug(&setup, &script(), InjectedBug::Nothing);
     }

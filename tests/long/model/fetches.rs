@@ -99,7 +99,7 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn fixed_fetch_script_passes_when_no_bug_is_injected_into_the_model() {
+fn hand_written_fetch_script_matches_bug_free_model() {
     for setup in [setup(), Setup { broker_max: 1 << 20, ..setup() }, Setup { cross_segments: false, ..setup() }] {
         run_with_injected_bug(&setup, &script(), InjectedBug::Nothing);
     }

@@ -43,7 +43,7 @@ fn script() -> Vec<Op> {
 }
 
 #[test]
-fn fixed_operation_script_passes_when_no_bug_is_injected_into_the_model() {
+fn hand_written_operation_script_matches_bug_free_model() {
     for preallocate in [false, true] {
         run_with_injected_bug(&Setup { preallocate, ..setup() }, &script(), InjectedBug::Nothing);
     }

@@ -47,7 +47,7 @@ fn flushed_records_are_visible() {
 
 /// The first open deletes the empty file of the next segment, and the second power cut brings it back.
 #[test]
-fn log_recovers_when_active_segment_is_older_than_the_segment_named_in_checkpoint() {
+fn log_recovers_when_checkpoint_names_segment_newer_than_active_segment() {
     let deleted =
         |keys: &[u8]| Op::Send { records: keys.iter().map(|key| RecordSpec { key: *key, value: None }).collect() };
     let mut third = vec![RecordSpec { key: 0, value: None }; 6];

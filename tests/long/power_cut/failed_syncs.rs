@@ -53,7 +53,7 @@ fn records_acknowledged_after_recovery_from_failed_fsync_survive_power_cut() {
 }
 
 #[test]
-fn negative_control_not_dropping_page_cache_after_failed_fsync_is_detected() {
+fn negative_control_trusting_page_cache_after_failed_fsync_is_detected() {
     // Few seeds detect this fault, so the sample starts with one that is known to.
     let mut seeds = search_size(Some(80), None).into_iter().chain(seeds_of_controls());
     let failure = seeds.find_map(|seed| run_scenario(seed, DropsCache::Never).err());
@@ -63,7 +63,7 @@ fn negative_control_not_dropping_page_cache_after_failed_fsync_is_detected() {
 
 /// If the cache cannot be dropped, recovery copies the file instead, and must sync that copy.
 #[test]
-fn negative_control_not_syncing_segment_copied_during_recovery_is_detected() {
+fn negative_control_missing_fsync_of_recovered_segment_is_detected() {
     let failure = seeds_of_controls()
         .find_map(|seed| run_scenario_without_sync(seed, DropsCache::UnlessHeld, Some(SyncPoint::RecoveredCopy)).err());
     println!("{failure:?}");

@@ -79,7 +79,7 @@ fn survivors(path: &Path, mode: Durability) -> BTreeSet<String> {
 }
 
 #[test]
-fn power_cut_loses_no_job_moving_between_schedule_queue_and_dead_letter_topic() {
+fn power_cut_loses_no_job_moving_between_topics() {
     for mode in [Durability::Os, Durability::Interval, Durability::Fsync] {
         let (disk, dir) = (SimulatedDisk::new(), crate::temp_dir());
         let data = dir.path().join("data");

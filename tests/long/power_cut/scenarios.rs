@@ -48,7 +48,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
 ];
 
 #[test]
-fn scenario_for_each_fsync_call_site_survives_power_cut_at_every_disk_operation() {
+fn every_fsync_scenario_survives_power_cuts() {
     let mut failure = Vec::new();
     for (number, (run_scenario, points)) in SCENARIOS.iter().enumerate() {
         failure.extend(

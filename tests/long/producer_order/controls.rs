@@ -43,7 +43,7 @@ fn order_checker_detects_reordered_records_even_without_acknowledgements() {
 }
 
 #[test]
-fn order_checker_detects_record_lost_in_the_middle_or_at_the_end_of_log() {
+fn order_checker_detects_lost_records() {
     for index in [1, 5] {
         let lost = error_after(|_, logs| _ = logs[1].remove(index));
         assert!(lost.contains("was acknowledged at"), "{lost}");
@@ -75,7 +75,7 @@ fn order_checker_detects_duplicate_record() {
 }
 
 #[test]
-fn order_checker_detects_logged_records_that_failed_were_never_sent_or_are_in_wrong_partition() {
+fn order_checker_detects_records_that_should_not_be_in_log() {
     let failed = error_after(|sent, _| sent[3].reported = Reported::Absent("no".to_owned()));
     assert!(failed.contains("and failed: no"), "{failed}");
     let foreign = error_after(|_, logs| logs[0].push(RecordId { thread: 7, partition: 0, number: 0 }));
@@ -85,7 +85,7 @@ fn order_checker_detects_logged_records_that_failed_were_never_sent_or_are_in_wr
 }
 
 #[test]
-fn order_checker_detects_reordered_missing_and_repeated_callbacks() {
+fn order_checker_detects_wrong_callback_sequences() {
     let calls: Vec<_> = correct_history().1.concat();
     check_callbacks(&calls, calls.len()).unwrap();
     let mut swapped = calls.clone();

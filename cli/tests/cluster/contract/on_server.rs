@@ -11,7 +11,7 @@ use super::store::group;
 use crate::kafka::relay::{DropDirection, Relay};
 
 #[test]
-fn list_topics_returns_default_topic_config_if_describe_configs_is_denied() {
+fn list_topics_returns_default_config_when_describe_configs_is_denied() {
     let dir = tempfile::tempdir().unwrap();
     let rules = dir.path().join("rules");
     std::fs::write(&rules, "allow * all topic *\ndeny * describe-configs topic closed\n").unwrap();

@@ -238,7 +238,7 @@ fn records_with_future_timestamps_block_their_partition(kafka: &Kafka) {
 }
 
 #[test]
-fn mirror_reports_backlog_and_lag_without_having_connected_to_cluster() {
+fn mirror_reports_its_backlog_before_connecting_to_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let broker = broker_with(&dir, "t", 5, jiff::Timestamp::now().as_millisecond() - 3_600_000);
     // The unknown setting prevents a client from being created, so nothing connects.

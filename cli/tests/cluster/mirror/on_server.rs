@@ -95,7 +95,7 @@ fn now() -> i64 {
 }
 
 #[test]
-fn deleted_unreplicated_records_count_as_lost_once_unless_deleted_before_mirror_existed() {
+fn mirror_counts_records_deleted_before_replication_as_lost() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let partition = broker.partition(&first_partition("t")).unwrap();
     send_values(&broker, "t", &["a", "b", "c"]);
@@ -137,7 +137,7 @@ fn only_committed_local_transactions_are_replicated() {
 }
 
 #[test]
-fn run_once_returns_while_the_application_keeps_producing() {
+fn mirror_run_once_returns_despite_continuous_producing() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let (mirror, producer) =
         (broker.mirror(config_for(&cluster)).unwrap(), broker.producer(ProducerConfig::new()).unwrap());
@@ -157,7 +157,7 @@ fn run_once_returns_while_the_application_keeps_producing() {
 }
 
 #[test]
-fn topic_created_on_mirror_target_inherits_retention_of_local_topic() {
+fn topic_created_on_mirror_target_inherits_local_retention() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(30 * DAY)));
     let retention = |topic| {
@@ -170,7 +170,7 @@ fn topic_created_on_mirror_target_inherits_retention_of_local_topic() {
 }
 
 #[test]
-fn local_records_are_retained_until_both_of_two_mirrors_have_replicated_them() {
+fn local_records_are_retained_until_every_mirror_has_replicated_them() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     send_values(&broker, "t", &["a"]);
     drop(broker.mirror(config_for(&other)).unwrap());
@@ -184,7 +184,7 @@ fn local_records_are_retained_until_both_of_two_mirrors_have_replicated_them() {
 }
 
 #[test]
-fn mirror_matching_no_topic_yet_retains_unreplicated_records_of_topics_created_later() {
+fn mirror_replicates_topics_created_after_the_mirror() {
     let (one, other, (_dir, broker)) = (server().unwrap(), server().unwrap(), local());
     // The first mirror has never had a topic, and the second loses its only one.
     let mirrors = ["later", "t"].map(|topic| broker.mirror(config_for(&other).id(topic).topics(topic)).unwrap());
@@ -235,7 +235,7 @@ fn abandoned_mirror_blocks_record_deletion_until_its_consumer_group_is_deleted()
 }
 
 #[test]
-fn mirror_whose_group_was_deleted_counts_lost_records_from_checkpoint_on_target() {
+fn mirror_still_counts_lost_records_after_its_group_is_deleted() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     send_values(&broker, "t", &["a"]);
     run_mirror_once(&broker, config_for(&cluster).id("m"));
@@ -248,7 +248,7 @@ fn mirror_whose_group_was_deleted_counts_lost_records_from_checkpoint_on_target(
 }
 
 #[test]
-fn mirror_position_of_deleted_topic_is_discarded_and_other_topics_are_still_committed() {
+fn mirror_discards_its_position_in_a_deleted_topic() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     for topic in ["gone", "again"] {
         broker.create_topic(topic, 1, TopicConfig::new()).unwrap();
@@ -299,7 +299,7 @@ fn fill(broker: &Broker, count: usize) -> usize {
 }
 
 #[test]
-fn record_rejected_by_target_is_dead_lettered_despite_store_limit_and_can_be_redriven() {
+fn mirror_dead_letters_rejected_record_even_at_store_size_limit() {
     let cluster = server().unwrap();
     let (_dir, broker) = local_with(BrokerConfig::new().store_max_bytes(Some(2 << 20)), TopicConfig::new());
     cluster.broker().create_topic("t", 1, TopicConfig::new().max_message_bytes(50_000)).unwrap();
@@ -317,7 +317,7 @@ fn record_rejected_by_target_is_dead_lettered_despite_store_limit_and_can_be_red
 }
 
 #[test]
-fn unmirrored_records_evicted_at_store_limit_are_counted_as_lost_in_metrics() {
+fn mirror_metrics_count_evicted_unreplicated_records_as_lost() {
     let cluster = server().unwrap();
     let config = BrokerConfig::new().store_max_bytes(Some(3 << 20)).store_full_policy(StoreFullPolicy::DropOldest);
     let config = config.metrics_file(true).metrics_interval(Duration::from_millis(100));
@@ -355,7 +355,7 @@ fn record_exceeding_librdkafkas_limits_is_dead_lettered() {
 }
 
 #[test]
-fn record_too_new_for_target_blocks_only_its_partition_and_too_old_one_is_dead_lettered() {
+fn record_with_future_timestamp_stalls_only_its_own_mirrored_partition() {
     let (cluster, (_dir, broker)) = (server().unwrap(), local());
     let strict =
         TopicConfig::new().message_timestamp_before_max(DAY).message_timestamp_after_max(Duration::from_secs(60));
@@ -446,7 +446,7 @@ fn copy_from(cluster: &TestServer) -> (TempDir, Broker, Mirror) {
 }
 
 #[test]
-fn inbound_mirror_copies_quiet_topic_beside_busy_one_and_fails_if_source_topic_is_recreated() {
+fn inbound_mirror_fails_when_source_topic_is_recreated() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     for topic in ["quiet", "busy"] {
@@ -472,7 +472,7 @@ fn inbound_mirror_copies_quiet_topic_beside_busy_one_and_fails_if_source_topic_i
 }
 
 #[test]
-fn inbound_mirror_reports_backlog_and_counts_records_deleted_on_source_as_lost_once() {
+fn inbound_mirror_counts_records_deleted_on_source_as_lost() {
     let cluster = server().unwrap();
     let there = cluster.broker();
     there.create_topic("t", 1, TopicConfig::new()).unwrap();
@@ -542,7 +542,7 @@ fn committed_offset(broker: &Broker, group: &str) -> i64 {
 }
 
 #[test]
-fn group_offset_translation_skips_groups_that_are_ahead_on_the_target() {
+fn mirror_never_rewinds_group_offsets_on_the_target_cluster() {
     let (cluster, (_dir, broker), (_other, copy)) = (server().unwrap(), local(), local());
     let there = cluster.broker();
     let set = |broker: &Broker, group, at: i64| {
@@ -596,7 +596,7 @@ fn command(dir: &TempDir, arguments: &[&str]) -> (i32, String, String) {
 }
 
 #[test]
-fn mirror_command_reports_changes_to_local_retention_and_reverts_them_if_it_cannot_connect() {
+fn mirror_command_reports_its_changes_to_local_retention() {
     let (files, (dir, broker)) =
         (tempfile::tempdir().unwrap(), local_with(BrokerConfig::new(), TopicConfig::new().retention(Some(DAY))));
     let (closed, cluster) = (authenticated_cluster(files.path(), ""), server().unwrap());

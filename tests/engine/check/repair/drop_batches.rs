@@ -132,7 +132,7 @@ fn repair_does_not_mistake_batch_bytes_inside_record_value_for_real_batch() {
 }
 
 #[test]
-fn repair_of_corruption_past_recovery_point_keeps_later_records_at_their_offsets() {
+fn repair_preserves_offsets_of_records_after_dropped_batch() {
     let values: Vec<_> = (0..10).map(value).collect();
     let store = store_of(&values[..2]);
     let checkpoint = fs::read(store.file("thalweg-checkpoint")).unwrap();
@@ -199,7 +199,7 @@ fn repair_of_corrupt_transaction_marker_never_commits_an_aborted_transaction() {
 }
 
 #[test]
-fn queue_delivers_remaining_jobs_after_repair_drops_corrupt_job_and_share_state_batches() {
+fn queue_delivers_remaining_jobs_after_repair_drops_corrupt_batches() {
     let store = TestDir::new();
     let open = || SimulatedDisk::new().open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
     let broker = open();
@@ -230,7 +230,7 @@ fn queue_delivers_remaining_jobs_after_repair_drops_corrupt_job_and_share_state_
 }
 
 #[test]
-fn read_only_broker_sees_high_watermark_and_records_beyond_a_corrupt_batch() {
+fn read_only_broker_reads_records_beyond_a_corrupt_batch() {
     let values: Vec<_> = (0..200).map(value).collect();
     for byte in [7, 10, 16, 26, 80] {
         let store = store_of(&values);
