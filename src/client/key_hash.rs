@@ -15,7 +15,7 @@ pub(crate) fn partition_for_key(key: &[u8], partitions: i32) -> i32 {
 ///
 /// Follows Kafka's `Utils.murmur2`.
 pub(crate) fn murmur2(key: &[u8]) -> i32 {
-    // Kafka's lengths are of type i32; the cast wraps as Java's would.
+    // Kafka mixes the key's length into the seed as a 32-bit integer, so the length is truncated to 32 bits here.
     let mut hash = MURMUR2_SEED ^ key.len() as u32;
     let (words, tail) = key.as_chunks::<4>();
     for word in words {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_count_below_two_maps_to_partition_zero() {
+    fn keys_map_to_partition_zero_if_partition_count_is_below_two() {
         for partitions in [i32::MIN, -1, 0, 1] {
             assert_eq!(partition_for_key(b"key", partitions), 0);
         }

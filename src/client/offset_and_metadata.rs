@@ -68,8 +68,9 @@ impl OffsetAndMetadata {
         self.source_partition_and_topic_id.is_some()
     }
 
-    /// Fails if the offset was obtained from an earlier topic with the same name as `partition`'s topic, whose current
-    /// id is `topic_id`. An offset from a topic with another name is accepted, because that topic may be a copy.
+    /// Fails if `partition`'s topic was deleted and recreated after this offset was obtained from it. `topic_id` is the
+    /// topic's current id. An offset that was obtained from a topic with a different name is accepted, because one
+    /// topic may be a copy of the other.
     pub(crate) fn check_topic_not_recreated(&self, partition: &TopicPartition, topic_id: Uuid) -> Result<()> {
         match &self.source_partition_and_topic_id {
             Some((origin, id)) if *id != topic_id && origin.topic() == partition.topic() => {
@@ -121,14 +122,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn getters_return_configured_values() {
+    fn offset_getters_return_the_values_that_were_set() {
         let position = OffsetAndMetadata::new(7).with_leader_epoch(3).with_metadata("here");
         assert_eq!((position.offset(), position.leader_epoch(), position.metadata()), (7, Some(3), "here"));
         assert_eq!(OffsetAndMetadata::from(7).with_leader_epoch(-1), OffsetAndMetadata::new(7));
     }
 
+    /// The topic id that detects the recreation is ignored when offsets are compared for equality.
     #[test]
-    fn source_topic_id_detects_recreated_topic_but_is_ignored_by_equality() {
+    fn offset_from_deleted_topic_is_rejected_for_recreated_topic() {
         let (old, new) = (Uuid::from_u128(1), Uuid::from_u128(2));
         let partition = TopicPartition::new("t", 0);
         let found = OffsetAndMetadata::new(7).with_source_topic_id(&partition, old);

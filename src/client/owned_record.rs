@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conversion_round_trip_preserves_all_fields() {
+    fn converting_record_to_owned_and_back_preserves_all_fields() {
         let full = ProducerRecord::new("t", "v")
             .key("k")
             .partition(3)

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn counter_overflow_yields_valid_partition() {
+    fn round_robin_picks_valid_partition_after_its_counter_overflows() {
         let partitioner = RoundRobinPartitioner::new();
         let record = ProducerRecord::new("t", "v");
         for (count, expected) in [(i32::MAX as u32, i32::MAX % 10), (1 << 31, 0), (u32::MAX, i32::MAX % 10), (0, 0)] {

@@ -13,8 +13,8 @@ impl TopicPattern {
     ///
     /// A short description of the syntax error.
     pub(crate) fn new(pattern: &str) -> Result<Self, String> {
-        // Compile the bare pattern first, because an unbalanced one such as `a)|(?:b` would become valid inside the
-        // group.
+        // First compile `pattern` on its own, to reject unbalanced parentheses. A pattern such as `a)|(?:b` would
+        // become valid once it is wrapped in `\A(?:...)\z`.
         let whole = Regex::new(pattern).and_then(|_| Regex::new(&format!(r"\A(?:{pattern})\z")));
         whole.map(TopicPattern).map_err(|error| {
             let text = error.to_string();

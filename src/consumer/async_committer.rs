@@ -34,7 +34,8 @@ use crate::error::{Error, ErrorKind, Result};
 /// ```
 #[derive(Debug, Default)]
 pub struct AsyncCommitter {
-    /// The newest commit, and the consumer's state when it was sent. Older commits no longer matter.
+    /// The most recently sent commit, with the group generation and the consumer's commit count at that time. Older
+    /// commits are not tracked, because this one supersedes them.
     newest_commit: Option<(CommitAck, GenerationAndCommitCount)>,
 }
 

@@ -42,8 +42,8 @@ use crate::wait::{Completion, DeadlineRegistration, OneShot, Waiter, Waker};
 
 pub(crate) use reader::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
 
-/// Maximum time that a waiting poll sleeps between calls to the client library. The group removes a consumer that stops
-/// calling it.
+/// Maximum time that a waiting poll sleeps between calls to the Kafka client library. A consumer that stops calling the
+/// library is removed from its group.
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long dropping a consumer waits for its commits.
@@ -71,7 +71,8 @@ pub(super) struct ClusterConsumer {
     /// When to check next for topics that match the pattern.
     next_pattern_refresh: Option<Instant>,
     partitions: BTreeMap<TopicPartition, AssignedPartition>,
-    /// An event that has not been handled yet, because it arrived after records or must wait for in-flight commits.
+    /// An event from the Kafka client library that has not been handled yet. Either it arrived after records that had
+    /// to be returned first, or it must wait for in-flight commits.
     pending_event: Option<ClientEvent>,
     /// Whether the assignment must be passed to the Kafka client library even if no fetch position has changed. After a
     /// rebalance, the group waits for that call as its acknowledgement.
@@ -90,9 +91,9 @@ pub(super) struct ClusterConsumer {
     commits: PendingCommits,
     /// The result of the last commit that was sent.
     last_commit_result: Option<Arc<OneShot<Result<()>>>>,
-    /// The time until which the rebalance in `pending_event` waits for the last commit.
+    /// The time at which a pending rebalance stops waiting for in-flight offset commits.
     commit_wait_deadline: Option<Instant>,
-    /// The last automatic commit, until its result has been seen.
+    /// The pending result of the last automatic commit. It is cleared once the consumer has checked that result.
     last_auto_commit_result: Option<Arc<OneShot<Result<()>>>>,
     interceptors: Interceptors,
     is_closing: Arc<AtomicBool>,
@@ -237,8 +238,8 @@ impl ClusterConsumer {
         if self.topics.is_empty() { self.leave_group() } else { Ok(()) }
     }
 
-    /// Revokes all partitions and leaves the group while the pattern matches no topic, because the client library
-    /// rejects an empty subscription.
+    /// Revokes all partitions and leaves the group. This is used when a subscribed pattern matches no topic, because
+    /// the Kafka client library rejects a subscription without topics.
     fn leave_group(&mut self) -> Result<()> {
         let notified = if self.partitions.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
         self.await_commits_and_bump_generation(REBALANCE_COMMIT_WAIT_MAX);
@@ -442,7 +443,8 @@ impl ClusterConsumer {
         }
     }
 
-    /// Takes up to `max.poll.records` records from the client library. Any other event is left in `pending_event`.
+    /// Takes up to `max.poll.records` records from the Kafka client library. If the library returns an event instead of
+    /// a record, the event is stored in `pending_event` and handled later.
     fn take_records(&mut self) -> Result<ConsumerRecords> {
         if self.pending_event.is_none() {
             self.pending_event = self.transport.pending_rebalance();
@@ -528,8 +530,8 @@ impl ClusterConsumer {
         self.transport.acknowledge_revocation(partitions)
     }
 
-    /// Removes partitions from the assignment and notifies the listener. Unless they are lost, an automatic commit
-    /// comes first.
+    /// Removes `partitions` from the assignment and notifies the rebalance listener. If automatic commits are on and
+    /// the partitions are not lost (`is_lost`), the current positions are committed first.
     fn revoke(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
         self.counters.group.begin_rebalance(now());
         if is_lost {
@@ -674,7 +676,8 @@ struct PolledRecordCollector<'a> {
 }
 
 impl PolledRecordCollector<'_> {
-    /// Adds a record, unless its partition is unassigned or paused, or the record was fetched for an outdated position.
+    /// Adds a record to the poll's result. The record is dropped if its partition is unassigned or paused, or if it was
+    /// fetched before the partition's position changed.
     fn push(&mut self, record: &ReceivedRecord<'_>) {
         let is_same = |name: &TopicPartition| name.partition() == record.partition && name.topic() == record.topic;
         let found = self

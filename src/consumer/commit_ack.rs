@@ -154,16 +154,18 @@ impl AsyncCommit {
         self.deleted_topic_error.as_ref().map_or(Ok(()), |error| Err(self.make_permanent_if_closing(error)))
     }
 
-    /// Returns whether the commit's [offsets](AsyncCommit::offsets) are durable, but others were omitted because their
-    /// topic was deleted.
+    /// Returns whether the commit succeeded only in part: some offsets are durably committed, and the others were
+    /// omitted because their topic was deleted.
     pub(super) fn is_partly_committed(&self) -> bool {
         let is_durable = || self.sent.as_ref().is_ok_and(|in_flight| matches!(in_flight.try_get(), Some(Ok(()))));
         self.deleted_topic_error.is_some() && !self.offsets.is_empty() && is_durable()
     }
 
-    /// Reports `outcome` to the commit's callback, or logs a failure if there is none. Must run on the consumer's
-    /// thread. A panic in the callback is logged. Returns `false`, without reporting, if there is no callback but a
-    /// `CommitAck` still exists that could attach one.
+    /// Passes `outcome` to the commit's callback. If the commit has no callback, a failure is logged instead. A panic
+    /// in the callback is caught and logged. Must run on the consumer's thread.
+    ///
+    /// Returns `false` and reports nothing if there is no callback yet, but the application still holds a `CommitAck`
+    /// through which it could attach one.
     pub(super) fn report_to_callback(
         self: &Arc<Self>,
         consumer: &mut impl ApplicationCallbackRunner,
@@ -318,7 +320,7 @@ mod tests {
 
     /// This matters because an unreported failure is logged.
     #[test]
-    fn awaiting_commit_ack_marks_its_error_as_reported_to_the_application() {
+    fn awaiting_failed_commit_marks_its_error_as_reported() {
         let commit = AsyncCommit::new(Vec::new(), Err(Error::new(ErrorKind::Closed)), &Arc::default());
         let is_reported = |commit: &AsyncCommit| matches!(*commit.callback_state.lock(), CommitCallbackState::Reported);
         let ack = CommitAck::new(Arc::clone(&commit));

@@ -123,8 +123,8 @@ impl Consumer {
         let mut names: Vec<Arc<str>> = topics.iter().map(|topic| topic.as_ref().into()).collect();
         names.sort();
         names.dedup();
-        // Fail here only if all names are invalid. Otherwise the first poll reports the invalid ones, which existing
-        // programs rely on.
+        // Fail here only if all topic names are invalid. If at least one is valid, the subscription succeeds and the
+        // first poll returns the error for an invalid name. Existing applications depend on this behaviour.
         names.iter().map(|name| check_topic_name(name)).reduce(Result::or).unwrap_or(Ok(()))?;
         dispatch!(&mut self.backend, subscribe(names, Box::new(listener)))
     }
@@ -455,8 +455,8 @@ impl Consumer {
         dispatch!(&self.backend, schemas())
     }
 
-    /// Stores an error for the next poll to return. Seeking in the affected partition discards it. Only the first error
-    /// is stored, because the others will occur again.
+    /// Stores an error for the next poll to return. A seek in the affected partition discards the error. If an error is
+    /// already stored, the new one is dropped, because a later poll will run into it again.
     pub(crate) fn defer_error(&mut self, error: Error) {
         dispatch!(&mut self.backend, defer_error(error));
     }

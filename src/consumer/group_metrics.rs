@@ -104,8 +104,9 @@ impl GroupCounters {
         self.metrics.failed_rebalance_total += u64::from(self.rebalance_started.take().is_some());
     }
 
-    /// Updates the metrics when the consumer leaves its group: adds `heartbeats` to the total, and stops timing any
-    /// rebalance in progress, so that its time is not counted after the consumer joins again.
+    /// Updates the metrics when the consumer leaves its group. `heartbeats` is added to the heartbeat total. The start
+    /// time of any rebalance in progress is discarded, so that the time outside the group does not count as rebalance
+    /// time.
     pub(super) fn record_membership_end(&mut self, heartbeats: u64) {
         self.metrics.heartbeat_total += heartbeats;
         self.rebalance_started = None;

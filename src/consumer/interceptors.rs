@@ -177,8 +177,9 @@ mod tests {
         records.iter().map(ConsumedRecord::from).collect()
     }
 
+    /// An interceptor that panics is skipped, and the later ones still run.
     #[test]
-    fn interceptors_run_in_order_and_panicking_one_is_skipped() {
+    fn consumer_interceptors_run_in_registration_order() {
         let seen = CallLog::default();
         let config = ConsumerConfig::new()
             .interceptor(TaggingInterceptor("a", Arc::clone(&seen)))
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_records_are_not_copied() {
+    fn records_that_interceptors_leave_unchanged_are_not_copied() {
         #[derive(Debug)]
         struct NoOpInterceptor;
         impl ConsumerInterceptor for NoOpInterceptor {}

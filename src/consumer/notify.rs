@@ -13,7 +13,8 @@ use crate::sync::Arc;
 use crate::types::TopicPartition;
 use crate::wait::Completion;
 
-/// The notification logic that both consumer backends share, and the accessors that it needs from them.
+/// Calls the application's commit callbacks and rebalance listeners. The local consumer and the cluster consumer both
+/// implement this trait's accessors, and share its provided methods.
 pub(super) trait ApplicationCallbackRunner: Sized {
     /// Wraps this backend in a `Consumer` and lends it to an application callback. A panic in the callback is caught.
     fn with_consumer<T>(&mut self, call: impl FnOnce(&mut Consumer) -> T) -> thread::Result<T>;

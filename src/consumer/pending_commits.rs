@@ -40,7 +40,8 @@ impl PendingCommits {
         self.in_flight.len()
     }
 
-    /// Returns the newest commit that has no result yet. Written commits complete in order, so waiting for it covers all others.
+    /// Returns the newest commit that has no result yet. Commits complete in the order in which they were written, so
+    /// all earlier commits are complete once this one is.
     pub(super) fn newest_incomplete(&self) -> Option<&Arc<AsyncCommit>> {
         self.in_flight.iter().rfind(|commit| commit.try_get().is_none())
     }
@@ -56,7 +57,8 @@ impl PendingCommits {
         std::mem::take(&mut self.in_flight)
     }
 
-    /// Keeps a completed commit whose result the application may still ask for.
+    /// Stores a completed commit that has no callback yet, because the application may still attach one through its
+    /// `CommitAck`.
     pub(super) fn keep_until_callback_attached(&mut self, commit: Arc<AsyncCommit>) {
         self.completed_awaiting_callback.push(commit);
     }

@@ -14,7 +14,8 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 /// They do not borrow from the consumer. You can keep them, or send them to another thread, while you continue to poll.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerRecords {
-    /// A partition can have no records here, if the poll only moved its position past skipped batches.
+    /// The polled records, grouped by partition. An entry has no records if the poll only advanced that partition's
+    /// position past batches that it skipped.
     by_partition: Vec<(Records, PartitionRecordsMetadata)>,
 }
 
@@ -41,7 +42,7 @@ impl ConsumerRecords {
         ConsumerRecords { by_partition: parts.into_iter().map(|(records, count)| (records, origin(count))).collect() }
     }
 
-    /// Iterates over the entries as they were [pushed](ConsumerRecords::push), including empty ones.
+    /// Iterates over each partition's records and their metadata in insertion order, including entries without records.
     pub(super) fn records_with_metadata(&self) -> impl Iterator<Item = (&Records, PartitionRecordsMetadata)> {
         self.by_partition.iter().map(|(records, origin)| (records, *origin))
     }

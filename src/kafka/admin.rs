@@ -53,7 +53,8 @@ pub(super) struct ErrorCollector {
     pub(super) failed_records: Mutex<Vec<(usize, RDKafkaErrorCode, bool)>>,
     /// The most recent connection error. It is cleared by a successful metadata request or a new transaction.
     pub(super) connection_error: Mutex<Option<String>>,
-    /// Number of log lines received. A poll that handles a log line returns `None`, even if more events are queued.
+    /// Number of log lines received from librdkafka. Polling librdkafka returns `None` after a log line even if more
+    /// events are queued, so callers compare this count to find out whether the queue is really empty.
     log_line_count: AtomicU64,
 }
 
@@ -135,7 +136,8 @@ impl ClusterAdmin {
     /// Classifies `error` as transient or permanent, and adds the latest connection error to its message. The message
     /// starts with "could not {operation}".
     pub(super) fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
-        // Connection errors are delivered by polling. Drain the queue to get the most recent one.
+        // librdkafka delivers connection errors only while it is polled. Poll until its event queue is empty, to get
+        // the most recent connection error.
         let lines = || self.consumer.context().log_line_count.load(Ordering::Relaxed);
         loop {
             let before = lines();

@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rejected_login_is_a_permanent_authentication_failure() {
+    fn authentication_error_is_permanent_only_if_cluster_rejected_login() {
         let error = KafkaError::MessageConsumption(RDKafkaErrorCode::Authentication);
         let is_permanent =
             |detail: &str| matches!(classify("connect", &error, Some(detail.to_owned())), ClusterFailure::Permanent(_));

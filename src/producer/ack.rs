@@ -326,8 +326,9 @@ impl Ack {
         }
     }
 
-    /// Registers `waiter` for the record's next stage: the append of its batch, or else the sync. The caller must check
-    /// the result again afterwards.
+    /// Registers `waiter` to be woken when the record's batch is appended to the log. If the batch is already appended,
+    /// `waiter` is woken when the log is synced instead. The caller must check the record's result again after this
+    /// call.
     fn register_for_append_or_sync(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
@@ -382,7 +383,8 @@ impl Completion for Ack {
         let was_completed = is_completed();
         self.register_for_append_or_sync(waiter);
         if !was_completed && is_completed() {
-            // The batch was appended meanwhile, so the next wake-up comes from the partition instead of the batch.
+            // The batch completed during the registration above. Register again, so that the waiter also waits for the
+            // partition's sync.
             self.register_for_append_or_sync(waiter);
         }
     }
@@ -426,7 +428,8 @@ impl BatchedRecord {
             key_size: sizes.key(),
             value_size: sizes.value(),
             durability,
-            // With `acks=0`, a failure of the partition is not reported.
+            // If the partition's log is unavailable, return its error. With `acks=0`, ignore the error and report
+            // offset 0.
             durable_offset: partition.log().map_or_else(
                 |error| if batch.acks == Acks::None { Ok(0) } else { Err(error) },
                 |log| Ok(log.durable_offset()),

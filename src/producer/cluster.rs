@@ -309,7 +309,8 @@ impl ClusterProducer {
         while !self.transport.enqueue(record, choice.partition, &delivery)? {
             let size = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len)) as u64;
             let (now, limit) = (SystemClock.instant(), self.config.get_buffer_memory());
-            // A callback must not wait, because it runs on the thread that frees buffer space.
+            // Never wait for buffer space inside a delivery callback. Callbacks run on the thread that frees buffer
+            // space.
             if !may_wait || limit < size || is_in_callback() || deadline.is_some_and(|deadline| deadline <= now) {
                 return Err(Error::new(ErrorKind::BufferExhausted { requested: size, limit }));
             }
@@ -341,7 +342,8 @@ impl ClusterProducer {
         loop {
             self.check_open()?;
             let response = self.transport.request_partition_count(name);
-            // Wait for the response even past the deadline, because nothing is known about the topic without it.
+            // Wait for the metadata response even after `deadline`, because without a response it is unknown whether
+            // the topic exists.
             let response = response.wait_async(self.transport.deadlines(), None).await;
             let missing = match response.unwrap_or(Ok(None)) {
                 Ok(Some(partitions)) => {

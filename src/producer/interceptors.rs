@@ -81,8 +81,9 @@ mod tests {
         }
     }
 
+    /// An interceptor that panics is skipped, and the later ones still run.
     #[test]
-    fn interceptors_run_in_order_and_panicking_one_is_skipped() {
+    fn producer_interceptors_run_in_registration_order() {
         let seen = CallLog::default();
         let config = ProducerConfig::new()
             .interceptor(TaggingInterceptor("a", Arc::clone(&seen)))
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_chain_leaves_record_unchanged() {
+    fn record_is_unchanged_without_interceptors() {
         let interceptors = Interceptors::new(&ProducerConfig::new());
         assert!(interceptors.is_empty());
         let record = ProducerRecord::tombstone("t", "k").timestamp(5);
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_panicking_interceptor_are_discarded() {
+    fn record_changes_are_discarded_if_interceptor_panics() {
         let interceptors = Interceptors::new(
             &ProducerConfig::new().interceptor(PanickingInterceptor).interceptor(PanickingInterceptor),
         );

@@ -36,7 +36,7 @@ use crate::types::{Compression, Durability, Offset, TopicPartition};
 /// ```
 #[derive(Debug)]
 pub struct PartitionWriter {
-    /// The fallback for records that cannot take the fast path of a mapped append.
+    /// The producer that sends a record if it cannot be copied directly into the memory-mapped log.
     producer: LocalProducer,
     name: TopicPartition,
     cached_lookup: Option<CachedPartitionLookup>,

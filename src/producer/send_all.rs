@@ -22,7 +22,8 @@ pub struct SentAll {
     len: usize,
     /// The groups of records whose results are not known yet. Each group is consecutive records in one batch.
     records_by_batch: VecDeque<SameBatchRecords>,
-    /// The results collected so far, in send order. They cover the records before the first entry of `runs`.
+    /// The results collected so far, in send order. They belong to the records that precede those in
+    /// `records_by_batch`.
     results: Vec<Result<RecordMetadata>>,
 }
 

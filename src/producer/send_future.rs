@@ -30,7 +30,8 @@ pub struct SendFuture<'a>(SendFutureInner<'a>);
 enum SendFutureInner<'a> {
     Local(LocalSend<'a>),
     #[cfg(feature = "kafka")]
-    /// The mutex is never locked. It only makes the future `Sync`, as it is without the feature `kafka`.
+    /// A send to a Kafka cluster. The mutex is never locked. Its only purpose is to make the future `Sync`, so that
+    /// enabling the `kafka` feature does not remove that trait from the public type.
     Cluster(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
 }
 
@@ -96,7 +97,7 @@ struct SendState {
 struct ResourceWait<'a> {
     resource: AwaitedResource<'a>,
     waiter: Arc<Waiter>,
-    /// Wakes the waiter at the deadline.
+    /// The timer that wakes `waiter` when `max.block.ms` expires.
     _deadline_timer: Option<Arc<DeadlineRegistration>>,
 }
 

@@ -28,8 +28,9 @@ pub(super) struct ProducerCounters {
     txn_send_offsets_ns: AtomicU64,
     txn_commit_ns: AtomicU64,
     txn_abort_ns: AtomicU64,
-    /// The direct-append counters of the active partitions. Locked while summing them and while merging one into the
-    /// totals, so that the totals never appear to decrease.
+    /// For each active partition, the counts of records that were appended without batching. The mutex is held while
+    /// these counts are summed, and while a closed partition's counts are moved into the producer's totals. So the
+    /// reported totals never appear to decrease.
     direct_append_counts: Mutex<Vec<Arc<DirectAppendCounts>>>,
 }
 

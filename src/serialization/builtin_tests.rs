@@ -104,7 +104,7 @@ fn malformed_input_is_rejected() {
 }
 
 #[test]
-fn borrowed_values_point_into_the_input() {
+fn string_and_bytes_deserializers_do_not_copy_their_input() {
     let bytes = b"as it lies";
     let text: &str = <StringDeserializer as Deserializer<str>>::lend(&(), bytes);
     let shown: &[u8] = <BytesDeserializer as Deserializer<[u8]>>::lend(&(), bytes);

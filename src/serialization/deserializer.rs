@@ -10,7 +10,7 @@ use crate::types::RecordPart;
 /// The error of a deserializer. Any error type converts to it with `?`, and a string with `into()`.
 pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 
-/// Reads keys or values of type `BASE_TIMESTAMP` from bytes.
+/// Reads keys or values of type `T` from bytes.
 ///
 /// Any function with a matching signature is a deserializer:
 ///
@@ -33,7 +33,7 @@ pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 /// # }
 /// ```
 ///
-/// A zero-copy deserializer validates the bytes once, stores nothing, and borrows the `BASE_TIMESTAMP` from the bytes on each
+/// A zero-copy deserializer validates the bytes once, stores nothing, and borrows the `T` from the bytes on each
 /// access:
 ///
 /// ```
@@ -57,7 +57,7 @@ pub type DeserializerError = Box<dyn StdError + Send + Sync>;
 /// }
 /// ```
 pub trait Deserializer<T: ?Sized>: Send + Sync {
-    /// The data that is stored with the record: the `BASE_TIMESTAMP` itself, or `()` if the `BASE_TIMESTAMP` can be borrowed from the bytes.
+    /// The data that is stored with the record: the `T` itself, or `()` if the `T` can be borrowed from the bytes.
     type Kept: Send + Sync + 'static;
 
     /// Deserializes `bytes`, which are the key or the value of a record in `topic` with the given headers. It is not

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn non_finite_floats_are_rejected_with_their_path() {
+    fn error_for_non_finite_float_names_its_field_path() {
         #[derive(Serialize)]
         struct Newtype(f32);
         #[derive(Serialize)]

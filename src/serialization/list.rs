@@ -317,8 +317,9 @@ mod tests {
         );
     }
 
+    /// Also checks that an element serializer's error fails the whole list.
     #[test]
-    fn nested_lists_round_trip_and_element_errors_propagate() {
+    fn nested_lists_round_trip() {
         let inner = ListSerializer::new(ShortSerializer);
         let expected = format!("01000000010000000b{}", "0000000000000000010007");
         assert_round_trip(inner, ListDeserializer::new(ShortDeserializer), &[vec![7_i16]], &expected);

@@ -9,7 +9,7 @@ use crate::types::RecordPart;
 /// The error of a serializer. Any error type converts to it with `?`, and a string with `into()`.
 pub type SerializerError = Box<dyn StdError + Send + Sync>;
 
-/// Writes keys or values of type `BASE_TIMESTAMP` as bytes.
+/// Writes keys or values of type `T` as bytes.
 ///
 /// ```
 /// use thalweg::serialization::{AddedHeaders, Serializer, SerializerError};

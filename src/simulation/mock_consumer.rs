@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_is_deleted_when_both_consumer_and_mock_are_dropped() {
+    fn dropping_consumer_and_mock_deletes_the_temporary_directory() {
         for drop_consumer_first in [true, false] {
             let (consumer, mock) = MockConsumer::new(ConsumerConfig::new().group_id("g")).unwrap();
             let directory = mock.0.engine.directory().to_owned();

@@ -120,7 +120,8 @@ impl<K: ?Sized, V: ?Sized> Consumer<K, V> {
         if part == RecordPart::Value && record.key().is_some() {
             self.keys.pop();
         }
-        // The seek fails only for an unassigned partition, and only an interceptor can produce such a record.
+        // Seek back to the record that failed to deserialize. The seek's error is ignored: it fails only if the
+        // partition is not assigned, which happens only for records that an interceptor added.
         let _ = self.raw.seek(records.partition(), record.offset());
         (count, Some(deserialization_error(part, RawRecord::new(records.partition(), record), source)))
     }

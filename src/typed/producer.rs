@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn scratch_buffers_are_reused_up_to_the_size_limit() {
+    fn serialization_buffers_are_reused_unless_too_large() {
         let filled = |len| ScratchBuffers { value: vec![1; len], ..ScratchBuffers::default() };
         filled(5000).recycle();
         assert_eq!(capacity(), 5000);

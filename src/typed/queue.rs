@@ -12,10 +12,10 @@ use crate::serialization::{BytesSerializer, Deserializer, DeserializerError, Ser
 use crate::sync::Arc;
 use crate::types::{RecordPart, Timestamp};
 
-/// A [queue](crate::queue::Queue) whose jobs are of type `BASE_TIMESTAMP`. For everything except adding and taking jobs, it
+/// A [queue](crate::queue::Queue) whose jobs are of type `T`. For everything except adding and taking jobs, it
 /// dereferences to the underlying queue.
 ///
-/// A job that cannot be deserialized as a `BASE_TIMESTAMP` is rejected with the error as its reason, and the next job is taken.
+/// A job that cannot be deserialized as a `T` is rejected with the error as its reason, and the next job is taken.
 ///
 /// ```
 /// # #[cfg(feature = "serde")]
@@ -231,7 +231,7 @@ impl<T> Deref for Job<T> {
 
 #[cfg(feature = "serde")]
 impl RawQueue {
-    /// Returns a view of this queue whose jobs are values of type `BASE_TIMESTAMP`, stored as JSON. Requires the feature `serde`.
+    /// Returns a view of this queue whose jobs are values of type `T`, stored as JSON. Requires the feature `serde`.
     pub fn json<T>(self) -> Queue<T>
     where
         T: serde::Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,

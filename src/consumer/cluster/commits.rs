@@ -82,8 +82,8 @@ impl ClusterConsumer {
         self.commit_and_wait(offsets, self.config.get_default_api_timeout(), true)
     }
 
-    /// Commits `offsets` and waits for the result. With `is_interruptible` (commits that the application requested), a
-    /// consumer wake-up ends the wait. Otherwise the wake-up stays pending for the application's next call.
+    /// Commits `offsets` and waits for the result. If `is_interruptible` is set, a wake-up requested by the application
+    /// ends the wait early. Otherwise such a wake-up stays pending and interrupts the application's next call.
     pub(super) fn commit_and_wait(
         &mut self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],

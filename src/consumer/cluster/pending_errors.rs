@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result};
 
-/// An error that was deferred because a poll had records to return, and a fatal error that fails all further calls.
+/// The errors that the consumer has yet to return. One is an error that was postponed because the poll had records to
+/// return. The other is a fatal error, which fails all further polls and commits.
 #[derive(Debug, Default)]
 pub(super) struct PendingErrors {
     deferred: Option<Error>,
@@ -10,7 +11,8 @@ pub(super) struct PendingErrors {
 }
 
 impl PendingErrors {
-    /// Stores an error for the next poll. Only the first is stored, because the others will occur again.
+    /// Stores an error for the next poll to return. If an error is already stored, the new one is dropped, because a
+    /// later poll will run into it again.
     pub(super) fn defer(&mut self, error: Error) {
         self.deferred.get_or_insert(error);
     }

@@ -36,8 +36,8 @@ impl ClusterConsumer {
         for state in self.partitions.values_mut().filter(|state| state.offset().is_some()) {
             state.is_fetching = true;
         }
-        // Set the pause state explicitly, because the client library remembers it even for partitions that were revoked
-        // in between.
+        // Pause or resume each new partition explicitly. The Kafka client library remembers that a partition was
+        // paused, even after the partition has been revoked and assigned again.
         let (paused, resumed): (Vec<_>, Vec<_>) = new
             .into_iter()
             .map(|(name, _)| name)
@@ -48,7 +48,8 @@ impl ClusterConsumer {
 
     /// Applies the reset policy to the partitions whose positions are out of range.
     pub(super) fn reset_out_of_range(&mut self) -> Result<()> {
-        // The client library has stopped fetching one partition without saying which, so restart them all.
+        // The Kafka client library has stopped fetching the out-of-range partition, but does not report which one it
+        // is. So restart the fetches of all partitions.
         for state in self.partitions.values_mut() {
             state.is_fetching = false;
         }
@@ -203,8 +204,8 @@ impl ClusterConsumer {
         self.transport.pause(partitions, true)
     }
 
-    /// Resumes partitions. Their fetches restart at the position, because records that arrived during the pause were
-    /// dropped.
+    /// Resumes paused partitions. Each one is fetched again from the consumer's current position, because records that
+    /// arrived while it was paused were dropped.
     pub(in crate::consumer) fn resume(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.update_partitions(partitions, |state| {
             state.is_fetching &= !state.is_paused;
@@ -217,7 +218,8 @@ impl ClusterConsumer {
         self.partitions.iter().filter(|(_, state)| state.is_paused).map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the lag, which takes a request to the cluster for the end offset.
+    /// Returns the consumer's lag in `partition`. This sends a request to the cluster to get the partition's end
+    /// offset.
     pub(in crate::consumer) fn current_lag(&self, partition: &TopicPartition) -> Result<Option<u64>> {
         self.check_open()?;
         let Some(offset) = self.assigned_partition(partition)?.offset() else { return Ok(None) };

@@ -20,8 +20,9 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     /// Shuts the consumer down, even if other references to it remain.
     fn shut_down(&self);
 
-    /// Fetches `all_positions` partitions from the given offsets. `changed_positions` is the subset that was just assigned or repositioned. If
-    /// `is_group_assignment` is set, the call also acknowledges the group's assignment.
+    /// Makes the client library fetch each partition in `all_positions` from the given offset. `changed_positions`
+    /// lists those of the partitions that are newly assigned or have a new position. If `is_group_assignment` is set,
+    /// the call also acknowledges the assignment that the group sent.
     fn assign_and_fetch_from(
         &self,
         all_positions: &[(TopicPartition, Offset)],
@@ -109,10 +110,10 @@ pub(crate) enum ClientEvent {
     Record,
     /// The group assigned these partitions. The consumer must acknowledge that by [fetching](ConsumerTransport::assign_and_fetch_from) them.
     Assigned(Vec<TopicPartition>),
-    /// The group is revoking these partitions. The flag is set if they are already lost.
+    /// The group is revoking these partitions. The `bool` is `true` if they are already lost to other members.
     Revoked(Vec<TopicPartition>, bool),
-    /// The listener has handled the revocation of these partitions, and the group has yet to be told. Only the consumer
-    /// itself creates this event.
+    /// The rebalance listener has handled the revocation of these partitions, but the revocation has not been
+    /// acknowledged to the group yet. This event is created by the consumer, never by the client library.
     Released(Vec<TopicPartition>),
     /// A partition's fetch position is out of range.
     OutOfRange,

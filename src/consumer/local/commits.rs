@@ -25,11 +25,11 @@ pub(super) struct CommitState {
     /// Whether the consumer is closing or closed. Shared with pending commits, whose errors then must not suggest
     /// polling again.
     is_closing: Arc<AtomicBool>,
-    /// A token that lets the broker count the open consumers with automatic commits.
+    /// Held while this consumer is open with automatic commits enabled, so that the broker can count such consumers.
     _auto_commit_count_guard: Option<Arc<()>>,
 }
 
-/// Collecting offsets and tracking sent commits.
+/// Methods that collect the offsets to commit and track the commits that were sent.
 impl CommitState {
     pub(super) fn new(context: &ConsumerContext) -> Self {
         let (engine, interval) = (context.engine(), context.config().auto_commit_interval_if_enabled());
@@ -43,9 +43,9 @@ impl CommitState {
 
     /// Returns the current positions as offsets to commit.
     ///
-    /// For a group member, partitions of deleted topics are omitted, so that they cannot fail the commit before the
-    /// group revokes them. Partitions of a recreated topic are included, so that commits report an error for them until
-    /// the next poll.
+    /// If the consumer is a group member, partitions of deleted topics are omitted. Otherwise they would fail every
+    /// commit until the group revokes them. Partitions of a topic that was deleted and recreated are not omitted, so
+    /// commits report an error for them until the next poll.
     pub(super) fn consumed_offsets(
         &self,
         context: &ConsumerContext,
@@ -91,7 +91,7 @@ impl CommitState {
         self.sent.newest_incomplete().map(|commit| CommitAck::new(Arc::clone(commit)))
     }
 
-    /// Returns the asynchronous commits, for [`ApplicationCallbackRunner`](crate::consumer::notify::ApplicationCallbackRunner) to report.
+    /// Returns the asynchronous commits whose results have not been reported to the application yet.
     pub(super) fn sent(&mut self) -> &mut PendingCommits {
         &mut self.sent
     }
@@ -105,8 +105,8 @@ impl CommitState {
         self.is_closing.load(Ordering::Acquire)
     }
 
-    /// Logs the failures of commits that callbacks started while the consumer was closing. No later call could return
-    /// these errors.
+    /// Logs the errors of failed commits that were never reported to the application. These are commits that callbacks
+    /// started while the consumer was closing, so no later call could return their errors.
     pub(super) fn close(&mut self) {
         for commit in self.sent.take_all() {
             if let Some(Err(error)) = commit.try_get() {
@@ -116,10 +116,11 @@ impl CommitState {
     }
 }
 
-/// Automatic commits.
+/// Methods that schedule automatic commits.
 impl CommitState {
-    /// Returns whether an automatic commit should be attempted. Once the broker is closed, every commit fails, so one
-    /// is attempted only if positions are uncommitted and the application should see that error.
+    /// Returns whether an automatic commit should be attempted. After the broker is closed, every commit fails. A
+    /// commit is then attempted only if some positions are uncommitted, so that the application learns that they were
+    /// not saved.
     pub(super) fn should_auto_commit(&self, context: &ConsumerContext) -> bool {
         self.auto_commit.interval().is_some()
             && (self.auto_commit.has_uncommitted_positions() || context.engine().check_open().is_ok())

@@ -164,8 +164,8 @@ impl LocalConsumer {
         Ok(())
     }
 
-    /// Returns whether the broker's topic list has changed since the last call. If so, switches to the new partitions
-    /// of recreated topics.
+    /// Returns whether the broker's topic list has changed since the last call. If it has, each assigned partition
+    /// whose topic was deleted and recreated is replaced by the new topic's partition.
     fn refresh_topics(&mut self) -> bool {
         let topics = &self.context.engine().topics;
         let has_changed = self.subscription.update_topic_list_version(topics.topic_map_version()); // read first, so that no change is missed

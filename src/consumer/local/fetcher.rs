@@ -25,8 +25,8 @@ pub(super) struct FetchCollector {
 
 /// The result of a fetch that found too little data to return.
 pub(super) struct FetchBelowMinBytes {
-    /// The data found per partition. Idle partitions that were parked are not listed, because they have their own
-    /// wake-up registrations.
+    /// The data that the fetch found in each partition. Idle partitions that later fetches skip are not listed, because
+    /// each of them is already registered to wake the consumer when it gets data.
     pub(super) fetch_results: FetchResults,
     /// The number of additional bytes to wait for.
     pub(super) missing_bytes: usize,
@@ -60,7 +60,7 @@ impl FetchCollector {
         };
         let mut pass = FetchAttempt::new(&options, front.partition().fetch_limits());
         let mut fetch_results = FetchResults::new();
-        // Whether a partition was reset or failed, so that the poll should continue without waiting.
+        // Set if reading a partition failed or its position was reset. The poll should then continue without waiting.
         let mut has_moved = false;
         let mut failed = Vec::new();
         partitions.visit_active(|number, state| {
@@ -82,7 +82,8 @@ impl FetchCollector {
                 }
             }
         });
-        // If there is no data at all, wait for the first byte even when `fetch.min.bytes` does not apply.
+        // If no partition has any data, report one missing byte so that the poll waits for data, even if it no longer
+        // has to wait for `fetch.min.bytes`.
         let is_nothing = !has_moved && fetch_results.iter().all(|(.., fetched)| fetched.is_empty());
         let missing = pass.bytes_short_of_min().filter(|_| !is_wait_over).or(is_nothing.then_some(1));
         if config.get_fetch_min_bytes() <= 1 {
@@ -124,7 +125,7 @@ impl FetchCollector {
     }
 }
 
-/// The wait for `fetch.min.bytes`.
+/// Methods for the `fetch.max.wait.ms` timer, which limits how long a poll waits for `fetch.min.bytes` of data.
 impl FetchCollector {
     /// Returns when the wait for `fetch.min.bytes` ends, if one is in progress.
     pub(super) fn fetch_wait_deadline(&self) -> Option<Instant> {
@@ -141,8 +142,8 @@ impl FetchCollector {
         self.fetch_wait_deadline = None;
     }
 
-    /// Starts the `fetch.max.wait.ms` timer unless it is running. If it has expired without any data (`is_over`), stops
-    /// it instead.
+    /// Updates the `fetch.max.wait.ms` timer after a fetch that found too little data. Stops the timer if it has
+    /// expired (`is_over`). Otherwise starts it, unless it is already running or `fetch.min.bytes` is at most 1.
     pub(super) fn update_fetch_wait_timer(&mut self, context: &ConsumerContext, is_over: bool) {
         if is_over {
             self.stop_fetch_wait_timer();
@@ -154,8 +155,8 @@ impl FetchCollector {
 
 /// Methods for the fetch error that is stored for a later poll to return.
 impl FetchCollector {
-    /// Stores an error for the next poll. Seeking in the affected partition discards it. Only the first error is
-    /// stored, because the others will occur again.
+    /// Stores an error for the next poll to return. A seek in the affected partition discards the error. If an error is
+    /// already stored, the new one is dropped, because a later fetch will run into it again.
     pub(super) fn defer_error(&mut self, error: Error) {
         self.deferred_error.get_or_insert(error);
     }

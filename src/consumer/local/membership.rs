@@ -61,8 +61,8 @@ pub(super) struct RebalanceContext<'a> {
 pub(super) enum RebalanceAction {
     /// There is nothing to do until the group changes.
     Wait,
-    /// Commit, and revoke the partitions that cannot be kept while joining a classic group. It is not repeated if the
-    /// listener fails.
+    /// Before joining a classic group, commit offsets and revoke the partitions that the consumer may not keep during
+    /// the rebalance. This action is not requested again if the rebalance listener fails.
     PrepareJoin { is_first_join: bool, protocol: RebalanceProtocol },
     /// Apply the assignment of a classic group, which ends the rebalance.
     ApplyAssignment(AssignmentChange),
@@ -141,8 +141,8 @@ impl Membership {
         }
     }
 
-    /// Sends a commit to the coordinator. `with_topic_ids` is the list of `offsets`, with the topic ids that the
-    /// consumer knows.
+    /// Sends a commit to the group coordinator. `with_topic_ids` must hold the same offsets as `offsets`, each tagged
+    /// with its topic id if that is known.
     pub(super) fn commit(
         &self,
         context: &ConsumerContext,
@@ -152,7 +152,8 @@ impl Membership {
         is_awaited: bool,
     ) -> result::Result<PendingWrite, GroupError> {
         match self.member() {
-            // Kafka's consumer also fails the commit without contacting the coordinator in this case.
+            // While the member is joining, fail the commit without contacting the coordinator, as Kafka's consumer
+            // does.
             Some(_) if self.is_joining() && !offsets.is_allowed_in_rebalance() => Err(GroupError::RebalanceInProgress),
             Some(member) => {
                 member.commit(with_topic_ids, offsets.partitions(), is_awaited, offsets.is_allowed_in_rebalance())

@@ -1,8 +1,8 @@
 //! A consumer's assigned partitions and their positions.
 //!
-//! `partitions` keeps them in fetch order, and `partition_state` holds one partition's `position` and fetched data.
-//! `resolution` resolves unknown positions. `former` remembers the positions of unassigned partitions, and
-//! `recreated_topics` handles topics that are deleted and recreated.
+//! `partitions` stores the partitions in fetch order, and `partition_state` holds one partition's position and fetched
+//! data. `resolution` finds the offset for partitions that have no position yet. `former` remembers the last positions
+//! of partitions that are no longer assigned. `recreated_topics` handles topics that are deleted and recreated.
 
 mod former;
 mod partition_state;
@@ -50,8 +50,9 @@ impl Positions {
         Positions { group, isolation_level: config.get_isolation_level(), ..Positions::default() }
     }
 
-    /// Replaces the assignment. Partitions that remain keep their position, buffer, fetch order and pause state. Those
-    /// that were just revoked and come back stay paused too. A partition of a recreated topic counts as new.
+    /// Replaces the assignment. A partition that stays assigned keeps its position, buffered records, place in the
+    /// fetch order and pause state. A paused partition that was revoked and is assigned again by the same rebalance
+    /// stays paused. A partition of a recreated topic counts as newly assigned.
     pub(super) fn set_partitions(&mut self, partitions: Vec<Arc<Partition>>) {
         let wanted: HashSet<_> = partitions.iter().map(Arc::as_ptr).collect();
         self.retain(|state| wanted.contains(&Arc::as_ptr(state.partition())));
@@ -169,8 +170,8 @@ impl Positions {
         self.partitions.iter().filter_map(position).collect()
     }
 
-    /// Attaches the topic ids of the assigned partitions to explicit offsets that have none, so that a recreated topic
-    /// is detected.
+    /// Returns `offsets` with a topic id added to each offset that lacks one and belongs to an assigned partition. The
+    /// id lets the commit detect that the topic was deleted and recreated.
     pub(super) fn with_topic_ids<'o>(
         &self,
         offsets: &'o [(TopicPartition, OffsetAndMetadata)],

@@ -112,8 +112,8 @@ impl Subscription {
     ///
     /// # Errors
     ///
-    /// `InvalidTopic` if a name is invalid. `subscribe` accepts invalid names if there are valid ones too, and existing
-    /// programs rely on the next poll reading those after this error.
+    /// `InvalidTopic` if a topic name is invalid. `subscribe` accepts a mix of valid and invalid names. Existing
+    /// applications expect one poll to return this error, and the next poll to read the valid topics.
     pub(super) fn refresh_topics(&mut self, context: &ConsumerContext) -> Result<()> {
         if let SubscriptionMode::Pattern(pattern) = &self.mode {
             let exclude_internal = context.config().get_exclude_internal_topics();

@@ -24,7 +24,8 @@ pub(super) struct PollWaitState {
     wakeups: Option<PollWakeups>,
     /// Whether the current poll is async, and so must not block on the disk.
     is_async: bool,
-    /// Present while a background thread creates the group's offsets partition. The flag is set when it has finished.
+    /// `Some` while a background thread creates the offsets topic partition for this group. The thread sets the flag
+    /// when it has finished.
     offsets_partition_created: Option<Arc<AtomicBool>>,
     /// The hooks of a `MockConsumer`, which replace other threads and real time.
     #[cfg(feature = "simulation")]
@@ -63,7 +64,7 @@ impl PollWaitState {
         self.wakeups = Some(wakeups);
     }
 
-    /// Blocks the thread until it is woken or the watch's deadline passes.
+    /// Blocks the thread until the consumer's waiter is woken, or until the deadline of the registered `PollWakeups`.
     pub(super) fn block(&self) {
         self.waiter.wait_until(self.wakeups.as_ref().and_then(PollWakeups::deadline));
     }
@@ -74,15 +75,16 @@ impl PollWaitState {
         self.wakeups.is_some() && !self.waiter.poll(context.waker())
     }
 
-    /// Schedules a timer that wakes the task at the watch's deadline.
+    /// Schedules a timer that wakes the async poll at the deadline of the registered `PollWakeups`.
     pub(super) fn schedule_deadline(&mut self) {
         if let Some(wakeups) = &mut self.wakeups {
             wakeups.schedule_deadline();
         }
     }
 
-    /// Returns whether the poll may join the group now. An async poll first calls `prepare` to create the group's files
-    /// in the background, and must wait until that has finished.
+    /// Returns whether the poll may join the group now. Joining needs the group's partition of the offsets topic, and
+    /// an async poll must not block while it is created. So an async poll calls `prepare` to create the partition in
+    /// the background, and gets `false` until that has finished. A blocking poll always gets `true`.
     pub(super) fn ensure_offsets_partition_ready(
         &mut self,
         prepare: impl FnOnce(&Arc<Waiter>) -> Option<Arc<AtomicBool>>,
@@ -100,7 +102,7 @@ impl PollWaitState {
         is_done
     }
 
-    /// Returns whether the group's files are being created in the background.
+    /// Returns whether the group's partition of the offsets topic is being created in the background.
     pub(super) fn is_creating_offsets_partition(&self) -> bool {
         self.offsets_partition_created.is_some()
     }

@@ -75,10 +75,11 @@ struct KafkaReaderContext {
     rebalance_events: Mutex<VecDeque<(Vec<TopicPartition>, bool)>>,
     /// The rebalance that awaits acknowledgement, if any: `true` for an assignment, `false` for a revocation.
     pending_rebalance: Mutex<Option<bool>>,
-    /// Whether the application is subscribed. If not, rebalances are acknowledged immediately, because librdkafka
-    /// defers an unsubscribe during a rebalance and fetches nothing while one is pending.
+    /// Whether the application is subscribed to topics. While it is not, rebalances are acknowledged immediately. An
+    /// unacknowledged rebalance would make librdkafka postpone the unsubscribe and stop fetching.
     is_subscribed: AtomicBool,
-    /// Number of log and error callbacks so far. A poll that runs one returns `None`, even if more events are queued.
+    /// Number of log and error callbacks that librdkafka has made. Polling librdkafka returns `None` after such a
+    /// callback even if more events are queued, so a change in this count means that the queue may not be empty.
     log_and_error_callback_count: AtomicU64,
 }
 
@@ -292,7 +293,8 @@ impl ConsumerTransport for KafkaReader {
         done.map_err(|error| self.map_error("unassign partitions", &error))
     }
 
-    /// Stops accepting partitions. librdkafka leaves the group when the client is dropped, unless the member is static.
+    /// Makes the consumer decline pending and future partition assignments. It does not leave the group yet: librdkafka
+    /// does that when the client is dropped, unless the member is static.
     fn shut_down(&self) {
         let events = self.client.context();
         events.is_subscribed.store(false, Ordering::Release);
@@ -321,8 +323,9 @@ impl ConsumerTransport for KafkaReader {
             self.client.context().pending_rebalance.lock().take_if(|is_assignment| *is_assignment).is_some();
         let is_cooperative = self.is_cooperative();
         let done = if !is_by_group && is_cooperative {
-            // These partitions are assigned manually, but librdkafka still uses the cooperative protocol of an earlier
-            // subscription, so the incremental calls are required.
+            // These partitions are assigned manually, but librdkafka is still in cooperative rebalance mode from an
+            // earlier subscription. That mode requires `incremental_unassign` and `incremental_assign` instead of
+            // `assign`.
             self.client
                 .incremental_unassign(&assigned)
                 .and_then(|()| self.client.incremental_assign(&partition_offset_list(all).unwrap_or_default()))

@@ -53,7 +53,8 @@ pub(super) struct KafkaWriter {
     client: Arc<BaseProducer<DeliveryContext>>,
     connection: Arc<ClusterConnection>,
     is_dropped: Arc<AtomicBool>,
-    /// Counters of in-flight records, one per interval between flushes. New records are counted in the last one.
+    /// Counters of records that have no delivery report yet. Each counter covers the records sent between two flushes,
+    /// and new records are added to the last counter.
     in_flight_counters_by_flush: Mutex<Vec<InFlightCounter>>,
     /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,

@@ -163,8 +163,9 @@ impl ReplicationBacklog {
         self.positions.clear();
     }
 
-    /// Returns the advice for an error after which the mirror can never continue under its id. The group is not deleted
-    /// automatically, because other mirrors would then delete its records.
+    /// Returns advice to append to an error that permanently stops the mirror with this id. The advice includes
+    /// deleting the mirror's local consumer group by hand. Deleting the group automatically would let other mirrors
+    /// delete records that this mirror has not replicated.
     pub(super) fn new_mirror_id_advice(&self) -> String {
         format!(
             "To replicate the remaining local records again, give the mirror a new id. Once the new mirror is \

@@ -98,8 +98,9 @@ pub(super) fn translate_group_offsets_to_cluster(
             translated.groups_already_ahead_on_target.push(name.clone());
             continue;
         }
-        // Commit the offsets twice. This plain commit fails if the group has active members, which serves as a check.
-        // The transactional commit that follows makes the offsets survive a power cut.
+        // The offsets are committed twice. The first commit is not transactional, and its purpose is to fail if the
+        // group has active members on the cluster. The second commit is transactional, so that the offsets survive a
+        // power cut.
         committer.commit(&offsets, CommitMode::Sync).map_err(to_failure)?;
         let metadata = committer.group_metadata().ok_or_else(|| {
             ClusterFailure::Transient(cluster_error(format!("could not commit offsets for group {name}"), true))
@@ -243,8 +244,8 @@ fn local_digests(partition: &Partition, from: Offset, to: Offset) -> Result<Vec<
     Ok(found)
 }
 
-/// Returns the offset in the cluster's partition at which its last `unread.len()` records start, if their checksums
-/// equal `tail_digests`. Returns `None` if the partition ends with other records.
+/// Checks whether the cluster's partition ends with records whose checksums equal `tail_digests`. If so, returns the
+/// offset of the first of those records. Otherwise returns `None`.
 fn find_offset_of_matching_tail(
     cluster: &ClusterAdmin,
     topic: &str,

@@ -64,9 +64,9 @@ struct PartitionCopy {
     cluster_end_offset: Offset,
     /// The timestamp of the last record received since the partition's end offset was last fetched from the cluster.
     last_received_timestamp: Option<Timestamp>,
-    /// Whether `next` has changed since the last checkpoint.
+    /// Whether `next_cluster_offset` has changed since it was last committed to the mirror's local group.
     needs_checkpoint: bool,
-    /// Set while the batch at `next` is corrupt. The partition is not read meanwhile.
+    /// The error for an unreadable batch at `next_cluster_offset`. The partition is not read while this is set.
     blocking_error: Option<Error>,
 }
 
@@ -254,11 +254,11 @@ impl<'a> InboundSession<'a> {
         Ok((count, oldest))
     }
 
-    /// Copies all topics up to their measured end offsets, one topic at a time, because an end-of-partition event does
-    /// not name its topic.
+    /// Copies all topics up to the end offsets that were last fetched from the cluster. Topics are copied one at a
+    /// time, because an end-of-partition event does not say which topic it belongs to.
     ///
-    /// `on_progress` receives the number of records appended and returns whether to continue. Returns `false` if it
-    /// stopped the copy.
+    /// `on_progress` receives the number of records appended, and returns whether to continue. This method returns
+    /// `false` if `on_progress` stopped the copy.
     pub(super) fn copy_to_end(&mut self, on_progress: impl Fn(u64) -> bool) -> ClusterResult<bool> {
         let mut topics: Vec<_> = self.copies.keys().map(|name| name.topic().to_owned()).collect();
         topics.sort();

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bisection_isolates_the_rejected_record() {
+    fn halving_the_transaction_size_isolates_the_rejected_record() {
         let (partition, bad, config) = (TopicPartition::new("t", 0), 700, MirrorConfig::new("h:1").max_attempts(2));
         let (mut rejections, mut next, mut transactions) = (RejectionTracker::default(), 0, 0);
         while next < 1000 {

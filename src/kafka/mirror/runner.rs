@@ -266,7 +266,8 @@ impl Mirror {
                     return Err(error);
                 }
                 Err(ClusterFailure::Rejected(_)) => continue, // retry immediately in a new session
-                // The retry timeout interrupted this attempt, so the previous attempt's error is more informative.
+                // This session gave up without any response from the cluster and replicated nothing. Report the
+                // previous session's error if there is one, because it says more about the cause.
                 Err(ClusterFailure::Transient(error))
                     if is_no_response(&error) && before == self.stats().handed_over =>
                 {
@@ -344,7 +345,9 @@ impl Mirror {
             return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
         }
         if self.config.groups && !source.partitions.is_empty() {
-            // A committed transaction becomes visible only after a short delay. Opening a new session waits for that.
+            // Translating group offsets reads the replicated records from the cluster, but a committed transaction
+            // becomes visible only after a short delay. Open a new session, because opening waits until earlier
+            // transactions are visible.
             drop(session);
             let (mut fresh_session, _) =
                 OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
@@ -661,8 +664,9 @@ impl MirrorTransaction {
         }
     }
 
-    /// Records the rejections, or lowers a partition's record limit if the offending record is not known yet. `source`
-    /// must already be rewound.
+    /// Handles records that the cluster rejected. If the invalid record of a partition can be identified, its rejection
+    /// is counted. Otherwise the partition may send fewer records per transaction, to narrow down the invalid one.
+    /// `source` must already be rewound to its replicated offsets.
     fn on_rejected(
         &self,
         source: &mut MirrorSource,
@@ -680,8 +684,8 @@ impl MirrorTransaction {
                 false => by_partition.entry(partition).or_default().push((*offset, rejected)),
             }
         }
-        // The error code is reliable only for a single rejected record: librdkafka reports several bad timestamps as
-        // "invalid record".
+        // Trust the error code only if exactly one record of the partition was rejected. If several records have
+        // invalid timestamps, librdkafka reports only the generic error "invalid record".
         for (partition, records) in by_partition {
             let [(offset, rejected)] = records[..] else {
                 rejections.on_batch_rejected(partition, records.len());

@@ -53,8 +53,8 @@ const SESSION_MARKER_RECORD_KEY: &str = "session";
 pub(super) struct OutboundSession {
     producer: BaseProducer<ErrorCollector>,
     cluster: ClusterAdmin,
-    /// The topic that stores the mirror's checkpoints. Each mirror has its own, because another mirror's open
-    /// transaction would hide the latest records.
+    /// The cluster topic that stores this mirror's checkpoints. Mirrors do not share such a topic, because one mirror's
+    /// open transaction would keep the others from reading their latest checkpoints.
     checkpoint_topic: String,
     /// Number of records sent in the current transaction. Delivery reports identify a record by this index.
     records_sent_in_transaction: usize,
@@ -133,8 +133,9 @@ impl OutboundSession {
     }
 
     fn classify_error(&self, operation: &str, error: &KafkaError) -> ClusterFailure {
-        // The cluster aborts a timed-out transaction by fencing its producer, which looks like a takeover by another
-        // mirror. Treat it as transient: a permanent failure will recur in the next session.
+        // The cluster aborts a timed-out transaction by fencing its producer, which gives the same error as when
+        // another mirror takes over. So treat any error after the transaction timeout as transient. If the cause is
+        // permanent, the next session will fail with it again.
         if self
             .transaction_began_at
             .is_some_and(|began| self.transaction_timeout <= SystemClock.uptime().saturating_sub(began))
@@ -148,14 +149,15 @@ impl OutboundSession {
         classify(operation, error, self.connection_error())
     }
 
-    /// Returns whether the producer is fenced. The error of the call or record that failed because of the fencing can
-    /// have any code.
+    /// Returns whether the cluster has fenced the producer. This checks the client's fatal error, because a call or a
+    /// record that fails due to fencing can report any error code.
     fn is_fenced(&self) -> bool {
         matches!(self.producer.client().fatal_error(), Some((RDKafkaErrorCode::Fenced, _)))
     }
 
-    /// Reads all committed checkpoints. A cluster can briefly report an older end offset, for example after a leader
-    /// change. The session therefore writes a marker first and reads until it sees that marker.
+    /// Reads all committed checkpoints from the checkpoint topic. The topic's end offset cannot be trusted, because a
+    /// cluster can briefly report an outdated one, for example after a leader change. So this first commits a record
+    /// with a random id to the topic, and then reads until it finds that record.
     fn read_checkpoints(
         &mut self,
         should_continue: impl FnMut(Option<String>) -> bool,
@@ -209,8 +211,9 @@ impl OutboundSession {
 
     /// Aborts the transaction started by [`begin_transaction`](OutboundSession::begin_transaction).
     pub(super) fn abort(&self) -> ClusterResult<()> {
-        // Drain all delivery reports first, so that they are not attributed to the next transaction's records. One
-        // purge is not enough: a batch that was in flight after a rejected one returns to the queue and stays there.
+        // Receive all outstanding delivery reports before aborting, so that they are not attributed to the next
+        // transaction's records. The send queue is purged repeatedly, because a batch that was in flight after a
+        // rejected batch returns to the queue and would stay there.
         let empty = |_| {
             self.producer.purge(PurgeConfig::default().queue());
             self.producer.flush(POLL_TIMEOUT)
@@ -346,8 +349,9 @@ impl OutboundSession {
             }
         }
         self.check_delivery_reports()?;
-        // Check for failed records once more. `check_delivery_reports` ignores records that librdkafka purged as long
-        // as its in-flight count is not zero, and that count also includes queued log events.
+        // Check for failed records directly. `check_delivery_reports` ignores purged records while librdkafka's
+        // in-flight count is above zero. That count includes queued log events, so it can be above zero even though all
+        // records have their delivery reports.
         if !self.producer.context().failed_records.lock().is_empty() {
             return Err(ClusterFailure::Rejected(Vec::new()));
         }

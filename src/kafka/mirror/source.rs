@@ -89,8 +89,8 @@ pub(super) struct SourcePartition {
 }
 
 impl SourcePartition {
-    /// Returns an error if this partition is a copy of its own target, so that replicating it would duplicate the
-    /// target's records.
+    /// Returns an error if this local partition was copied from the cluster partition that it would be replicated to.
+    /// Replicating it would write those records to the cluster partition a second time.
     pub(super) fn replication_loop_error(&self, cluster: &ClusterAdmin) -> ClusterResult<Option<Error>> {
         let (name, target) = (self.partition.name(), &self.target_topic);
         let remote = TopicPartition::new(target.as_str(), name.partition());
@@ -206,7 +206,8 @@ impl MirrorSource {
                         );
                     }
                     if part.last_replicated_record.is_some() && cluster.watermarks(&target, name.partition())?.1 == 0 {
-                        // Stop, because the mirror would otherwise delete local records that the cluster does not have.
+                        // The target partition is empty although records were replicated earlier. Stop the mirror,
+                        // because it would otherwise delete local records that the cluster does not have.
                         let text = format!(
                             "records of {name} were replicated earlier, but topic {target} is empty on the \
                              cluster: either the mirror used a different target name (such as another prefix), \
@@ -349,9 +350,11 @@ impl MirrorSource {
         }
     }
 
-    /// Syncs each partition that has advanced, and returns its new checkpoint. Call it before the commit, because the
-    /// cluster must not commit records that a local power cut can lose: their offsets would be reused, and the new
-    /// records skipped.
+    /// Syncs to disk each local partition that has sent records in the open transaction, and returns the new
+    /// checkpoints of those partitions.
+    ///
+    /// Call this before committing the transaction. Otherwise a power cut could lose local records that the cluster has
+    /// committed. New records would then reuse their offsets, and the mirror would skip those new records.
     pub(super) fn sync_and_collect_checkpoints(&self) -> Result<Vec<(String, String)>> {
         let advanced_partitions =
             self.partitions.values().filter(|part| part.replicated_end_offset < part.sent_end_offset);
@@ -365,8 +368,8 @@ impl MirrorSource {
         advanced_partitions.map(checkpoint).collect()
     }
 
-    /// Marks all sent records as replicated after a commit. Calls `on_advanced` with each partition of the transaction
-    /// and its new offset.
+    /// Marks all sent records as replicated, after their transaction has committed. Calls `on_partition_committed` with
+    /// each partition of the transaction and its new replicated end offset.
     pub(super) fn mark_committed(&mut self, mut on_partition_committed: impl FnMut(&TopicPartition, Offset)) {
         for (name, part) in
             self.partitions.iter_mut().filter(|(_, part)| part.replicated_end_offset < part.sent_end_offset)
@@ -423,7 +426,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mirror_checkpoint_parses_with_and_without_last_record_checksum() {
+    fn checkpoint_parses_with_or_without_record_checksum() {
         assert_eq!(parse_checkpoint("12 10 00ff00ff"), (12, Some(RecordFingerprint { offset: 10, crc: 0x00ff_00ff })));
         assert_eq!(parse_checkpoint("12"), (12, None));
         assert_eq!(parse_checkpoint("x"), (0, None));

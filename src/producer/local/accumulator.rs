@@ -61,11 +61,12 @@ pub(in crate::producer) struct PartitionQueue {
     pub(in crate::producer) name: TopicPartition,
     state: CachePadded<Mutex<QueueState>>,
     writer: CachePadded<Mutex<WriterState>>,
-    /// Bytes in closed batches that are not in the log yet. Increased under `state`, and decreased by the thread that
-    /// removes a batch. A stale value only skews the sticky partitioner's choice and the check against
-    /// `store.max.bytes`.
+    /// Bytes in closed batches that are not in the log yet. Increased while the `state` lock is held, and decreased by
+    /// the thread that removes a batch. Reading a stale value is harmless: it only makes the sticky partitioner's
+    /// choice and the `store.max.bytes` check less accurate.
     queued_bytes: AtomicU64,
-    /// End offset of the last append from this queue, or -1 if there was none. Increased under `writer`.
+    /// End offset of the last append from this queue, or -1 if there was none. Increased while the `writer` lock is
+    /// held.
     last_append_end_offset: AtomicI64,
     /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) direct_stats: Arc<DirectAppendCounts>,
@@ -88,8 +89,9 @@ struct QueueState {
     /// The batch that is being written or retried.
     in_flight: Option<Arc<SentBatch>>,
     next_batch_number: u64,
-    /// The index that orders the callback of the next record that is appended without batching. It is negative, so that
-    /// the callback runs before the callbacks of the next batch.
+    /// The sort index for the callback of the next record that is appended without batching. Callbacks run in order of
+    /// batch number and index. Such a record uses the next batch's number with this negative index, so its callback
+    /// runs before the callbacks of that batch.
     next_direct_append_callback_order: i32,
     /// The time for which this queue is scheduled on the linger timer, if any.
     linger_timer_deadline: Option<Instant>,
@@ -110,8 +112,8 @@ struct PendingBatch {
     split_progress: BatchSplitProgress,
 }
 
-/// The result of adding a record to a batch. It is written into the send attempt instead of being returned, which
-/// avoids copies on the hot path.
+/// The result of adding a record to a batch. It is stored in the record's `SendAttempt` instead of being returned,
+/// which avoids copies on the hot path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::producer) struct PushResult {
     /// The record's offset delta within the batch.
@@ -216,8 +218,8 @@ impl PartitionQueue {
                     push_records_while_they_fit(builder, pending.len_max, timestamp, attempt.following);
                 let size = size + builder.len() - before;
                 let is_full = builder.len() >= pending.len_max || attempt.following_added < attempt.following.len();
-                // Prefetch the part of the buffer that the next record will use. Releasing the mutex waits for all
-                // pending CPU stores, so a cache miss there would slow down the next send.
+                // Prefetch the part of the batch buffer that the next record will be written to. Unlocking `state`
+                // waits for all pending CPU stores, so a cache miss while writing that record would slow down its send.
                 prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_BYTES_MAX)));
                 let delta = builder.last_offset_delta() - attempt.following_added as i32; // a batch's record count fits
                 attempt.pushed = PushResult { delta, size, is_full };
@@ -234,8 +236,8 @@ impl PartitionQueue {
             }
             self.close_open_batch(&mut state);
             drop(state);
-            // Write before opening a new batch, so that the new batch can reuse this buffer while it is still in the
-            // CPU cache.
+            // Write the closed batch before opening a new one, so that the new batch can reuse its buffer while the
+            // buffer is still in the CPU cache.
             self.write_closed_batches(core);
             state = self.state.lock();
         }

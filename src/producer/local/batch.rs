@@ -22,7 +22,7 @@ pub(in crate::producer) struct SentBatch {
     pub(in crate::producer) opened: Instant,
     /// Set once, when the batch is written, fails or expires.
     outcome: OnceLock<BatchResult>,
-    /// The waiters for the result. They wait for the value [`BATCH_COMPLETED_SIGNAL`].
+    /// The threads and tasks that wait for the batch's result. They register for the value `BATCH_COMPLETED_SIGNAL`.
     waiters: Waiters,
 }
 

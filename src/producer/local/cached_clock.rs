@@ -62,7 +62,8 @@ fn cpu_ticks_per_nanosecond(clock: &dyn Clock, tick: u64) -> Option<f64> {
     if elapsed < TICK_RATE_CALIBRATION_TIME {
         return None;
     }
-    // `tick` was read before `now`, so the rate is underestimated. That is safe: cached timestamps only expire early.
+    // `tick` was read before `now`, so this underestimates the ticks per nanosecond. That is safe, because it only
+    // makes cached timestamps expire early.
     let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * TICK_RATE_SAFETY_FACTOR;
     Some(*CPU_TICKS_PER_NANOSECOND.get_or_init(|| rate))
 }

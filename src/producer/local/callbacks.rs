@@ -111,7 +111,7 @@ impl Callbacks {
         self.count.load(Ordering::Acquire) == 0
     }
 
-    /// Queues `call` to receive the result of `ack`, at the position that the record's sort key gives.
+    /// Queues the callback `call` to receive the result of `ack`. The queue is kept sorted by `send_order`.
     pub(in crate::producer) fn add(&self, send_order: (u64, i32), ack: Ack, call: Callback) {
         let mut pending = self.pending.lock();
         self.count.fetch_add(1, Ordering::AcqRel);
@@ -147,8 +147,8 @@ impl Callbacks {
                 true
             }
             Poll::Pending => {
-                // Requeue the callback ahead of other callbacks for the same record, so that an interceptor's callback
-                // still runs first.
+                // The record has no result yet, so put its callback back in the queue. Insert it before other callbacks
+                // for the same record, so that an interceptor's callback still runs before the application's.
                 let mut pending = self.pending.lock();
                 let index = pending.partition_point(|other| other.send_order < first.send_order);
                 pending.insert(index, first);

@@ -90,7 +90,7 @@ mod tests {
 
     /// The cases of Kafka's `CompressionRatioEstimatorTest.testUpdateEstimation`: current, observed and expected ratio.
     #[test]
-    fn estimate_updates_match_kafka() {
+    fn compression_ratio_estimate_is_updated_as_in_kafka() {
         let cases = [
             (0.8, 0.84, 0.8 + RATIO_DETERIORATING_STEP),
             (0.6, 0.7, 0.7),
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn each_codec_has_its_own_estimate_starting_at_one() {
+    fn each_codec_has_its_own_compression_ratio_estimate() {
         let ratio = CompressionRatio::new();
         for codec in Compression::ALL {
             assert!((ratio.estimate(codec) - 1.0).abs() < 1e-6);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn estimated_size_includes_safety_margin() {
+    fn estimated_batch_size_includes_safety_margin() {
         let ratio = CompressionRatio::new();
         assert_eq!(ratio.estimated_size(Compression::None, 61, 1000), 1061);
         assert_eq!(ratio.estimated_size(Compression::Zstd, 61, 1000), 1111);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_split_resets_compression_ratio_estimate_to_at_least_one() {
+    fn splitting_a_batch_resets_the_compression_ratio_estimate() {
         let ratio = CompressionRatio::new();
         for (observed, expected) in [(0.4, 1.0), (1.2, 1.2)] {
             ratio.set(Compression::Snappy, 0.2);

@@ -17,8 +17,8 @@ use crate::wait::Waiter;
 pub(crate) struct BufferPool {
     limit: usize,
     state: Mutex<PoolState>,
-    /// Number of waiting senders. Changed under `state`. A stale value only causes a batch to be written early, or a
-    /// little later.
+    /// Number of senders that wait for buffer memory. Changed while the `state` lock is held. Reading a stale value is
+    /// harmless: a lingering batch is only written a little earlier or later.
     waiting_sender_count: AtomicUsize,
 }
 
@@ -28,7 +28,7 @@ struct PoolState {
     available: usize,
     /// Unused builders, kept for reuse. Their capacity counts as part of `available`.
     reusable_builders: Vec<BatchBuilder>,
-    /// Total capacity of the builders in `spare`.
+    /// Total capacity in bytes of `reusable_builders`.
     reusable_builder_bytes: usize,
     queue: VecDeque<Arc<MemoryRequest>>,
     /// Unused compression buffers. There are as many as were ever in use concurrently.
@@ -46,8 +46,8 @@ pub(crate) struct MemoryWait<'a> {
 #[derive(Debug)]
 struct MemoryRequest {
     bytes: usize,
-    /// Set under the pool's lock when the bytes have been reserved for this request. Cleared when the waiter takes
-    /// them, or releases them on drop.
+    /// Set, while the pool is locked, once the pool has reserved `bytes` for this request. Cleared when the waiting
+    /// sender takes the memory, or when it stops waiting and returns the memory to the pool.
     granted: AtomicBool,
     waiter: Arc<Waiter>,
 }
@@ -194,9 +194,9 @@ impl PoolState {
         true
     }
 
-    /// Returns a builder for a batch of `bytes`. A spare builder is reused only if it is no larger than needed, so that
-    /// a small reservation does not hold on to a large buffer. Then drops spare builders until their capacity fits into
-    /// `available`.
+    /// Returns a builder for a batch of `bytes` bytes. A pooled builder is reused only if it is no larger than needed,
+    /// so that a small batch does not occupy a large buffer. Also frees pooled builders until their total capacity is
+    /// at most `available`.
     fn builder(&mut self, bytes: usize) -> BatchBuilder {
         let is_fit = |builder: &BatchBuilder| builder.capacity() <= BatchBuilder::allocation_size_for(bytes);
         let builder = self.reusable_builders.iter().rposition(is_fit).map(|index| self.reusable_builders.remove(index));
@@ -244,11 +244,11 @@ impl MemoryWait<'_> {
         &self.request.waiter
     }
 
-    /// Takes the reservation, if the request has been granted.
+    /// Takes the buffer memory that the pool has reserved for this sender. Returns `None` if none has been granted yet.
     pub(crate) fn take_reservation_if_granted(&self) -> Option<BufferReservation> {
         let granted = &self.request.granted;
-        // Load before swapping, so that the flag is written only once it is set. Otherwise loom assumes that the swap
-        // may hide the store that sets it.
+        // Load `granted` first, and swap it only if it is set. With an unconditional swap, the loom model checker
+        // assumes that the swap could overwrite the pool's store that sets the flag.
         if !granted.load(Ordering::Acquire) || !granted.swap(false, Ordering::AcqRel) {
             return None;
         }

@@ -4,7 +4,7 @@ use super::memory::{BufferPool, BufferReservation};
 use crate::sync::Arc;
 
 #[test]
-fn small_reservation_does_not_reuse_large_buffer() {
+fn pool_does_not_reuse_large_buffer_for_small_batch() {
     let memory = BufferPool::new(1_000_000);
     let take = |bytes: usize| std::iter::from_fn(|| memory.try_reserve(bytes)).collect::<Vec<_>>();
     let held = |shares: &[BufferReservation]| shares.iter().map(|share| share.builder.capacity()).sum::<usize>();
@@ -40,7 +40,7 @@ impl std::task::Wake for PoolLockingWaker {
 }
 
 #[test]
-fn waker_can_lock_pool_without_deadlock() {
+fn waker_can_lock_buffer_pool_without_deadlock() {
     let (ended, has_ended) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let memory = Arc::new(BufferPool::new(1000));

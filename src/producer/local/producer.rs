@@ -167,8 +167,8 @@ impl LocalProducer {
         core.memory.wake_all();
         let timeout = if is_in_callback() { Some(Duration::ZERO) } else { timeout };
         let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
-        // The queues stay registered during the flush, so that the timer and a concurrent broker shutdown still find
-        // them.
+        // Leave the partition queues in `core.queues` during the flush, so that the timer tasks and a concurrent broker
+        // shutdown can still find them.
         let flushed = if is_in_callback() { Ok(true) } else { core.flush(&core.queues.all(), deadline) };
         core.close_all_partition_queues();
         match flushed {

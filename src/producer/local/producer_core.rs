@@ -36,7 +36,7 @@ pub(in crate::producer) struct ProducerCore {
     /// Whether `send` needs further checks, because the producer is closed or transactional. One flag covers both
     /// cases, so that a normal send needs only one atomic load. `close` sets it after setting `closed`.
     needs_send_check: AtomicBool,
-    /// Set by `close`. A concurrent `send` that does not see it yet counts as having come first.
+    /// Set by `close`. A concurrent `send` that still reads `false` is treated as having happened before the close.
     closed: AtomicBool,
 }
 

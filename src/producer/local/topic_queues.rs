@@ -35,9 +35,9 @@ pub(in crate::producer) struct TopicPartitionQueues {
     pub(in crate::producer) sticky: StickyPartitioner,
     /// Number of partitions.
     partition_count: usize,
-    /// The queues of the partitions that have received a record. A queue is created only under the write lock of
-    /// [`QueuesByTopic`], and only in the topic's current entry. So when the topic is altered and its entry is
-    /// replaced, the new entry inherits all queues.
+    /// The queues of the partitions that have received a record. A queue is created only while the write lock of
+    /// `QueuesByTopic` is held, and only in the topic's current `TopicPartitionQueues`. So no queue is missed when
+    /// altering the topic replaces this struct with a new one that takes over the queues.
     partition_queues: LazyQueues,
     /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
@@ -73,8 +73,9 @@ impl QueuesByTopic {
         missing: impl FnOnce(Error) -> R,
     ) -> R {
         let version = core.engine.topics.topic_map_version();
-        // The thread-local cache needs no lock. If it is already borrowed, because a callback is sending, it is left
-        // unchanged. If it has been destroyed, because the thread is exiting, it is bypassed.
+        // Try the thread-local cache of the last topic lookup, which needs no lock. If a callback is sending from
+        // inside another send, the cache is already borrowed and is not updated. If the thread is exiting, the cache
+        // may be destroyed and is bypassed.
         let done = LAST_TOPIC_LOOKUP.try_with(|last| {
             let last = last.try_borrow().ok()?;
             let (number, known, queues) = last.as_ref()?;
@@ -118,7 +119,8 @@ impl QueuesByTopic {
             let reason = "it is an internal topic, which only the broker writes to";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
-        // Look up the topic under the lock, so that an older version of it never replaces a newer one.
+        // Look up the topic while holding the write lock, so that an entry built from older topic metadata never
+        // replaces a newer entry.
         let mut entries = self.0.write();
         core.check_open()?; // a closed producer must not get new queues
         let topic = core.engine.topics.get(name)?;

@@ -26,9 +26,9 @@ pub(in crate::producer) struct TransactionManager {
     phase: RwLock<(TxnPhase, ProducerIdAndEpoch)>,
     /// A counter of phase changes, whose value identifies the open transaction.
     ///
-    /// It is incremented under the write lock of `phase`, before the partition queues are drained. A sender compares it
-    /// with the value at the start of its send while holding a queue's lock. So no record can be added after that queue
-    /// was drained.
+    /// The counter is incremented under the write lock of `phase`, before the partition queues are drained to end a
+    /// transaction. A sender reads the counter when its send starts, and compares it again while holding the lock of
+    /// the partition queue. So a record cannot be added to a queue after that queue was drained.
     number: AtomicU64,
     /// The first error of the current transaction. A fatal error replaces it and is permanent.
     failure: Mutex<Option<Error>>,
@@ -190,8 +190,9 @@ impl TransactionManager {
         Ok(())
     }
 
-    /// Gets a new producer epoch, which aborts the open transaction. The old epoch cannot be reused: a timeout may have
-    /// fenced it, and the write of an expired batch may still be in flight.
+    /// Gets a new producer epoch, which aborts the open transaction. The old epoch cannot be reused for two reasons.
+    /// The coordinator may have fenced it after a transaction timeout. Also, a batch that exceeded its delivery timeout
+    /// may still be being written with that epoch.
     fn bump_epoch(&self, core: &ProducerCore) -> Result<()> {
         self.set_phase(TxnPhase::Aborting);
         self.init(core, Some(self.producer_id_and_epoch()))
@@ -232,7 +233,8 @@ impl TransactionManager {
         self.set_phase(TxnPhase::Flushing);
         self.check_transaction_not_failed()?;
         write_all_and_wait(core)?;
-        // A concurrent close removes the queues before it fails their batches, so they can appear to be drained.
+        // Check that the producer is still open. A concurrent `close` removes the partition queues before it fails
+        // their batches, so `write_all_and_wait` may have succeeded without seeing unwritten batches.
         core.check_open()?;
         self.check_transaction_not_failed()?;
         self.set_phase(TxnPhase::Committing);
@@ -344,7 +346,7 @@ mod tests {
     use crate::producer::producer::ProducerBackend;
 
     #[test]
-    fn transaction_commit_racing_with_producer_close_commits_nothing() {
+    fn transaction_commit_fails_if_producer_closes_concurrently() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         broker.create_topic("t", 1, TopicConfig::new()).unwrap();

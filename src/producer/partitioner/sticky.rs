@@ -39,7 +39,8 @@ impl StickyPartitioner {
     }
 
     fn with_seed(batch_size: usize, seed: u64) -> Self {
-        // Half of u32, so that twice `batch_size` still fits into the low half of `state`.
+        // Limit `batch_size` to half the `u32` range, so that twice that many bytes still fit into the low 32 bits of
+        // `packed_partition_and_bytes`.
         let batch_size = u32::try_from(batch_size).unwrap_or(u32::MAX).clamp(1, i32::MAX.cast_unsigned());
         StickyPartitioner {
             batch_size,
@@ -189,8 +190,9 @@ mod tests {
         (0..1_000_000).find(|count| RNG_INCREMENT.wrapping_mul(*count) == distance).unwrap()
     }
 
+    /// A partition's weight is the largest backlog, plus one, minus its own backlog.
     #[test]
-    fn partition_weight_is_largest_backlog_plus_one_minus_own_backlog() {
+    fn partition_with_larger_backlog_gets_lower_weight() {
         let queues = [0, 3, 1];
         let picked = |number| {
             pick_partition_by_backlog(
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_backlogs_give_equal_weights() {
+    fn partitions_with_equal_backlogs_are_equally_likely() {
         for length in [0, 1, 1_000_000, u64::MAX] {
             let picked = |number| {
                 pick_partition_by_backlog(
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_backlogs_still_yield_valid_partition() {
+    fn valid_partition_is_chosen_while_backlogs_keep_changing() {
         use std::cell::Cell;
         let sticky = StickyPartitioner::with_seed(1, 0);
         for partitions in [1, 2, 5] {
@@ -256,8 +258,9 @@ mod tests {
         }
     }
 
+    /// The switch also requires that the partition's last batch is full.
     #[test]
-    fn sticky_partition_switches_once_batch_size_bytes_are_sent_and_the_batch_is_full() {
+    fn sticky_partitioner_switches_partition_after_batch_size_bytes() {
         let sticky = StickyPartitioner::with_seed(100, 7);
         sticky.current(12);
         let moves = || rng_state(&sticky, 7) - 1;
@@ -271,8 +274,9 @@ mod tests {
         assert_eq!(moves(), 1, "the byte count restarts after a switch");
     }
 
+    /// This switch happens even if the partition's last batch is not full.
     #[test]
-    fn partition_switches_at_twice_batch_size_even_if_batch_is_not_full() {
+    fn sticky_partitioner_always_switches_after_twice_the_batch_size() {
         let sticky = StickyPartitioner::with_seed(100, 0);
         sticky.on_append(199, false, 12, even);
         assert_eq!(rng_state(&sticky, 0), 0);
@@ -281,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn extreme_batch_sizes_do_not_overflow() {
+    fn extreme_batch_sizes_do_not_overflow_the_byte_counter() {
         let one_record_per_batch = StickyPartitioner::with_seed(0, 0);
         one_record_per_batch.on_append(1, true, 2, even);
         assert_eq!(rng_state(&one_record_per_batch, 0), 1);
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_backlogs_are_read_only_when_the_sticky_partition_switches() {
+    fn backlogs_are_read_only_when_switching_partitions() {
         let sticky = StickyPartitioner::new(1000);
         let partition = sticky.current(12);
         let must_not_be_called = |_| panic!("backlogs must be read only when switching");
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn out_of_range_partition_is_replaced() {
+    fn sticky_partitioner_picks_new_partition_if_partition_count_shrinks() {
         let sticky = StickyPartitioner::with_seed(100, 3);
         sticky.on_append(1000, true, 100, |partition| u64::from(partition != 77) * 1_000_000_000);
         assert_eq!(sticky.current(100), 77);
@@ -350,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_appends_are_all_counted() {
+    fn sticky_partitioner_counts_all_bytes_from_concurrent_senders() {
         let sticky = StickyPartitioner::with_seed(i32::MAX as usize, 0);
         sticky.current(3);
         std::thread::scope(|scope| {

@@ -12,7 +12,7 @@ use crate::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum SchemaCompatibility {
-    /// `NULL_SENTINEL`: any change is allowed. If the new schema cannot read data written with the previous one, a warning is
+    /// `NONE`: any change is allowed. If the new schema cannot read data written with the previous one, a warning is
     /// logged, and readers get an error for each such record.
     None,
     /// `BACKWARD`, the default: the new schema can read data written with the previous one. Upgrade consumers first.

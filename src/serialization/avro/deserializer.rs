@@ -172,7 +172,8 @@ impl AvroDeserializer {
                 .ok_or("the value does not begin with a zero byte and a four-byte schema id")?;
             return self.resolution_for_id(id_and_value.0)?.translate(id_and_value.1);
         }
-        // The last header wins, because a forwarded record may still have its old header first.
+        // If there are several schema id headers, use the last. A forwarded record may still carry the header of its
+        // original schema before the new one.
         let header = self.lookup.as_ref().and_then(|lookup| {
             headers.filter(|header| header.key_bytes() == lookup.schema_id_header.as_bytes()).last()
         });

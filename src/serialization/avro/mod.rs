@@ -59,8 +59,9 @@ mod tests {
         assert_eq!(write(r#"{"type": "array", "items": "long"}"#, &vec![3_i64, 27]).unwrap(), [0x04, 0x06, 0x36, 0x00]);
     }
 
+    /// Invalid schemas are rejected too.
     #[test]
-    fn mismatched_values_and_invalid_schemas_are_rejected() {
+    fn values_that_do_not_match_the_schema_are_rejected() {
         write(TEST, &"text").unwrap_err();
         write(TEST, &BTreeMap::from([("a", 1)])).unwrap_err();
         AvroSerializer::new("{}").unwrap_err();
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn union_record_is_not_read_as_a_struct_with_another_name() {
+    fn record_in_union_requires_struct_with_the_same_name() {
         #[derive(Clone, Debug, PartialEq, serde::Deserialize, serde::Serialize)]
         struct Created {
             id: i32,

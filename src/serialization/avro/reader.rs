@@ -17,7 +17,7 @@ use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error as _, IntoDeser
 use super::parts::{CompoundAccess, CompoundKind};
 use super::translation::{take, take_varint};
 
-/// The attribute of a wrapper record that is read as the value of its only field.
+/// The schema attribute that marks a record as a mere wrapper. Such a record is read as the value of its only field.
 const UNION_OF_RECORDS: &str = "org.apache.avro.rust.union_of_records";
 
 /// The attribute of a record that represents a tuple.

@@ -322,7 +322,8 @@ impl<'s> SchemaResolver<'s> {
         self.records.push(RecordResolution::default());
         let (fields, outcome) = match self.resolve_record_fields(writer, reader) {
             Ok(fields) => (fields, Ok(ResolutionStep::Record(index))),
-            // Nested records that were already resolved may refer to this index, so it must hold a failing step.
+            // Resolving this record failed, but nested records that were resolved meanwhile may already refer to
+            // `index`. So store a step there that fails with the same reason.
             Err(reason) => (
                 RecordResolution { steps: vec![ResolutionStep::Incompatible(reason.clone())], field_sources: None },
                 Err(reason),
@@ -506,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_matched_by_name() {
+    fn writer_and_reader_fields_are_matched_by_name() {
         let (a, b) = (field("a", "\"int\""), field("b", "\"string\""));
         let written = record(&format!("{a}, {b}"));
         let value = r#"{"a": 1, "b": "x"}"#;
@@ -545,8 +546,9 @@ mod tests {
         );
     }
 
+    /// Strings and bytes can also be read as each other.
     #[test]
-    fn numbers_are_promoted_and_strings_convert_to_bytes() {
+    fn numbers_are_promoted_to_the_wider_reader_type() {
         for (from, wider) in [
             ("int", &["int", "long", "float", "double"][..]),
             ("long", &["long", "float", "double"]),
@@ -597,8 +599,9 @@ mod tests {
         assert_eq!(*Resolution::new(&int, &union).unwrap().translate(&[2]).unwrap(), [2, 2]);
     }
 
+    /// Also checks that `fixed` types match only if their sizes are equal.
     #[test]
-    fn enum_symbols_match_by_name_and_fixed_sizes_must_be_equal() {
+    fn writer_and_reader_enum_symbols_are_matched_by_name() {
         let symbols = |symbols: &str| format!(r#"{{"type": "enum", "name": "E", "symbols": [{symbols}]}}"#);
         let (ab, ca) = (symbols(r#""a", "b""#), symbols(r#""c", "a""#));
         assert_resolves(&ab, "\"a\"", &ca, "\"a\"");
@@ -611,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn different_logical_types_are_rejected() {
+    fn writer_and_reader_with_different_logical_types_are_rejected() {
         let logical = |base: &str, name: &str| format!(r#"{{"type": "{base}", "logicalType": "{name}"}}"#);
         let (millis, micros) = (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"));
         assert!(resolution_error(&millis, &micros).contains("TimestampMillis was written"));

@@ -56,11 +56,12 @@ struct Translation<'a> {
     records: &'a [RecordResolution],
     /// The unread input.
     rest: &'a [u8],
-    /// The input that was read and must still be copied unchanged to `out`, followed by `rest`.
+    /// The input from the first byte that has not been copied to `out` yet. It consists of bytes that were already read
+    /// and need no conversion, followed by the unread bytes in `rest`.
     input_not_yet_copied: &'a [u8],
     /// The output that precedes `input_not_yet_copied`.
     out: Vec<u8>,
-    /// The remaining budget of zero-length elements.
+    /// How many more zero-length elements, such as nulls, the value may contain before it is rejected.
     zero_length_elements_left: u64,
     depth: usize,
 }
@@ -279,7 +280,7 @@ mod tests {
     proptest! {
         /// Records without a schema id go through the identity resolution, which must not change how they are read.
         #[test]
-        fn identity_resolution_preserves_every_value(bytes in mostly_small_bytes()) {
+        fn translating_to_the_same_schema_preserves_every_value(bytes in mostly_small_bytes()) {
             let text = r#"{"type": "record", "name": "R", "fields": [
                 {"name": "a", "type": {"type": "array", "items": ["null", "int", "string"]}},
                 {"name": "b", "type": {"type": "map", "values": "boolean"}},

@@ -6,13 +6,14 @@ use crate::sync::Arc;
 use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
-/// The offsets of one commit. If they are the consumer's current positions, the partitions that were read are included
-/// too.
+/// The offsets to send in one commit. If the offsets are the consumer's current positions, this also holds a handle to
+/// each partition that they were read from.
 pub(crate) struct CommitOffsets {
     offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
     partitions: Vec<Arc<Partition>>,
-    /// Whether the commit is allowed during a rebalance. That holds for commits by the consumer itself or its listener,
-    /// which cover only partitions that it still owns. Other commits fail and must poll first, as in Kafka.
+    /// Whether the commit is allowed while the group rebalances. This is true for commits that the consumer or its
+    /// rebalance listener makes, because they cover only partitions that the consumer still owns. Any other commit
+    /// fails during a rebalance, and the application must poll first, as in Kafka.
     is_allowed_in_rebalance: bool,
     /// The error for the first offset that was left out because its topic is gone.
     deleted_topic_error: Option<Error>,
@@ -67,8 +68,9 @@ impl CommitOffsets {
         CommitOffsets { is_allowed_in_rebalance: true, ..self }
     }
 
-    /// Leaves out the offsets of topics that were deleted or recreated, so that they cannot fail the others. `with_topic_ids` is the
-    /// [list](CommitOffsets::list) with the topic ids that the consumer knows. Returns whether anything was left out.
+    /// Removes the offsets of topics that were deleted or recreated, so that the remaining offsets can still be
+    /// committed. `with_topic_ids` must hold the same offsets as `self`, each tagged with its topic id if that is
+    /// known. Returns whether any offset was removed.
     pub(crate) fn omit_offsets_of_deleted_topics(
         &mut self,
         topics: &Topics,
@@ -77,8 +79,8 @@ impl CommitOffsets {
         let mut exists = Vec::with_capacity(with_topic_ids.len());
         for (index, (name, offset)) in with_topic_ids.iter().enumerate() {
             let checked = topics.get(name.topic()).and_then(|topic| {
-                // An out-of-range partition number in an existing topic is an invalid argument, not a deletion, unless
-                // the consumer has read that partition.
+                // Check that the partition exists only if the consumer has read from it. Otherwise a missing partition
+                // of an existing topic means that the application passed a wrong number, and the commit should fail.
                 offset.check_topic_not_recreated(name, topic.id())?;
                 self.partitions.get(index).map_or(Ok(()), |partition| partition.check_exists())
             });

@@ -44,11 +44,13 @@ impl LocalConsumer {
         self.commit_and_wait(consumed, self.context.config().get_default_api_timeout())
     }
 
-    /// Commits and waits. If a wake-up is pending, starts the commit without waiting and returns `Wakeup`. Automatic
-    /// commits must not use this, because they must neither fail on a wake-up nor consume it.
+    /// Commits `offsets` and waits for the result. If the application has requested a wake-up, this only starts the
+    /// commit and returns the `Wakeup` error. Automatic commits must not use this method, because a wake-up must stay
+    /// pending until it can interrupt a call of the application.
     fn commit_interruptibly(&mut self, offsets: CommitOffsets) -> Result<()> {
         if let Err(woken) = self.check_wakeup() {
-            // If the commit fails, the caller gets that error instead, so restore the wake-up for the next call.
+            // `check_wakeup` has consumed the wake-up request. If starting the commit fails, that error is returned
+            // instead of `Wakeup`, so request the wake-up again for the application's next call.
             self.try_start_commit(offsets).inspect_err(|_| self.poll_wait.waiter().interrupt())?;
             return Err(woken);
         }
@@ -82,8 +84,8 @@ impl LocalConsumer {
                 .map(|write| self.commits.track_async_commit(offsets, Ok(write)))
                 .is_err_and(|error| {
                     tracing::warn!("an automatic commit failed: {error}");
-                    // Also retry while the consumer is joining, because the commit may have been rejected for a generation
-                    // change that the consumer has not seen yet.
+                    // While the consumer is joining its group, retry even a non-retriable error. The commit may have
+                    // been rejected only because the group moved to a generation that the consumer has not seen yet.
                     error.is_retriable() || self.membership.is_joining()
                 });
         self.commits.on_auto_commit_attempt(&self.context, now, has_failed);
@@ -186,8 +188,8 @@ impl LocalConsumer {
             return Ok(None);
         }
         let (topics, started) = (&context.engine().topics, context.now());
-        // The coordinator rejects the whole commit if a topic was deleted, so retry without that topic. Every iteration
-        // has fewer offsets.
+        // The coordinator rejects the whole commit if any of its topics was deleted. In that case, remove the deleted
+        // topics' offsets and try again. The loop ends because each retry has fewer offsets.
         let sent = loop {
             let with_topic_ids = positions.with_topic_ids(offsets.list());
             let sent = membership.commit(context, subscription, offsets, &with_topic_ids, is_awaited);

@@ -19,7 +19,7 @@ use crate::wait::Waker;
 
 /// The result of one poll attempt.
 enum PollStep {
-    /// Records to return. There may be none if only a position has advanced.
+    /// The records to return. The set can be empty if the poll advanced a position without finding any record.
     Records(ConsumerRecords),
     /// Too little data is available, so the poll has to wait.
     Insufficient(FetchBelowMinBytes),
@@ -90,8 +90,8 @@ impl LocalConsumer {
         }
     }
 
-    /// Advances a poll without blocking. Returns its result, or `None` after installing a [`PollWakeups`] that signals when
-    /// to continue.
+    /// Continues a poll without blocking, and returns its result. Returns `None` if the poll must wait. The consumer's
+    /// waiter is then registered to be woken when the poll can continue.
     fn advance_poll(&mut self, deadline: Option<Instant>) -> Option<Result<ConsumerRecords>> {
         self.poll_wait.clear_wakeups();
         let polled = loop {
@@ -120,8 +120,9 @@ impl LocalConsumer {
         Some(polled)
     }
 
-    /// Makes one poll attempt without waiting. Once a position has advanced, the attempt must not fail, or the records
-    /// would be lost. Errors found by then are deferred to the next attempt.
+    /// Makes one poll attempt without waiting. After the attempt has advanced a position, it must return the records
+    /// and not an error, or the application would never see them. So an error that is found at that point is stored and
+    /// returned by the next attempt.
     fn try_poll(&mut self) -> Result<PollStep> {
         self.context.engine().check_open()?;
         self.subscription.check_subscribed_or_assigned()?;
@@ -174,8 +175,8 @@ impl LocalConsumer {
         }
     }
 
-    /// Takes up to `max.poll.records` records, fetching first if nothing is buffered. Returns the partial fetch as
-    /// `Err` if it is too small.
+    /// Takes up to `max.poll.records` records, fetching first if none are buffered. Returns `Err` if the fetch found
+    /// too few bytes, so that the poll has to wait for more.
     fn take_records(&mut self, is_wait_over: bool) -> std::result::Result<ConsumerRecords, FetchBelowMinBytes> {
         let (config, partitions) = (self.context.config(), self.positions.partitions_mut());
         if FetchCollector::needs_fetch(partitions) {
@@ -216,8 +217,8 @@ impl LocalConsumer {
         Waker::new(self.poll_wait.waiter())
     }
 
-    /// Consumes a pending wake-up and fails with `Wakeup`, unless the consumer is closing. Call it before changing any
-    /// state.
+    /// If the application has requested a wake-up, clears the request and fails with `Wakeup`. A closing consumer
+    /// ignores such requests. Call this before changing any state, so that an interrupted call has no effect.
     pub(super) fn check_wakeup(&self) -> Result<()> {
         if !self.commits.is_closing() && self.poll_wait.waiter().take_interruption() {
             Err(Error::new(ErrorKind::Wakeup))

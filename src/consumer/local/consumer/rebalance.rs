@@ -85,8 +85,8 @@ impl LocalConsumer {
         if !self.membership.is_out_of_current_generation() {
             self.commit_before_rebalance();
         }
-        // Check again, because a rejected commit shows that the consumer was removed and other members own the
-        // partitions.
+        // Check the membership again. The commit above may have been rejected because the consumer was removed from the
+        // group, in which case other members may already own its partitions.
         if self.membership.is_out_of_current_generation() {
             return self.lose_partitions(&partitions);
         }

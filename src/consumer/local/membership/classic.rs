@@ -183,8 +183,8 @@ impl ClassicMembership {
                             continue;
                         }
                         rebalance.counters.end_sync(rebalance.context.now());
-                        // Another rebalance may follow. Wake the poll loop, so that it checks its deadline and then
-                        // continues.
+                        // Another rebalance may be needed right after this one. Wake the consumer so that the poll does
+                        // not block, but checks its timeout and then continues with that rebalance.
                         rebalance.waiter.wake();
                         let step = self.diff_assignment(rebalance, generation, &assignment);
                         if !matches!(step, Ok(RebalanceAction::ApplyAssignment(_))) {
@@ -248,7 +248,8 @@ impl ClassicMembership {
         self.metadata_used_as_group_leader = None;
         let mut assignments = Vec::new();
         if join_response.leader == join_response.member_id {
-            // The other members are waiting, so the next poll must rejoin if the assignor fails.
+            // Set a rejoin reason before running the assignor, and clear it on success. If the assignor fails, the next
+            // poll must rejoin, because the other members are still waiting for their assignments.
             self.rejoin_reason = Some("the assignor failed");
             self.metadata_used_as_group_leader = Some(if join_response.skip_assignment {
                 let group = rebalance.context.engine().coordinator.describe(rebalance.context.group_id_or_empty())?;

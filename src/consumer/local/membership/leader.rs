@@ -69,8 +69,9 @@ impl AssignmentMetadata {
         Ok((AssignmentMetadata { topics: subscribed, partition_counts, checked_topic_list_version }, assignments))
     }
 
-    /// Reconstructs the metadata from the group's current assignment, for a static leader that rejoined and skips
-    /// assigning. If partitions were added while it was away, the result is immediately outdated.
+    /// Reconstructs the topic metadata from the group's current assignment. This is for a group leader with static
+    /// membership, which does not compute a new assignment when it rejoins. If partitions were added while the leader
+    /// was absent, `is_outdated` returns `true` for the result.
     pub(super) fn from_current_assignment(joined: &JoinGroupResponse, group: &GroupDescription) -> Result<Self> {
         let topics = all_topics(&subscriptions(joined)?);
         let mut partition_counts = BTreeMap::new();

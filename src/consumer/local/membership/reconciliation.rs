@@ -102,7 +102,7 @@ impl Reconciliation {
         true
     }
 
-    /// Returns whether the member must send a heartbeat now, instead of leaving it to the timer.
+    /// Returns whether the member must send a heartbeat now, instead of relying on the periodic background heartbeats.
     fn needs_heartbeat(&self, subscription: &Subscription, topic_list_version: u64) -> bool {
         self.phase != MemberPhase::Stable
             || self.member.take_group_change_notification()

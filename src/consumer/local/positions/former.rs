@@ -41,7 +41,8 @@ impl UnassignedPartitionPositions {
         }
     }
 
-    /// Removes and returns the initial position for a newly assigned partition: its former position, or `Unknown`.
+    /// Returns the starting position for a newly assigned partition. If this consumer had the partition before, that is
+    /// the position saved when it was unassigned, which is removed from the map. Otherwise it is `Unknown`.
     pub(super) fn take(&mut self, partition: &Partition) -> Position {
         match self.positions.remove(partition.name()) {
             Some(former) if former.topic_id == partition.topic_id() => {
@@ -67,7 +68,7 @@ mod tests {
     use crate::{Broker, Result};
 
     #[test]
-    fn saved_positions_of_unassigned_partitions_are_dropped_when_topic_is_deleted() -> Result<()> {
+    fn deleting_topic_discards_saved_positions_of_its_unassigned_partitions() -> Result<()> {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path())?;
         let mut consumer = broker.consumer(ConsumerConfig::new())?;

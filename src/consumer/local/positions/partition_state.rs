@@ -15,7 +15,7 @@ use crate::types::{Offset, Timestamp};
 #[derive(Debug)]
 pub(crate) struct PartitionState {
     partition: Arc<Partition>,
-    /// The isolation level, which determines the readable end.
+    /// The consumer's `isolation.level`, which determines the offset up to which it may read.
     isolation_level: IsolationLevel,
     position: Position,
     /// Whether the application has paused the partition.
@@ -25,8 +25,8 @@ pub(crate) struct PartitionState {
     read_ahead: ReadAhead,
     /// The number of records that polls have returned.
     records_consumed: u64,
-    /// Where the consumer reports how far its group has read, so that the partition can detect when unread records are
-    /// deleted. `None` without a group.
+    /// The offset up to which the consumer's group has read, shared with the broker's partition. The partition uses it
+    /// to detect that records were deleted before the group read them. `None` if the consumer has no group.
     group_read_progress: Option<Arc<ConsumerReadPosition>>,
 }
 
@@ -99,8 +99,8 @@ impl PartitionState {
         self.buffer = None;
     }
 
-    /// Advances the position after a fetch without records, which may have skipped a gap that compaction left at the
-    /// end of the log.
+    /// Moves the position to the next offset of a fetch that returned no records. Such a fetch can still advance, when
+    /// compaction has removed the records at the end of the log.
     pub(crate) fn skip_empty_fetch(&mut self, fetched: &Fetched) {
         if let Position::At(_, leader_epoch) = self.position {
             self.position = Position::At(fetched.next_offset(), leader_epoch);
@@ -241,7 +241,7 @@ impl PartitionState {
         Ok(())
     }
 
-    /// Returns the number of records between the position and the readable end.
+    /// Returns the number of offsets between the position and the end of the log that this consumer may read.
     pub(crate) fn lag(&self) -> Option<u64> {
         let (position, start) = (self.position.offset()?, self.partition.log_start().ok()?);
         let end = self.partition.readable_end_offset(self.isolation_level).ok()?;

@@ -157,9 +157,11 @@ impl AssignedPartitions {
         }
     }
 
-    /// If many partitions are active, parks those for which `fetch_results` has no data, so that later fetches skip them, and
-    /// removes them from `fetch_results`. `consumer_waiter` is woken when a parked partition gets data. Paused partitions are skipped
-    /// too, until they are next accessed.
+    /// Parks the partitions for which `fetch_results` has no data, and removes them from `fetch_results`. Fetches skip
+    /// a parked partition until it gets data, at which point `consumer_waiter` is woken. Fetches also skip paused
+    /// partitions from now on, until the consumer next changes their state.
+    ///
+    /// Does nothing unless more than `ACTIVE_PARTITIONS_MAX_WITHOUT_PARKING` partitions are active.
     pub(crate) fn park_partitions_without_data(
         &mut self,
         fetch_results: &mut FetchResults,
@@ -170,7 +172,8 @@ impl AssignedPartitions {
         }
         let AssignedPartitions { entries, active, woken_partition_keys: woken, .. } = self;
         fetch_results.retain(|(partition_key, partition, fetched)| {
-            // Do not park a partition that can get no more records, because it would be woken immediately, in a loop.
+            // Parking a partition registers a waiter for its next records. Do not park a partition that can no longer
+            // receive records: its waiter would be woken immediately, and the poll would spin.
             let is_quiet = fetched.is_empty()
                 && fetched.stop_reason() == FetchStopReason::End
                 && partition.check_can_receive_records().is_ok();
@@ -193,7 +196,8 @@ impl AssignedPartitions {
     }
 }
 
-/// The waker of a parked partition. It queues the partition for activation and wakes the consumer.
+/// The waker for an idle partition that fetches currently skip. When the partition gets data, this marks it to be
+/// fetched again and wakes the consumer.
 #[derive(Debug)]
 struct PartitionWaker {
     partition_key: u64,
@@ -267,8 +271,9 @@ mod tests {
         });
     }
 
+    /// Fetches skip idle partitions when many are assigned. Pausing, resuming and topic deletion are checked too.
     #[test]
-    fn seek_and_pause_work_on_idle_partition_that_fetches_skip() {
+    fn seek_takes_effect_on_idle_partition() {
         let (_dir, broker, producer, mut consumer) = consumer_with_many_partitions(ConsumerConfig::new());
         send(&producer, 3);
         assert_eq!(poll_partitions(&mut consumer), [3]);

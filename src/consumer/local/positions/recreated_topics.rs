@@ -16,7 +16,8 @@ use crate::topic::{Partition, Topics};
 use crate::types::TopicPartition;
 
 impl Positions {
-    /// Switches to the new partitions of recreated topics, and drops the former positions of deleted ones.
+    /// Replaces each assigned partition whose topic was deleted and recreated with the new topic's partition. Also
+    /// discards the positions that were saved for previously assigned partitions of deleted topics.
     pub(crate) fn replace_partitions_of_recreated_topics(&mut self, topics: &Topics) {
         let find = |name: &TopicPartition| topics.partition(name).ok();
         for state in self.partitions.iter_mut().filter(|state| state.is_deleted()) {

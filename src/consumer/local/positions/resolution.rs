@@ -93,8 +93,9 @@ impl Positions {
         ResolvedPositions { any_position_changed: true, has_newly_created_partition, failure }
     }
 
-    /// Resolves pending seeks, so that a following commit covers the new positions. A partition that fails is not
-    /// committed, and the next poll reports why.
+    /// Converts pending seeks, such as a seek to the end, into offsets, so that the next commit includes the new
+    /// positions. If that fails for a partition, the partition is left out of the commit and the next poll returns the
+    /// error.
     pub(super) fn resolve_seeks(&mut self, policy: AutoOffsetReset) {
         let is_sought =
             |state: &PartitionState| matches!(state.position(), Position::Reset(_) | Position::Unvalidated(..));

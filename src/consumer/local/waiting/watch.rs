@@ -9,7 +9,8 @@ use crate::sync::Arc;
 use crate::topic::{DelayedFetch, Partition};
 use crate::wait::{DeadlineRegistration, Waiter};
 
-/// The registrations that wake a consumer when another poll attempt may succeed. Dropping the watch unregisters them.
+/// The registrations that wake a waiting consumer when another poll attempt may succeed. Dropping this value
+/// unregisters them.
 #[derive(Debug)]
 pub(crate) struct PollWakeups {
     engine: Arc<Engine>,
@@ -17,13 +18,14 @@ pub(crate) struct PollWakeups {
     data_wakeup_registration: DelayedFetch<Arc<Partition>>,
     /// When to try again even without a wake-up, or `None` for never.
     deadline: Option<Instant>,
-    /// The timer for `until` in an async poll. A blocking poll uses a timed wait instead.
+    /// The timer that wakes an async poll at `deadline`. A blocking poll uses a timed wait instead.
     deadline_timer: Option<Arc<DeadlineRegistration>>,
 }
 
 impl PollWakeups {
-    /// Registers `waiter` to be woken when the missing bytes have been appended, when the topic list changes, or when
-    /// the broker closes. If that has already happened, it is woken immediately.
+    /// Registers `waiter` to be woken when enough bytes have been appended to satisfy the fetch, when the broker's
+    /// topic list changes, or when the broker closes. If one of these has already happened, `waiter` is woken
+    /// immediately.
     pub(in crate::consumer::local) fn new(
         engine: &Arc<Engine>,
         waiter: &Arc<Waiter>,

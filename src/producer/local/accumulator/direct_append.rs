@@ -20,13 +20,13 @@ pub(in crate::producer) struct DirectAppend {
     pub(in crate::producer) offset: Offset,
     /// The partition's durable end offset at the time of the append.
     pub(in crate::producer) durable: Offset,
-    /// The sort key for callbacks: the number of the queue's next batch, and a negative index that sorts before that
-    /// batch's records.
+    /// The key that determines when this record's callback runs. It consists of the number of the queue's next batch
+    /// and a negative index, so the callback runs before the callbacks of that batch.
     pub(in crate::producer) send_order: (u64, i32),
 }
 
-/// Maximum size in bytes of a directly appended record. The log's mapped append accepts no larger batch, and the
-/// encoding buffer is not counted against `buffer.memory`.
+/// Maximum size in bytes of a record that is appended without batching. The log's memory-mapped append path accepts
+/// nothing larger. The limit also bounds the encoding buffer, which does not count against `buffer.memory`.
 pub(in crate::producer) const UNBATCHED_APPEND_BYTES_MAX: usize = MAPPED_APPEND_BYTES_MAX as usize;
 
 /// Exponential backoff for the fast path that appends a record without batching. On a partition that requires fsyncs,
@@ -77,8 +77,8 @@ impl PartitionQueue {
         if !is_idle || state.limits.compression != Compression::None || state.limits.acks == Acks::None {
             return None;
         }
-        // A thread that fails to get this lock while `state` is held has nothing to write, because the queue is idle.
-        // So there is no need to check the queue again after unlocking.
+        // Normally, a thread that releases the `writer` lock must check for batches that others queued in the meantime.
+        // That is unnecessary here: the queue is empty, and no batch can be added while this thread holds `state`.
         let mut writer = self.writer.try_lock()?;
         let partition = state.partition.as_ref()?;
         let WriterState { sequence_state, direct_append_backoff: backoff, .. } = &mut *writer;
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn direct_append_backs_off_after_failures() {
+    fn unbatched_appends_are_attempted_less_often_after_failures() {
         let mut backoff = DirectAppendBackoff::default();
         let tries = |backoff: &mut DirectAppendBackoff| (0..10_000).filter(|_| backoff.should_try()).count();
         assert_eq!(tries(&mut backoff), 10_000);

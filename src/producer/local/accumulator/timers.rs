@@ -24,8 +24,8 @@ impl PartitionQueue {
             }
         }
         if core.is_broker_closing() {
-            // The broker is closing and the timer will not run again, so wait for the current writer instead of
-            // rescheduling.
+            // The broker is closing, so the linger timer will not run again. If another thread is writing, block on the
+            // `writer` lock instead of scheduling another attempt.
             while let WriteAttempt::Completed(batch, granted) =
                 self.write_next_batch(core, Some(self.writer.lock()), false)
             {
@@ -44,8 +44,9 @@ impl PartitionQueue {
     /// incomplete batches.
     pub(in crate::producer) fn fail_expired_batches(self: &Arc<Self>, core: &ProducerCore, now: Instant) -> bool {
         let timeout = core.config.get_delivery_timeout();
-        // A timeout with a cause promises that the record is not in the log. A batch that awaits a retry is therefore
-        // completed under `writer`, which excludes a concurrent retry.
+        // A timeout error that includes the last write error guarantees that the records are not in the log. So a batch
+        // that is waiting for a retry must be failed while holding the `writer` lock. The lock keeps another thread
+        // from retrying the write at the same time.
         let expired_retry = self.writer.try_lock().and_then(|writer| {
             let RetryingBatch { pending: PendingBatch { batch, .. }, error: cause, .. } = writer.retrying.as_ref()?;
             let is_expired = batch.opened + timeout <= now && !batch.is_completed();
@@ -115,7 +116,8 @@ impl PartitionQueue {
             completed.push(batch);
         }
         core.stats.merge_direct_append_counts(&self.direct_stats);
-        // Deliver deferred notifications now, because the timer will not visit this queue again.
+        // Run the postponed callbacks and wake-ups of written batches now, because the linger timer will not visit this
+        // queue again.
         self.notify_written();
         for batch in &completed {
             self.notify_completed(batch);

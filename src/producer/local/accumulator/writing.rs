@@ -62,7 +62,8 @@ pub(super) enum WriteAttempt {
     WriterBusy,
     /// There was nothing to write.
     Empty,
-    /// A batch completed, and its memory was granted to these waiters. The caller must notify both.
+    /// A batch completed, and its buffer memory was granted to these blocked senders. The caller must wake the senders,
+    /// and must also notify the batch's waiters and callbacks.
     Completed(Arc<SentBatch>, GrantedRequests),
     /// The oldest batch is in retry backoff until this time.
     RetryAt(Instant),
