@@ -72,7 +72,7 @@ impl Error {
         Error::new(ErrorKind::IllegalArgument { reason: reason.into() })
     }
 
-    /// Creates the error of an acknowledgement's `wait_timeout`.
+    /// Creates the timeout error that `wait_timeout` returns when `subject` was not acknowledged within `timeout`.
     #[cold]
     pub(crate) fn not_acknowledged_within(subject: &str, timeout: std::time::Duration) -> Self {
         Error::new(ErrorKind::Timeout { what: format!("{subject} was not acknowledged within {timeout:?}") })
@@ -264,7 +264,7 @@ impl fmt::Display for Error {
 }
 
 impl fmt::Debug for Error {
-    /// Writes a readable message, because a `main` that returns an error prints this form.
+    /// Writes a human-readable message, because Rust prints the `Debug` form of an error that `main` returns.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn display_includes_operation_location_and_source() {
+    fn error_message_names_the_failed_operation_and_its_cause() {
         let error = Error::io("open", Path::new("/d/00.log"), io::Error::from(io::ErrorKind::PermissionDenied))
             .in_partition(&TopicPartition::new("t", 1))
             .at_file_pos(61);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_is_retriable_but_permission_denied_is_not() {
+    fn full_disk_error_is_retriable_unlike_permission_error() {
         let full = Error::io("write", Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
         assert!(full.is_retriable() && full.is_storage());
         let denied = Error::io("write", Path::new("x"), io::Error::from(io::ErrorKind::PermissionDenied));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn store_full_is_retriable_and_not_a_storage_error() {
+    fn store_full_error_is_classified_as_retriable() {
         let full = Error::new(ErrorKind::StoreFull { used: 95, limit: 100 });
         assert!(full.is_retriable() && !full.is_storage());
         assert_eq!(full.kafka_code(), 56);
@@ -306,14 +306,14 @@ mod tests {
 
     /// A `main` that returns an error prints the `Debug` form.
     #[test]
-    fn debug_output_is_readable_and_does_not_repeat_the_message() {
+    fn debug_output_of_error_is_a_readable_message() {
         let missing = Error::new(ErrorKind::UnknownTopicOrPartition { topic: "t".to_owned(), partition: None });
         let error = Error::new(ErrorKind::Timeout { what: "the topic was not created".to_owned() }).caused_by(missing);
         assert_eq!(format!("{:?}", Err::<(), _>(error)), "Err(timed out: the topic was not created: unknown topic t)");
     }
 
     #[test]
-    fn result_is_pointer_sized() {
+    fn result_with_error_is_as_small_as_a_pointer() {
         assert_eq!(size_of::<Result<()>>(), size_of::<usize>());
     }
 }

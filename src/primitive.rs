@@ -57,7 +57,8 @@ pub(crate) enum Malformed {
     },
 }
 
-/// Writes a noun phrase, which callers embed in a sentence. `dump` prints it too.
+/// Describes the error as a noun phrase, so that callers can embed it in a sentence. The output of the `dump` command
+/// contains this text too.
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -492,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn tagged_fields_must_ascend_and_are_dropped_in_classic_encoding() {
+    fn tagged_fields_must_be_in_ascending_order() {
         let bytes = encode_with(Encoding::Flexible, |w| w.end_of_struct(&[(0, b"ab"), (7, b""), (u32::MAX, b"c")]));
         let mut seen = Vec::new();
         let mut reader = flexible(&bytes);
@@ -516,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn error_messages_include_the_sizes() {
+    fn error_messages_include_the_offending_sizes() {
         assert_eq!(
             Malformed::UnexpectedEnd { needed: 4, left: 1 }.to_string(),
             "a truncated field, which needs 4 bytes but has only 1"

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_or_missing_key_reports_its_line() {
+    fn parse_error_reports_the_line_number() {
         assert_eq!(parse("a=1\n\nA=2"), Err((3, "a is already set to a different value".to_owned())));
         assert_eq!(parse("=2").unwrap_err().0, 1);
     }

@@ -37,7 +37,7 @@ pub(crate) struct RecordTemplate<'a> {
 /// Returns the producer configuration for sending lines. Retries are off, because a local disk error is unlikely to
 /// clear within moments.
 pub(crate) fn producer_config() -> ProducerConfig {
-    // Only the topic's `max.message.bytes` limits the size of a record.
+    // Lift the producer's request size limit, so that only the topic's `max.message.bytes` limits the size of a record.
     ProducerConfig::new().linger(Duration::from_millis(5)).retries(0).max_request_size(i32::MAX as usize)
 }
 
@@ -134,7 +134,8 @@ impl<'a> LineSender<'a> {
         let files = if files.is_empty() { &[PathBuf::from("-")][..] } else { files };
         let to_failure = |path: &Path, error| CommandError::Failed(format!("{}: {error}", path.display()));
         let is_piped = |path: &Path| path.as_os_str() == "-";
-        // Check all files first, so that rerunning the command after a bad path does not send records twice.
+        // Check all input files before sending anything. Otherwise a bad path would stop the command halfway, and
+        // running it again would send the earlier files twice.
         for path in files.iter().filter(|path| !is_piped(path)) {
             File::open(path).and_then(|mut file| file.read(&mut [])).map_err(|error| to_failure(path, error))?;
         }

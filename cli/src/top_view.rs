@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_heights_never_exceed_the_requested_heights() {
+    fn no_table_gets_more_rows_than_it_requests() {
         assert_eq!(allocate_table_heights(10, [3, 4, 20]), [3, 4, 3]);
         assert_eq!(allocate_table_heights(100, [3, 4, 20]), [3, 4, 20]);
         assert_eq!(allocate_table_heights(0, [3, 4, 20]), [0, 0, 0]);

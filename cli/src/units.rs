@@ -86,8 +86,7 @@ pub(crate) fn pluralize(count: u64, noun: &str) -> String {
 /// Formats a count compactly, such as `950`, `12.3k` or `4.5M`.
 pub(crate) fn count_text(count: f64) -> String {
     match count + 0.0 {
-        // Adding 0.0 above turns -0.0, which is the sum of an empty list of floats, into 0.0, so that "-0" is never
-        // printed.
+        // The `+ 0.0` above turns -0.0 into 0.0, so that "-0" is never printed. Summing no floats yields -0.0.
         _ if count < 10_000.0 => format!("{count:.0}"),
         _ if count < 1e6 => format!("{:.1}k", count / 1e3),
         _ if count < 1e9 => format!("{:.1}M", count / 1e6),
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_parse_and_sizes_format() {
+    fn durations_are_parsed_and_byte_sizes_are_formatted() {
         let cases = [("7d", 604_800_000), ("1h 30m", 5_400_000), ("250", 250), ("-1", -1)];
         cases.iter().for_each(|(text, expected)| assert_eq!(parse_duration_millis(text), Ok(*expected), "{text}"));
         assert!(parse_duration_millis("soon").is_err());

@@ -127,7 +127,7 @@ fn add_section<C>(
 }
 
 #[test]
-fn settings_page_matches_key_tables() {
+fn settings_page_of_manual_matches_the_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/manual/settings.md");
     if std::env::var_os(RENEW).is_some() {
         std::fs::write(&path, page()).unwrap();

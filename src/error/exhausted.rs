@@ -11,7 +11,8 @@ pub(super) enum ExhaustedResource {
     Quota,
 }
 
-/// If more bytes than this are free, `ENOSPC` was not caused by a lack of space, because single writes are smaller.
+/// If the file system still has more free bytes than this after `ENOSPC`, a lack of space is not assumed to be the
+/// cause, because a single write is smaller than this.
 const ENOSPC_FREE_BYTES_MAX: u64 = 1 << 20;
 
 impl ExhaustedResource {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_file_system_is_diagnosed_as_out_of_space_inodes_or_quota() {
+    fn full_disk_diagnosis_identifies_the_exhausted_resource() {
         let (dir, space) = (tempfile::tempdir().unwrap(), 1 << 30);
         assert_eq!(ExhaustedResource::from_fs_stats(512, 0, space), ExhaustedResource::Inodes);
         assert_eq!(

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batch_error_displays_first_invalid_record_and_record_errors_returns_all() {
+    fn error_for_rejected_batch_reports_its_invalid_records() {
         let error = |count: usize| {
             let error = Error::new(ErrorKind::InvalidRecord { reason: "why" });
             error.with_record_errors((3..3 + count).map(|index| (index, "no key")))

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_size_smaller_than_header_is_rejected_even_in_incomplete_batch() {
+    fn size_field_smaller_than_batch_header_is_rejected() {
         for size in [i32::MIN, -1, 0, 14, 48] {
             let bytes = patched(8, size.to_be_bytes());
             assert_eq!(parse_error(&bytes), Some(Malformed::BadSize(size)));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_an_error_and_not_a_torn_batch() {
+    fn zero_bytes_are_rejected_as_an_invalid_batch() {
         for len in 0..100 {
             let expected = (12 <= len).then_some(Malformed::BadSize(0));
             assert_eq!(parse_error(&vec![0; len]), expected);

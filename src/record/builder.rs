@@ -18,7 +18,8 @@ use super::varint::{varint_size, varlong_size, write_varint, write_varlong};
 use crate::sync::{Ordering, compiler_fence};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TimestampType};
 
-/// The batch header fields that do not follow from the records. The default is what a producer sends.
+/// The batch header fields that cannot be computed from the batch's records. The default values are those that a
+/// producer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BatchFields {
     /// The offset that corresponds to offset delta 0.
@@ -31,7 +32,8 @@ pub(crate) struct BatchFields {
     pub(crate) transactional: bool,
     /// Whether the records are control records.
     pub(crate) control: bool,
-    /// The delete horizon, which is stored in the base timestamp field.
+    /// The time after which compaction may remove the batch's tombstones (Kafka's delete horizon). It is stored in the
+    /// header's base timestamp field.
     pub(crate) delete_horizon: Option<Timestamp>,
     /// Last offset minus base offset. `None` uses the last record's delta.
     pub(crate) last_offset_delta: Option<i32>,
@@ -394,7 +396,8 @@ impl BatchBuilder {
             self.uncompressed.resize(HEADER_LEN, 0);
         }
         let compression = if self.is_empty() || self.fields.control { Compression::None } else { compression };
-        // Check the size before compressing, because oversized lengths inside the records were clamped.
+        // Check the size before compressing. Record lengths above `i32::MAX` were clamped when they were encoded, so
+        // such a batch is invalid even if it compresses to a small size.
         size_field(self.uncompressed.len())?;
         let mut header = self.header(compression);
         let batch = match compression {
@@ -637,7 +640,8 @@ fn write_bytes(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes.unwrap_or_default());
 }
 
-/// Converts a length to 32 bits, clamping it. `finish` rejects any batch that contains a clamped length.
+/// Converts a length to `i32`, clamping it to `i32::MAX`. A clamped length is never stored, because
+/// `BatchBuilder::finish` rejects a batch that large.
 #[inline]
 fn to_i32(len: usize) -> i32 {
     i32::try_from(len).unwrap_or(i32::MAX)
@@ -668,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn push_within_respects_size_limit() {
+    fn push_if_fits_respects_the_batch_size_limit() {
         let mut builder = BatchBuilder::new();
         assert_eq!(builder.len(), HEADER_LEN);
         let value = [7; 300];
@@ -698,7 +702,7 @@ mod tests {
     }
 
     #[test]
-    fn clear_resets_state_but_reuses_buffer() {
+    fn cleared_batch_builder_reuses_its_buffer() {
         let mut builder = BatchBuilder::new();
         builder.set_producer(1, 2, 3);
         builder.set_transactional(true);
@@ -716,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn records_can_be_pushed_after_finish() {
+    fn records_can_be_added_to_a_finished_batch() {
         let mut builder = BatchBuilder::new();
         builder.push(5, None, None, no_headers());
         builder.finish(Compression::None, None).unwrap();
@@ -748,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn set_max_timestamp_recomputes_crc_only_on_change() {
+    fn crc_is_recomputed_only_if_max_timestamp_changes() {
         let mut bytes = golden::plain_batch_bytes();
         bytes[20] ^= 1;
         let damaged = bytes.clone();
@@ -760,7 +764,7 @@ mod tests {
     }
 
     #[test]
-    fn size_field_rejects_batches_over_i32_max() {
+    fn batch_larger_than_i32_max_is_rejected() {
         assert_eq!(size_field(HEADER_LEN), Ok(49));
         assert_eq!(size_field(i32::MAX as usize), Ok(i32::MAX - 12));
         assert_eq!(size_field(i32::MAX as usize + 1), Err(Malformed::TooLarge { limit: i32::MAX as usize }));

@@ -121,7 +121,7 @@ impl Decompressor {
         let before = self.out.len;
         let result = match compression {
             Compression::None => return Err(Malformed::BadCompression(compression)), // nothing to decompress
-            // No codec produces zero bytes, but some decoders would accept that as an empty stream.
+            // Reject empty input. No compressor produces it, but some decoders would accept it as an empty stream.
             _ if compression.is_supported() && input.is_empty() => Err(Malformed::BadCompression(compression)),
             #[cfg(feature = "gzip")]
             Compression::Gzip => gzip::decompress(&mut self.gzip, input, &mut self.out, limit),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn codecs_round_trip_near_block_sizes() {
+    fn data_near_codec_block_size_round_trips() {
         for compression in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for len in [0, 1, 100, 32_767, 32_768, 32_769, 65_536, 65_537, 200_000] {
                 for text in [vec![b'a'; len], noise(len)] {
@@ -351,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn impossibly_large_declared_snappy_length_causes_no_allocation() {
+        fn oversized_snappy_length_is_rejected_without_allocating() {
             // This block declares 2^32 - 1 bytes, but contains a one-byte literal.
             let block = [0xff, 0xff, 0xff, 0xff, 0x0f, 0x00, b'a'];
             let mut out = Vec::new();
@@ -458,7 +458,7 @@ mod tests {
         }
 
         #[test]
-        fn declared_zstd_content_size_is_not_allocated() {
+        fn content_size_declared_by_zstd_frame_is_not_preallocated() {
             for size in [2, 1 << 40, u64::MAX >> 1] {
                 let stream = [&MAGIC[..], &[0xe0], &size.to_le_bytes(), &BLOCK].concat();
                 let (result, capacity) = decompress_zstd(&stream);
@@ -469,7 +469,7 @@ mod tests {
         }
 
         #[test]
-        fn declared_zstd_window_is_not_allocated() {
+        fn window_size_declared_by_zstd_frame_is_not_preallocated() {
             for exponent in [0, 17, 21, 31] {
                 let stream = [&MAGIC[..], &[0x00, exponent << 3], &BLOCK].concat();
                 let (result, capacity) = decompress_zstd(&stream);

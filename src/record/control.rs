@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_or_negative_version_control_record_is_rejected() {
+    fn malformed_control_record_is_rejected() {
         for len in 0..4 {
             assert_eq!(ControlType::from_key(&[0, 0, 0, 1][..len]), Err(Malformed::BadControl));
         }

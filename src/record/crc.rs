@@ -9,15 +9,16 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     if let Some(crc) = streams::crc32c(bytes) {
         return crc;
     }
-    // The library returns a `u64` for every CRC width. This one occupies the low 32 bits.
+    // The `crc_fast` crate returns a `u64` for every CRC width. A CRC-32C occupies the low 32 bits.
     crc_fast::checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// CRC-32C with the SSE4.2 instruction, on three interleaved streams. The instruction has a latency of three cycles but
-/// a throughput of one per cycle.
+/// CRC-32C computed with the SSE4.2 `crc32` instruction. The input is split into three parts (streams) that are
+/// processed in an interleaved loop, because the instruction takes three cycles but a new one can start every cycle.
 ///
-/// The library interleaves only from 256 bytes, and takes twice as long for inputs of up to a few kilobytes. It is
-/// faster with 512-bit vectors, and for long inputs, where its widely spaced streams keep more memory loads in flight.
+/// The `crc_fast` crate interleaves only inputs of at least 256 bytes, and takes twice as long as this module for
+/// inputs of up to a few kilobytes. That crate is faster on CPUs with 512-bit vectors. It is also faster for long
+/// inputs, where it keeps more memory loads in flight.
 #[cfg(target_arch = "x86_64")]
 mod streams {
     use std::arch::x86_64::{
@@ -25,8 +26,8 @@ mod streams {
         _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_xor_si128,
     };
 
-    /// The input lengths in bytes from which the `crc_fast` crate is faster than this module: first on CPUs with
-    /// 512-bit vectors, then on CPUs without them.
+    /// Input lengths in bytes at which the `crc_fast` crate becomes faster than this module. Element 0 applies to CPUs
+    /// with 512-bit vectors, and element 1 to other CPUs.
     const LIBRARY_CRC_INPUT_BYTES_MIN: [usize; 2] = [257, 32 << 10];
 
     /// Eight bytes, the input size of one CRC instruction.
@@ -86,8 +87,9 @@ mod streams {
         !crc
     }
 
-    /// Advances the CRC over three streams of `LEN` words each, and one more word. Returns the new CRC and the
-    /// remaining words.
+    /// Updates `crc` with the first `3 * LEN + 1` elements of `words`. Three runs of `LEN` words are checksummed in one
+    /// interleaved loop, and their CRCs are combined while the last word is processed. Returns the new CRC and the
+    /// remaining words, or `None` if `words` is too short.
     #[inline]
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     fn crc_of_three_interleaved_streams<const LEN: usize>(crc: u64, words: &[Word]) -> Option<(u64, &[Word])> {
@@ -106,13 +108,14 @@ mod streams {
         };
         let first = times(crcs[0], const { crc_shift_multiplier(2 * LEN + 1) });
         let second = times(crcs[1], const { crc_shift_multiplier(LEN + 1) });
-        // The carry-less products have 64 bits. XOR them into the last word, so that its CRC step reduces them.
+        // Combine the three partial CRCs. `first` and `second` are 64-bit products that still need to be reduced to 32
+        // bits. XOR them into the last input word, so that the final CRC instruction does that reduction.
         let before = _mm_cvtsi128_si64(_mm_xor_si128(first, second)) as u64;
         Some((_mm_crc32_u64(crcs[2], u64::from_le_bytes(*last) ^ before), words))
     }
 
-    /// Returns the factor that advances a CRC over `words` zero words: x^(64 * words - 33) modulo the polynomial, in
-    /// bit-reflected form.
+    /// Returns the constant by which a CRC is multiplied to simulate appending `words` 8-byte words of zeros to its
+    /// input. The constant is x^(64 * words - 33) modulo the CRC polynomial, in bit-reflected form.
     const fn crc_shift_multiplier(words: usize) -> u32 {
         const POLYNOMIAL: u32 = 0x82f6_3b78;
         let (mut power, mut left) = (1 << 31, 64 * words - 33);
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn crc_equals_that_of_crc_library_for_many_input_lengths() {
+    fn crc_matches_crc_fast_crate_for_many_input_lengths() {
         let bytes: Vec<_> = (0..40_000_u32).map(|number| (number.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
         for len in (0..2200).chain([4096, 9999, 32_767, 32_768, 39_990]) {
             let bytes = &bytes[len % 9..][..len];

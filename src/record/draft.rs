@@ -3,10 +3,11 @@
 use super::varint::{zigzag_32, zigzag_64};
 use crate::types::Timestamp;
 
-/// The encoded varint fields of a record, computed before it is known whether the record fits into its batch.
+/// The varint fields of a record, encoded before the record is appended to a batch.
 ///
-/// The record's size depends on the lengths of these fields, and decides whether it fits. Encoding them first avoids
-/// measuring them twice. The encoding is valid only until the batch changes.
+/// The builder needs the record's size to decide whether the record fits into the batch, and that size depends on the
+/// lengths of the varints. Encoding them first avoids computing those lengths twice. The encoded deltas are relative to
+/// the batch's current state, so they become invalid when the batch changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PreEncodedRecord {
     pub(super) timestamp: Timestamp,
@@ -18,12 +19,13 @@ pub(super) struct PreEncodedRecord {
     length_attributes_timestamp: PackedBytes,
     /// The encoded offset delta and key length, which take at most 3 and 2 bytes.
     offset_delta_and_key_len: PackedBytes,
-    /// Value length: at most 3 bytes.
+    /// The encoded length of the record's value, which takes at most 3 bytes.
     value_len: PackedBytes,
 }
 
 impl PreEncodedRecord {
-    /// Bytes of spare capacity that writing needs after the end of the record.
+    /// Spare capacity in bytes that the output buffer must have beyond the end of the record, because varints are
+    /// written as whole 8-byte words.
     pub(super) const SPARE_CAPACITY_BYTES: usize = PackedBytes::SPARE_CAPACITY_BYTES;
 
     /// Encodes the fields, or returns `None` if one needs more bytes than the fast path allows, as with a key of 8 KiB
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn pre_encoded_record_has_same_bytes_as_normally_encoded_record() {
+    fn fast_path_encodes_same_bytes_as_slow_path() {
         let bytes = vec![7; 1 << 20];
         let of = |len: Option<usize>| len.map(|len| &bytes[..len]);
         let keys = [None, Some(0), Some(1), Some(63), Some(64), Some(100), Some(8191)];
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn pre_encoding_declines_records_whose_varint_fields_are_too_long() {
+    fn fast_path_is_not_used_for_records_with_long_varints() {
         let bytes = vec![7; 1 << 20];
         assert!(
             paths_agree(1, 9191, None, None)

@@ -14,10 +14,11 @@ use crate::types::Timestamp;
 /// The options that control how a filtered batch's header is treated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FilterOptions {
-    /// If set, the batch header is retained even if all records are removed, and gets this value as its maximum
-    /// timestamp.
+    /// Controls what happens if all records of the batch are removed. With `None` the batch is dropped. With `Some`, an
+    /// empty batch is kept, and this value becomes its maximum timestamp.
     pub(crate) empty_batch_max_timestamp: Option<Timestamp>,
-    /// The delete horizon to set if the batch retains tombstones and has no horizon yet. `None` if it is not known.
+    /// The time after which compaction may remove the batch's tombstones (Kafka's delete horizon), or `None` if that
+    /// time is unknown. It is set only on a batch that keeps tombstones and has no delete horizon yet.
     pub(crate) delete_horizon: Option<Timestamp>,
     /// Whether the batch is a transaction marker that is no longer needed, and so gets a delete horizon like a
     /// tombstone.
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn header_of_batch_with_all_records_removed_is_retained_only_on_request() {
+    fn emptied_batch_is_dropped_unless_caller_asks_to_keep_it() {
         let mut builder = BatchBuilder::new();
         builder.set_producer(1000, 7, 10);
         builder.push(1_700_000_000_000, Some(b"k1"), Some(b"v1"), std::iter::empty());

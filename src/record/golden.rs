@@ -288,7 +288,7 @@ fn any_flipped_bit_covered_by_crc_is_detected() {
 }
 
 #[test]
-fn truncated_batch_parses_as_none_at_every_length() {
+fn batch_truncated_at_any_length_is_reported_as_incomplete() {
     for bytes in [
         plain_batch_bytes(),
         commit_marker_bytes(),
@@ -326,7 +326,7 @@ fn concatenated_batches_are_iterated_in_order() {
 }
 
 #[test]
-fn iteration_stops_at_torn_batch() {
+fn batch_iteration_stops_at_partially_written_batch() {
     let bytes = [plain_batch_bytes(), commit_marker_bytes()].concat();
     for len in 86..bytes.len() {
         let mut batches = Batches::new(&bytes[..len]);
@@ -337,7 +337,7 @@ fn iteration_stops_at_torn_batch() {
 }
 
 #[test]
-fn iteration_fails_at_zero_filled_tail() {
+fn batch_iteration_fails_at_trailing_zeros() {
     let mut bytes = plain_batch_bytes();
     bytes.resize(200, 0);
     let mut batches = Batches::new(&bytes);

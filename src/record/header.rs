@@ -103,7 +103,7 @@ impl BatchHeader {
             && 0 <= delta
             && 0 <= header.record_count();
         let next_offset = expected.checked_add(i64::from(delta))?.checked_add(1)?;
-        // Compute the sum only for a valid header, because a corrupt size can be negative.
+        // Add `LOG_OVERHEAD` to the size only if the header is valid, because a corrupt size can be negative.
         is_valid.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
@@ -147,7 +147,8 @@ impl BatchHeader {
     fn check(&self) -> Result<(), Malformed> {
         let base_offset = self.base_offset();
         let last_offset_delta = self.last_offset_delta();
-        // The next offset must not overflow either, because the log continues after this batch.
+        // Also check that the offset after the batch's last offset does not overflow, because the next batch starts
+        // there.
         let next_offset = base_offset.checked_add(i64::from(last_offset_delta)).and_then(|last| last.checked_add(1));
         if base_offset < 0 || last_offset_delta < 0 || next_offset.is_none() {
             return Err(Malformed::BadOffsets { base_offset, last_offset_delta });
@@ -384,7 +385,7 @@ mod tests {
 
     /// The inputs have distinct values in all bytes, or all bits set in one or all bytes.
     #[test]
-    fn serializing_a_parsed_batch_header_reproduces_the_original_bytes() {
+    fn batch_header_round_trips() {
         let counted: [u8; HEADER_LEN] = std::array::from_fn(|index| index as u8 + 1);
         let one_set = (0..HEADER_LEN).map(|set| std::array::from_fn(|index| if index == set { 0xff } else { 0 }));
         for bytes in one_set.chain([counted, [0xff; HEADER_LEN]]) {

@@ -12,7 +12,8 @@ use super::header::Compression;
 pub(crate) enum Malformed {
     /// The size field is too small for a header. A zero-filled tail shows up as size 0.
     BadSize(i32),
-    /// The size field extends beyond a known batch boundary, so this is not just a torn write.
+    /// The batch's size field reaches past a position where the batch is known to end. The batch is therefore corrupt,
+    /// and not merely incomplete.
     SizeBeyondEnd,
     /// The format version is not 2.
     BadMagic(i8),
@@ -125,14 +126,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn display_includes_the_offending_values() {
+    fn error_message_includes_the_offending_values() {
         let crc = Malformed::BadCrc { stored: 1, computed: 0xd2c4_b243 };
         assert_eq!(crc.to_string(), "the checksum is d2c4b243 but the batch says 00000001");
         assert_eq!(Malformed::BadCompression(Compression::Lz4).to_string(), "the compressed records are not valid lz4");
     }
 
     #[test]
-    fn malformed_error_type_is_at_most_16_bytes_large() {
+    fn error_type_fits_in_16_bytes() {
         assert!(size_of::<Malformed>() <= 16);
     }
 }

@@ -162,7 +162,8 @@ impl<'a> Headers<'a> {
     fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let count = read_varint(&mut bytes).ok()?;
         let left = usize::try_from(count).ok()?;
-        // A header takes at least two bytes, but Kafka only requires one remaining byte per header.
+        // Like Kafka, reject only a header count that exceeds the number of remaining bytes, although each header takes
+        // at least two bytes.
         (left <= bytes.len()).then_some(Headers { rest: bytes, remaining_count: left })
     }
 
@@ -376,7 +377,8 @@ impl<'a> RawRecord<'a> {
         reader.skip(1); // the attributes
         let timestamp_delta = reader.read_signed()?;
         let offset_delta = reader.read_length()?;
-        // At most seven bytes of the record have been read so far. Load a new word for the next varints.
+        // `FastVarintReader` holds only eight bytes, and up to seven are consumed by now. Create a new reader for the
+        // next varints.
         let mut reader = FastVarintReader::new(head, reader.position)?;
         let mut key = None;
         if !reader.skip_null() {
@@ -471,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn get_returns_first_of_repeated_header_keys() {
+    fn header_lookup_returns_first_header_with_the_key() {
         let headers = [("a", None), ("b", Some(&b"1"[..])), ("b", Some(&b"2"[..]))];
         with_record(None, None, &headers, |record| {
             assert_eq!(record.headers().count(), 3);
@@ -487,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_header_counts_yield_no_headers() {
+    fn record_with_invalid_header_count_has_no_headers() {
         for bytes in [&[][..], &[0x01], &[0x02], &[0x80], &[0x06, 0x00, 0x00]] {
             let record = Record { offset: 0, timestamp: 0, key: None, value: None, headers: bytes, size: 0 };
             assert_eq!(record.headers().count(), 0);
@@ -495,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_shows_bytes_as_text() {
+    fn debug_output_of_record_shows_bytes_as_text() {
         with_record(Some(b"k\0"), None, &[("h", Some(b"v"))], |record| {
             assert_eq!(
                 format!("{record:?}"),

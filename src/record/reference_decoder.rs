@@ -183,7 +183,8 @@ fn encode<'a>(
         let before = builder.len();
         let expected = builder.record_size(record.timestamp, key, value, headers.clone());
         builder.push_at(delta, record.timestamp, key, value, headers);
-        // `record_size` assumes the next offset. After a gap, the offset delta can take more bytes.
+        // `record_size` assumes that the record gets the next consecutive offset. If offsets were skipped, the offset
+        // delta can take more bytes than predicted.
         assert!(builder.len() == before + expected || last + 1 < delta);
         last = delta;
     }
@@ -254,7 +255,7 @@ proptest! {
         let mut builder = BatchBuilder::new();
         let mut bytes = encode(&mut builder, fields, &records, Compression::None).to_vec();
         for (index, value) in damage {
-            // Most positions fall into the records, which have most of the validation rules.
+            // Pick a random byte to corrupt. Most bytes belong to the records, to which most validation rules apply.
             let index = index.index(bytes.len() * 2) % bytes.len();
             bytes[index] = value;
         }
@@ -262,7 +263,7 @@ proptest! {
     }
 
     #[test]
-    fn iterating_unvalidated_batch_yields_at_most_its_declared_record_count(
+    fn corrupt_batch_yields_no_more_records_than_it_declares(
         (fields, records) in plain_batch(),
         at: prop::sample::Index,
         garbage in vec(any::<u8>(), 0..300),
@@ -278,7 +279,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_panic(mut bytes in vec(any::<u8>(), 0..300), plausible: bool) {
+    fn decoding_random_bytes_never_panics(mut bytes in vec(any::<u8>(), 0..300), plausible: bool) {
         if plausible && 17 <= bytes.len() {
             let size = bytes.len() as i32 - 12;
             bytes[8..12].copy_from_slice(&size.to_be_bytes());
@@ -298,7 +299,7 @@ proptest! {
     }
 
     #[test]
-    fn corrupt_compressed_streams_never_panic_or_exceed_the_limit(
+    fn corrupt_compressed_data_is_decompressed_safely(
         text in vec(0_u8..4, 0..2000),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         cut: prop::sample::Index,

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn streaming_yields_each_record_once_at_any_size() {
+    fn streaming_decompression_returns_records_of_any_size() {
         for codec in CODECS.into_iter().filter(|codec| codec.is_supported()) {
             for expected in [
                 &[DECOMPRESS_CHUNK_LEN + 5][..],
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn streaming_rejects_wrong_record_count_and_malformed_records() {
+    fn streaming_decompression_rejects_malformed_batches() {
         let codec = Compression::Lz4;
         if !codec.is_supported() {
             return;

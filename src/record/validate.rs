@@ -27,7 +27,7 @@ pub(crate) struct ValidationRules {
     pub(crate) timestamp_before_max_ms: Timestamp,
     /// How far after `now` a timestamp may be, in milliseconds.
     pub(crate) timestamp_after_max_ms: Timestamp,
-    /// The time of the append, read once.
+    /// The current time. The clock is read once per append, so that all records are checked against the same time.
     pub(crate) now: Timestamp,
     /// The topic's `compression.type`.
     pub(crate) compression: TopicCompression,
@@ -168,8 +168,9 @@ pub(crate) fn validate(
     let record_bytes = batch
         .uncompressed_records_bytes(decompressor, rules.decompressed_bytes_max)
         .map_err(rejection_for_malformed_records)?;
-    // The header check has ensured one record per offset. This checks that the offset deltas increase and stay in
-    // range, so together they prove that the deltas are 0, 1, 2 and so on.
+    // `check_header` has verified that the record count equals the number of offsets in the batch. `check_records`
+    // verifies that the offset deltas increase and stay in range. Together they prove that the deltas are 0, 1, 2 and
+    // so on.
     batch.check_records(record_bytes).map_err(BatchRejection::Malformed)?;
     let max_timestamp = check_keys_and_timestamps(&batch, record_bytes, rules)?;
     let target = rules.compression.codec_to_store(source);

@@ -185,7 +185,7 @@ fn any_leader_epoch_is_accepted() {
 }
 
 #[test]
-fn record_count_must_equal_offset_count() {
+fn record_count_must_match_offset_range_of_batch() {
     // The last offset delta is at 23, the number of records at 57.
     assert!(matches!(
         rejection(&patched(23, (-1_i32).to_be_bytes())),
@@ -361,7 +361,7 @@ fn out_of_range_timestamps_are_reported() {
 }
 
 #[test]
-fn log_append_time_flag_set_by_client_is_rejected_or_cleared_depending_on_topic() {
+fn client_cannot_store_batch_with_log_append_time_flag() {
     let mut bytes = rows(&[(Some("k"), NOW), (Some("k"), NOW - 5)]);
     stamp_log_append_time(&mut bytes, NOW - 7);
     let stamped = ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
@@ -381,7 +381,7 @@ fn log_append_time_flag_set_by_client_is_rejected_or_cleared_depending_on_topic(
 }
 
 #[test]
-fn rejection_lists_at_most_100_records() {
+fn batch_rejection_lists_at_most_100_invalid_records() {
     let bytes = rows(&vec![(None, NOW); 10_000]);
     let compacted = ValidationRules { compacted: true, ..rules() };
     assert_eq!(bad(run(&bytes, &compacted)).len(), 100);
@@ -438,7 +438,7 @@ fn validation_rules_follow_topic_config() {
 proptest! {
     /// Every accepted batch is fully readable, and has the size and codec that the topic requires.
     #[test]
-    fn randomly_mutated_batch_is_either_rejected_or_fully_valid(
+    fn randomly_mutated_batch_is_accepted_only_if_still_valid(
         codec in 0_u8..5,
         target in proptest::option::of(0_u8..5),
         count in 1_i64..20,

@@ -47,8 +47,8 @@ pub(crate) fn read_varlong(input: &mut &[u8]) -> Result<i64, Malformed> {
 /// Decodes one- and two-byte varints from a single 8-byte word. The caller must not consume more than those eight
 /// bytes.
 ///
-/// It branches on the length instead of computing it. Adjacent records have varints of the same lengths, so the CPU
-/// predicts where the next one starts instead of waiting for the data.
+/// The decoder uses a branch for each varint length instead of branch-free arithmetic. Consecutive records usually have
+/// varints of the same lengths, so the CPU predicts the branches and can start on the next varint early.
 pub(super) struct FastVarintReader {
     /// The bytes from `position` onward, least significant first.
     word: u64,

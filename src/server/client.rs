@@ -97,7 +97,8 @@ impl Client {
             }));
         }
         let Resource::Group(group) = resource else { return Ok(()) };
-        // The engine reads each internal topic with a group of the same name. Clients may only describe those groups.
+        // The broker reserves the name of each internal topic as a group id for its own use. Clients may only describe
+        // such a group.
         let is_reserved = is_internal(group) && operation != Operation::Describe;
         let is_invalid = group.is_empty() || MAX_GROUP_MEMBER_OR_TXN_ID_BYTES < group.len() || is_reserved;
         if is_invalid { Err(ErrorCode::InvalidGroupId.into()) } else { Ok(()) }

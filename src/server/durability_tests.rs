@@ -72,7 +72,7 @@ fn read_listed_offset(mut stream: TcpStream) -> Option<i64> {
 }
 
 #[test]
-fn list_offsets_for_latest_waits_for_pending_sync_but_for_earliest_does_not() {
+fn listing_latest_offset_waits_for_pending_sync() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -89,7 +89,7 @@ fn list_offsets_for_latest_waits_for_pending_sync_but_for_earliest_does_not() {
 }
 
 #[test]
-fn large_offset_commit_waiting_for_a_sync_does_not_block_a_large_fetch() {
+fn offset_commit_waiting_for_sync_does_not_block_fetch() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
     let faults = disk.faults();
     let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();

@@ -47,7 +47,7 @@ pub struct Server {
     advertised: Vec<String>,
     shutdown: watch::Sender<bool>,
     share_group_members: Arc<RemoteMembers>,
-    /// `None` after shutdown.
+    /// The server's threads, or `None` after shutdown.
     threads: Option<ServerRuntime>,
     accept_tasks: Vec<JoinHandle<()>>,
 }
@@ -150,7 +150,8 @@ async fn reload_access_files_periodically(node: Arc<ServerContext>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let cloned = Arc::clone(&node);
-        // Bypass the work queues, so that clients cannot delay the revocation of their own permissions.
+        // Reload the TLS, credentials and ACL files outside the server's `WorkQueues`. Otherwise a client could flood a
+        // queue to delay the revocation of its own permissions.
         let _ = tokio::task::spawn_blocking(move || cloned.access.reload()).await; // retried on the next tick
     }
 }

@@ -70,8 +70,8 @@ pub(super) enum WorkQueue {
     AdminChanges,
     /// Requests that use a lot of memory once decoded, one at a time.
     LargeRequests,
-    /// Decoding of large requests that are then handled elsewhere, one at a time. No work in this queue waits for a
-    /// sync.
+    /// Decoding of large requests, one at a time. The decoded request is handled outside this queue, so work in this
+    /// queue never waits for a disk sync.
     Decoding,
     /// Password verification, which is deliberately slow and can be triggered by unauthenticated clients.
     Authentication,
@@ -104,13 +104,16 @@ impl WorkQueues {
         done.await.map_err(Disconnect::because)
     }
 
-    /// Runs `work`, which may borrow, on the current thread, while Tokio moves the other connections to another thread.
+    /// Runs the blocking `work` on the current thread with `block_in_place`, within the concurrency limit of `queue`.
+    /// Tokio moves this thread's other tasks to another thread meanwhile. Unlike with `run`, `work` may borrow local
+    /// data.
     pub(super) async fn run_on_current_thread<T>(&self, queue: WorkQueue, work: impl FnOnce() -> T) -> T {
         let _permit = self.0[queue as usize].acquire().await;
         tokio::task::block_in_place(work)
     }
 
-    /// Awaits a future that may block when polled. Between polls it holds neither a permit nor a thread.
+    /// Awaits a future whose `poll` may block, by running each poll through `run_on_current_thread`. Between polls, the
+    /// future occupies no thread and does not count against the concurrency limit of `queue`.
     pub(super) async fn await_future_that_may_block<T>(&self, queue: WorkQueue, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;

@@ -16,8 +16,9 @@ use crate::types::{FilePos, Timestamp};
 /// The file system operations that the engine uses. Each method makes one or a few system calls, so that a test
 /// implementation can record them, make them fail, or discard unsynced data.
 pub(crate) trait Disk: fmt::Debug + Send + Sync {
-    /// Pins the data directory: paths inside it now resolve through its open descriptor or fail, even if the directory
-    /// is renamed or replaced. Test disks may ignore this.
+    /// Makes this disk resolve all paths inside the data directory relative to the directory's open descriptor. They
+    /// then refer to the original directory, or fail, even if it is renamed or replaced. Test disks may ignore this
+    /// call.
     fn pin_directory(&self, _dir: &Arc<PinnedDirectory>) {}
 
     /// Checks that the [pinned](Disk::pin_directory) data directory has not been replaced and that this process still holds its
@@ -26,12 +27,12 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Returns a string that identifies a file or directory together with the current boot and mount, or `None` if the
+    /// Returns a string that identifies a file or directory, the current boot and the current mount, or `None` if the
     /// system cannot provide one.
     ///
-    /// Copies of the file have a different identity, and so does the same file after a reboot or a remount. As long as
-    /// the identity is unchanged and no write-back has failed, reads return everything written to the file, synced or
-    /// not.
+    /// The string differs for a copy of the file, and for the same file after a reboot or a remount. An unchanged
+    /// string thus shows that the page cache was not lost: unless a write-back has failed, reads return everything that
+    /// was written to the file, synced or not.
     fn page_cache_identity(&self, _path: &Path) -> Option<String> {
         None
     }
@@ -128,9 +129,9 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Makes the content durable, along with the metadata needed to read it back (`fdatasync`). A disk that is set to
-    /// use barriers on macOS only orders the writes. After a failure the state on disk is unknown, and a successful
-    /// retry does not prove that the data is durable.
+    /// Makes the file's content durable, along with the metadata needed to read it back (`fdatasync`). On macOS, if the
+    /// disk is configured to use `F_BARRIERFSYNC`, this only orders the writes. After a failure the state on disk is
+    /// unknown, and a successful retry does not prove that the data is durable.
     fn sync(&self, point: SyncPoint) -> io::Result<()>;
 
     /// Starts write-back of a range, so that a later [`sync`](DiskFile::sync) has less to wait for. Gives no durability
@@ -215,7 +216,7 @@ mod tests {
     use crate::sys::RealDisk;
 
     #[test]
-    fn listing_has_no_duplicates_during_concurrent_renames() {
+    fn directory_listing_has_no_duplicates_during_concurrent_renames() {
         let memory = Path::new("/dev/shm"); // tmpfs lists the newest name last
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
         let (disk, is_done) = (RealDisk::default(), AtomicBool::new(false));

@@ -4,14 +4,15 @@ use std::any::TypeId;
 use std::error::Error;
 use std::io;
 
-/// Returns `value` as an error if it is a boxed error or an I/O error.
+/// Returns `value` as a `dyn Error` if `T` is a `Box<dyn Error>` or an `io::Error`.
 ///
-/// `Any` cannot do this, because `BASE_TIMESTAMP` need not be `'static`.
+/// Downcasting with `Any` is not possible here, because `T` need not be `'static`.
 #[expect(unsafe_code, reason = "a downcast without a 'static bound")]
 pub(crate) fn as_error<'a, T>(value: &'a T) -> Option<&'a (dyn Error + 'a)> {
     let (id, pointer) = (typeid::of::<T>(), std::ptr::from_ref(value));
-    // SAFETY: equal ids mean that `BASE_TIMESTAMP` is the named type, apart from the lifetime bound of its trait object. That bound outlives
-    // `'a`, because `value` is borrowed for `'a`, and a shared reference may shorten it.
+    // SAFETY: equal type ids mean that `T` is the type that each branch casts to, apart from the lifetime bound of its
+    // trait object. That bound outlives `'a`, because `value` is borrowed for `'a`, and a shared reference may shorten
+    // the bound to `'a`.
     unsafe {
         if id == TypeId::of::<Box<dyn Error>>() {
             Some(&**pointer.cast::<Box<dyn Error + 'a>>())

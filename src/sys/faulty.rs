@@ -86,7 +86,8 @@ impl Faults {
         }
     }
 
-    /// Returns whether fewer changes were made than [`mutations_until_failure`](Faults::mutations_until_failure) allowed.
+    /// Returns whether the countdown in [`mutations_until_failure`](Faults::mutations_until_failure) is still running,
+    /// so that its failure has not been injected yet.
     pub(crate) fn has_mutations_left_before_failure(&self) -> bool {
         self.mutations_until_failure.lock().is_some_and(|left| left > 0)
     }

@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 
-/// The two files that are locked in a data directory: the dedicated lock file, and a marker file that is never
-/// rewritten. If a user believes the lock file to be stale and deletes it, the lock on the marker file still excludes
-/// other processes.
+/// The names of the two files that a broker locks in its data directory. `lock` is the dedicated lock file. `marker` is
+/// `meta.properties`, which is never rewritten. If a user deletes the lock file because it looks stale, the lock on
+/// `meta.properties` still excludes other processes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LockFiles {
     pub(crate) lock: &'static str,
@@ -32,7 +32,8 @@ pub(super) fn read_pid(file: &mut File) -> Option<u32> {
     text.trim().parse().ok()
 }
 
-/// Writes this process's id into a lock file, for the error message of a second opener.
+/// Writes this process's id into a lock file, so that another process that fails to get the lock can name the holder in
+/// its error message.
 pub(super) fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.rewind()?;

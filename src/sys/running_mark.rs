@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use super::disk::{Disk, OpenMode};
 use crate::sync::{Arc, Mutex};
 
-/// Name of the file in the data directory.
+/// Name of the file that exists in the data directory while a broker has the directory open for writing.
 pub(crate) const RUNNING_MARKER_FILE: &str = "thalweg.running";
 
 /// The marker file that shows that this process has the data directory open for writing.
@@ -29,15 +29,17 @@ enum MarkerState {
     #[default]
     NotCreated,
     Created(Arc<dyn Disk>, PathBuf),
-    /// The marker was removed and must not be created again. An I/O failure can set this state before the marker is
-    /// first created.
+    /// The `thalweg.running` file was removed and must not be created again. An I/O failure can also set this state
+    /// before the file is first created.
     Removed,
 }
 
 impl RunningMarker {
-    /// Creates the marker file in `dir`, which lets the next open trust the page cache after a process kill. All
-    /// existing data in `dir` must already match the device, or have been covered by the previous process's valid
-    /// marker. Does nothing if the file system provides no file identity that a later open could verify.
+    /// Creates the `thalweg.running` file in `dir`. If this process is killed, the file tells the next broker that the
+    /// unsynced writes are still in the page cache.
+    ///
+    /// Before the call, all data in `dir` must match the device, or the previous process must have left a valid
+    /// `thalweg.running` file. Does nothing if `Disk::page_cache_identity` is not available for `dir`.
     pub(crate) fn create(&self, disk: &Arc<dyn Disk>, dir: &Path) {
         let mut state = self.0.lock();
         if matches!(*state, MarkerState::Removed) || disk.page_cache_identity(dir).is_none() {
@@ -55,20 +57,20 @@ impl RunningMarker {
         }
     }
 
-    /// Removes the marker file, on close or after an I/O failure. Later calls do nothing.
+    /// Removes the `thalweg.running` file, when the broker closes or after an I/O failure. Later calls do nothing.
     pub(crate) fn remove(&self) {
         let MarkerState::Created(disk, path) = std::mem::replace(&mut *self.0.lock(), MarkerState::Removed) else {
             return;
         };
-        // If the file cannot be deleted, truncate it so that it no longer matches.
+        // If the `thalweg.running` file cannot be deleted, empty it, so that the next broker finds its content invalid.
         let removed = disk.remove_file(&path).or_else(|_| disk.open(&path, OpenMode::Create).map(drop));
         if let Err(error) = removed {
             tracing::warn!("cannot remove the marker file {}: {error}", path.display());
         }
     }
 
-    /// Deletes the marker file of the previous process. Returns whether that process's writes are still in the page
-    /// cache.
+    /// Deletes the `thalweg.running` file that a killed process may have left in `dir`. Returns whether the file was
+    /// valid and could be deleted, which proves that the killed process's writes are still in the page cache.
     pub(crate) fn remove_and_check_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
         let path = dir.join(RUNNING_MARKER_FILE);
         let mut content = [0; 1024]; // longer than any valid content
@@ -79,7 +81,8 @@ impl RunningMarker {
     }
 }
 
-/// Returns the expected content of the marker file at `path`: the cache identities of its directory and of the file.
+/// Returns the valid content of the `thalweg.running` file at `path`: the `Disk::page_cache_identity` of its directory
+/// and that of the file itself.
 fn marker_content(disk: &dyn Disk, path: &Path) -> Option<String> {
     let dir = disk.page_cache_identity(path.parent()?)?;
     Some(format!("{dir}\n{}\n", disk.page_cache_identity(path)?))
@@ -110,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn running_marker_file_is_trusted_only_by_the_first_open_that_finds_it() {
+    fn marker_file_of_killed_process_is_valid_only_once() {
         let Some((dir, _mark)) = dir_with_marker() else { return };
         assert!(take(dir.path()));
         assert!(!take(dir.path()), "the first call should have deleted the marker");
     }
 
     #[test]
-    fn removed_running_marker_file_is_neither_trusted_nor_recreated() {
+    fn marker_file_is_not_recreated_after_removal() {
         let Some((dir, mark)) = dir_with_marker() else { return };
         mark.remove();
         assert!(!dir.path().join(RUNNING_MARKER_FILE).exists() && !take(dir.path()));
@@ -130,7 +133,7 @@ mod tests {
 
     /// Changing a digit simulates a reboot, a remount, or a different device, inode or creation time.
     #[test]
-    fn running_marker_file_with_any_changed_digit_is_not_trusted() {
+    fn marker_file_with_modified_content_is_invalid() {
         for at in 0.. {
             let Some((dir, _mark)) = dir_with_marker() else { return };
             let path = dir.path().join(RUNNING_MARKER_FILE);
@@ -151,7 +154,7 @@ mod tests {
     /// The copy keeps the content and the modification time. It is also tried at the original path, where it may reuse
     /// the original's inode numbers.
     #[test]
-    fn copy_of_running_marker_file_is_not_trusted() {
+    fn marker_file_in_copied_directory_is_invalid() {
         for at_same_path in [false, true] {
             let Some((dir, _mark)) = dir_with_marker() else { return };
             let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn running_marker_file_that_cannot_be_deleted_is_not_trusted() {
+    fn marker_file_that_cannot_be_deleted_is_invalid() {
         let Some((dir, _mark)) = dir_with_marker() else { return };
         let disk = super::super::FaultyDisk::default();
         *disk.faults().next_remove_error.lock() = Some(io::ErrorKind::Other);

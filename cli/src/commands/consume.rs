@@ -236,8 +236,8 @@ impl Consume {
                 if self.partition.is_none_or(|selected| selected == number) {
                     let partition = broker.partition(&TopicPartition::new(name.as_str(), number))?;
                     let offset = self.start_position().resolve_offset(&partition)?;
-                    // Fail if corruption hides the true end of the log, because the start offset could then be wrong or
-                    // never reached.
+                    // Fail if the partition's log is corrupt so that its true end offset is unknown. The offset to
+                    // start reading at could then be wrong, or lie beyond the last readable record.
                     if partition.log_start()? < offset && (self.follow || partition.high_watermark()? < offset) {
                         partition.check_end()?;
                     }

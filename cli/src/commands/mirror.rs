@@ -132,12 +132,13 @@ impl Mirror {
                 }
                 let stats = mirror.stats();
                 let failure = stats.failure.as_ref().map(ToString::to_string);
-                // Tell the user about changed retention settings only once the change is final, that is, once this
-                // command will no longer restore the old settings.
+                // Mirroring can change the retention settings of local topics, and a `--once --to` run restores them if
+                // it mirrored no topic. Report those changes to the user only once they will no longer be restored.
                 if (0 < stats.topics || failure.is_some() && !self.once) && notices.has_unreported_changes(&stats) {
                     progress.suspend(|| notices.report(&stats));
                 }
-                // An error that ends a `--once` run is printed at the end, not here.
+                // With `--once`, a non-retriable error ends the command and is printed on exit, so do not print it
+                // here.
                 let will_retry = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
                 if progress.is_hidden() && will_retry && failure != last_reported {
                     eprintln!("thalweg: retrying: {}", failure.as_deref().unwrap_or_default());

@@ -148,8 +148,8 @@ fn with_misplaced_setting_hint(error: thalweg::Error) -> CommandError {
         _ if text.contains("TopicConfig") => CommandError::from(error).append_to_message(
             "; to set a default for topics, add the prefix `topic.` to the key, as in topic.retention.ms",
         ),
-        // The unknown key resembles no broker setting, so parse it as a server setting, whose error may suggest a
-        // similar server key.
+        // The unknown key is not similar to any broker setting. Parse it as a server setting instead, because that
+        // error message may suggest a server setting with a similar name.
         ErrorKind::InvalidConfig { key, .. } if text.contains("BrokerConfig::to_properties") => {
             ServerConfig::from_properties([(key.as_str(), "")]).err().unwrap_or(error).into()
         }

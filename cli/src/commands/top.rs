@@ -38,7 +38,8 @@ impl Top {
         }
         let mut view = match MetricsSnapshot::read(common) {
             Ok(numbers) => TopView::new(common, numbers),
-            // Keep running: an application may be about to initialize the directory.
+            // The directory exists but cannot be read as a data directory yet. Keep running, because an application may
+            // be about to initialize it.
             Err(CommandError::Failed(text)) if common.dir.is_dir() => {
                 let mut view = TopView::new(common, MetricsSnapshot::default());
                 view.show_error(text);

@@ -66,7 +66,7 @@ impl BrokerConfig {
     }
 }
 
-/// Getters for settings that the engine reads in a different form than they are stored.
+/// Getters that convert a stored setting to the type that the engine uses, such as a `Duration` or an `Option`.
 impl BrokerConfig {
     /// Returns `max.open.files`, or `None` if it is derived from the process's file limit.
     pub(crate) fn get_max_open_files(&self) -> Option<usize> {

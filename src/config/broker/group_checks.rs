@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn migration_policy_accepts_only_disabled() {
+    fn group_migration_policy_accepts_only_the_value_disabled() {
         let policy = "group.consumer.migration.policy";
         assert_eq!(read(&[(policy, "DISABLED")]).unwrap(), BrokerConfig::new());
         for other in ["bidirectional", "upgrade", "downgrade", ""] {

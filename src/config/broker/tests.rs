@@ -180,7 +180,7 @@ fn range_bounds_are_enforced_for_every_key() {
 }
 
 #[test]
-fn check_rejects_out_of_range_setter_values() {
+fn validation_rejects_out_of_range_values_passed_to_setters() {
     for config in [
         BrokerConfig::new().max_mapped_segments(0),
         BrokerConfig::new().max_open_files(Some(0)),

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policy_names_match_kafka() {
+    fn auto_offset_reset_names_match_kafka() {
         let policies = [AutoOffsetReset::Earliest, AutoOffsetReset::Latest, AutoOffsetReset::None];
         for (name, policy) in ["earliest", "latest", "none"].into_iter().zip(policies) {
             assert_eq!(AutoOffsetReset::from_name(name), Some(policy));

@@ -109,7 +109,8 @@ impl ConsumerConfig {
         }
     }
 
-    /// Fails if a key is set that belongs to the other group protocol or to share consumers.
+    /// Fails if a configuration key is set that does not apply to the selected `group.protocol`, or that applies only
+    /// to share consumers.
     fn check_protocol(&self) -> Result<()> {
         let (foreign, expected) = match self.group_protocol {
             GroupProtocol::Classic => (
@@ -186,8 +187,7 @@ impl ConsumerConfig {
     }
 }
 
-/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
-/// `std::process::Command`.
+/// Crate-internal getters. They have the prefix `get_`, because the builder-style setters use the unprefixed names.
 impl ConsumerConfig {
     pub(crate) fn get_interceptors(&self) -> &[Arc<dyn ConsumerInterceptor>] {
         &self.interceptors

@@ -165,7 +165,7 @@ fn range_bounds_are_enforced_for_every_key() {
 }
 
 #[test]
-fn text_values_are_parsed_as_in_kafka() {
+fn property_values_are_parsed_as_in_kafka() {
     for (key, wrong) in [
         ("group.instance.id", ""),
         ("group.instance.id", "a b"),
@@ -193,7 +193,7 @@ fn text_values_are_parsed_as_in_kafka() {
 }
 
 #[test]
-fn check_rejects_out_of_range_setter_values() {
+fn validation_rejects_out_of_range_values_passed_to_setters() {
     let bad = [
         (ConsumerConfig::new().max_poll_records(0), "max.poll.records cannot be 0: expected 1 to 2147483647"),
         (
@@ -212,7 +212,7 @@ fn check_rejects_out_of_range_setter_values() {
 }
 
 #[test]
-fn auto_commit_defaults_to_on_only_with_group_id() {
+fn auto_commit_is_enabled_by_default_only_with_group_id() {
     assert_eq!(ConsumerConfig::new().auto_commit_interval_if_enabled(), None);
     assert!(ConsumerConfig::new().group_id("g").auto_commit_interval_if_enabled().is_some());
     assert_eq!(ConsumerConfig::new().group_id("g").enable_auto_commit(false).auto_commit_interval_if_enabled(), None);
@@ -240,7 +240,7 @@ fn heartbeat_interval_must_be_less_than_session_timeout() {
 
 /// The rejected combinations are those of `ConsumerConfig` in Kafka 4.2.1.
 #[test]
-fn keys_of_the_other_group_protocol_are_rejected() {
+fn settings_that_do_not_apply_to_group_protocol_are_rejected() {
     let of_consumer = [("group.remote.assignor", "uniform")];
     let of_classic = [
         ("partition.assignment.strategy", "range"),
@@ -290,7 +290,7 @@ impl PartitionAssignor for CooperativeOnlyAssignor {
 }
 
 #[test]
-fn rebalance_protocol_is_cooperative_only_if_all_strategies_support_it() {
+fn cooperative_rebalancing_requires_support_from_all_assignors() {
     use AssignmentStrategy::{CooperativeSticky, Range, RoundRobin, Sticky};
     for (strategies, protocol) in [
         (vec![], None),
@@ -308,7 +308,7 @@ fn rebalance_protocol_is_cooperative_only_if_all_strategies_support_it() {
 }
 
 #[test]
-fn strategies_must_share_a_rebalance_protocol() {
+fn assignment_strategies_must_share_a_rebalance_protocol() {
     let mine = || AssignmentStrategy::custom(CooperativeOnlyAssignor);
     let config =
         |list: Vec<AssignmentStrategy>| ConsumerConfig::new().group_id("g").partition_assignment_strategy(list);
@@ -341,7 +341,7 @@ fn default_client_id_is_derived_from_group_id() {
 }
 
 #[test]
-fn overlong_group_id_client_id_and_rack_are_rejected() {
+fn overlong_identifier_settings_are_rejected() {
     for (key, longest) in [("group.id", 32_767), ("client.id", 32_700), ("client.rack", 32_700)] {
         read(&[("group.id", "g"), (key, &"x".repeat(longest))]).unwrap();
         let rejected = config_error(&[("group.id", "g"), (key, &"x".repeat(longest + 1))]);
@@ -350,7 +350,7 @@ fn overlong_group_id_client_id_and_rack_are_rejected() {
 }
 
 #[test]
-fn unknown_keys_are_reported_with_the_nearest_known_one() {
+fn unknown_key_is_reported_with_most_similar_known_key() {
     let table = [
         ("auto.offset.rest", "auto.offset.reset"),
         ("max.pool.records", "max.poll.records"),
@@ -379,7 +379,7 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
 }
 
 #[test]
-fn network_settings_are_accepted_and_stored_but_have_no_effect() {
+fn network_settings_are_accepted_and_stored() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("receive.buffer.bytes", "65536"),
@@ -396,7 +396,7 @@ fn network_settings_are_accepted_and_stored_but_have_no_effect() {
 }
 
 #[test]
-fn keys_without_effect_are_logged() {
+fn settings_that_have_no_effect_are_logged() {
     assert_eq!(capture_log(|| read(NON_DEFAULT_VALUES.get(..19).unwrap())?.check()), Vec::<String>::new());
     let lines = capture_log(|| {
         read(&[

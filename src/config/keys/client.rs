@@ -43,7 +43,8 @@ impl fmt::Display for UnknownKey {
     }
 }
 
-/// The properties of a client that have no field in its configuration struct.
+/// The Kafka properties that a user passed to a producer or consumer, but for which its configuration struct has no
+/// field.
 #[derive(Clone, Debug, Default)]
 pub(in crate::config) struct PropertiesWithoutField {
     pub(in crate::config) network: NetworkProperties,
@@ -71,13 +72,13 @@ impl fmt::Debug for NetworkProperties {
     }
 }
 
-/// The keys of the client whose configuration struct is `C`.
+/// Describes the configuration keys that one kind of client accepts. `C` is `ProducerConfig` or `ConsumerConfig`.
 pub(in crate::config) struct ClientKeys<C: 'static> {
     /// The kind of client, for messages, such as `producer` or `consumer`.
     pub(in crate::config) client: &'static str,
-    /// The keys that have a field, in the order of `to_properties`.
+    /// The configuration keys that are stored in a field of `C`, in the order in which `to_properties` returns them.
     pub(in crate::config) fields: &'static [SettingKey<C>],
-    /// The keys among `fields` that have no effect with a local broker.
+    /// The names of the keys in `fields` that have no effect when the broker is embedded in this process.
     pub(in crate::config) no_effect: &'static [&'static str],
     /// The keys that name Java classes, each with a hint about what to use instead.
     pub(in crate::config) classes: &'static [(&'static str, &'static str)],
@@ -86,7 +87,8 @@ pub(in crate::config) struct ClientKeys<C: 'static> {
 }
 
 impl<C> ClientKeys<C> {
-    /// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
+    /// Parses one property and stores it in `config`. Whether the value is in range is checked later, by
+    /// `check_value_ranges`.
     pub(in crate::config) fn apply_property(&self, config: &mut C, name: &str, text: &str) -> Result<()> {
         if keys::apply_property(self.fields, config, name, text)? {
             if self.no_effect.contains(&name) {
@@ -129,7 +131,7 @@ impl<C> ClientKeys<C> {
     }
 }
 
-/// Returns whether the value of a class-valued key is empty or `null`.
+/// Returns whether `text`, the value of a setting that names a Java class, is empty or `null`.
 pub(in crate::config) fn is_empty_or_null_class_name(text: &str) -> bool {
     matches!(text.trim(), "" | "null")
 }

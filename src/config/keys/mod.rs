@@ -31,9 +31,10 @@ use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampTyp
 pub(super) struct SettingKey<C: 'static> {
     /// The key's name, as in Kafka.
     pub(super) name: &'static str,
-    /// The accepted values, as an error shows them after "expected".
+    /// A description of the accepted values. An error message prints it after the word "expected".
     pub(super) range: &'static str,
-    /// The "did you mean" hint for the error about an unknown key that looks like a typo of this key.
+    /// The "did you mean" text that suggests this key. It is added to the error when a user gives an unknown key with a
+    /// similar name.
     pub(super) typo_hint: &'static str,
     /// Formats the value as text. Returns `None` if the key is not set.
     pub(super) get: fn(&C) -> Option<String>,
@@ -88,7 +89,6 @@ macro_rules! settings {
             $($row)?
         ];
 
-        /// Setters.
         impl $config {
             $(
                 $(#[$doc])*
@@ -117,7 +117,8 @@ macro_rules! settings {
 }
 pub(super) use settings;
 
-/// Expands to the range check of a field. Without a condition, every value is accepted.
+/// Expands to a function that checks whether a configuration field is in range. If no condition is given, the function
+/// accepts every value.
 macro_rules! accepts {
     ($field:ident) => {
         |_| true
@@ -207,7 +208,8 @@ pub(super) fn check_value_ranges<C>(table: &'static [SettingKey<C>], config: &C)
     }
 }
 
-/// Returns the value paired with the key that `name` is most likely a typo of. Ties go to the longest common prefix.
+/// Finds the entry of `keys` whose key is most similar to the mistyped `name`, and returns the entry's value. Among
+/// equally similar keys, the one that shares the longest prefix with `name` wins.
 pub(super) fn find_by_most_similar_key<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
     let common_prefix_len = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
     let near =

@@ -21,16 +21,16 @@ pub(in crate::config) struct IgnoredKeys {
 pub(in crate::config) struct IgnoredKey {
     /// The key's name. A trailing `*` matches all keys with that prefix.
     name: &'static str,
-    /// The accepted values, as an error shows them after "expected".
+    /// A description of the accepted values. An error message prints it after the word "expected".
     pub(in crate::config) expected: &'static str,
-    /// Returns whether a value is harmless and can be accepted.
+    /// Returns whether the given value can be accepted, because ignoring it breaks no guarantee that the user expects.
     pub(in crate::config) accepts: fn(&str) -> bool,
-    /// Why an accepted value has no effect, for the log.
+    /// The explanation that is logged when the setting is accepted and ignored.
     pub(in crate::config) reason: &'static str,
 }
 
 impl IgnoredKeys {
-    /// Returns the row for the key `name`: an exact match, or else a prefix match.
+    /// Returns the entry for the setting `name`. An exact match takes precedence over a prefix match.
     pub(in crate::config) fn find(&self, name: &str) -> Option<&'static IgnoredKey> {
         let matches_prefix =
             |key: &&IgnoredKey| key.name.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
@@ -50,8 +50,9 @@ const fn key_without_effect_with_reason(name: &'static str, reason: &'static str
     IgnoredKey { reason, ..key_without_effect(name) }
 }
 
-/// Defines the row for one of Kafka's broker-wide topic defaults. The arguments are the key, a description of the
-/// harmless values, the [`TopicConfig`] setter to use for other values, and a predicate for the harmless values.
+/// Builds the `IgnoredKey` for a Kafka broker setting that provides a default for all topics, such as
+/// `log.retention.ms`. The arguments are the key, a description of the accepted values, the [`TopicConfig`] setter that
+/// the error recommends for other values, and a predicate for the accepted values.
 macro_rules! for_topics {
     ($name:literal, $harmless:literal, $setter:literal, $accepts:expr) => {
         IgnoredKey {
@@ -101,7 +102,7 @@ pub(in crate::config) const IGNORED_TOPIC_KEYS: IgnoredKeys = IgnoredKeys {
         ignored_key("local.retention.bytes", "-2 to 9223372036854775807 bytes", |text| {
             is_integer_in_range(text, -2, i64::MAX)
         }),
-        // Kafka removed these two keys in version 4.
+        // Kafka 4 removed the next two settings.
         IgnoredKey {
             reason: KAFKA_INTERNALS_IGNORED_REASON,
             ..ignored_key("message.downconversion.enable", "true or false", is_bool)
@@ -155,7 +156,8 @@ pub(in crate::config) const IGNORED_BROKER_KEYS: IgnoredKeys = IgnoredKeys {
             "this setting to be false, because tiered storage is not supported",
             is_false,
         ),
-        // Broker-wide topic defaults. Rolling segments earlier than requested is harmless.
+        // Kafka's broker-wide defaults for topics. A segment size or age above this engine's default is accepted,
+        // because rolling segments earlier than requested is harmless.
         for_topics!("log.retention.ms", "604800000", "retention", |text| is_topic_default_value("retention.ms", text)),
         for_topics!("log.retention.minutes", "10080", "retention", |text| is_integer_in_range(text, 10_080, 10_080)),
         for_topics!("log.retention.hours", "168", "retention", |text| is_integer_in_range(text, 168, 168)),
@@ -396,7 +398,7 @@ mod tests {
     ];
 
     #[test]
-    fn stock_server_properties_are_accepted_and_ignored_keys_are_logged() {
+    fn kafka_sample_server_properties_file_is_accepted() {
         assert_eq!(BrokerConfig::from_properties(STOCK.iter().copied()).unwrap(), BrokerConfig::new());
         let lines = capture_log(|| BrokerConfig::from_properties(STOCK.iter().copied()).map(drop));
         assert_eq!(lines.len(), STOCK.len());
@@ -416,7 +418,7 @@ mod tests {
 
     /// The fixture lists all broker keys of Kafka 4.2.1 with their defaults, from `KafkaConfig.configDef`.
     #[test]
-    fn every_kafka_broker_default_is_accepted_or_rejected_with_a_reason() {
+    fn kafka_broker_defaults_are_accepted_unless_unsupported() {
         let all = include_str!("../../../tests/fixtures/kafka_broker_keys.tsv").lines();
         let all = all.map(|line| line.split_once('\t').unwrap());
         let rejected = all.filter_map(|property| BrokerConfig::from_properties([property]).err());
@@ -432,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn kafka_topic_keys_without_effect_are_accepted_and_logged() {
+    fn ignored_kafka_topic_settings_are_logged() {
         let rows = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "False"), ("retention.ms", "5")];
         let config = TopicConfig::from_properties(rows).unwrap();
         assert_eq!(config, TopicConfig::new().retention(Some(std::time::Duration::from_millis(5))));

@@ -70,7 +70,8 @@ impl ProducerConfig {
         &self.others.unknown
     }
 
-    /// Calls [`validate`](Self::validate), and logs each default that other settings have overridden.
+    /// Calls [`validate`](Self::validate). Also logs a message if other settings have implicitly disabled idempotence
+    /// or raised `delivery.timeout.ms`.
     pub(crate) fn check(&self) -> Result<()> {
         self.validate()?;
         if self.enable_idempotence.is_none() && !self.get_enable_idempotence() {
@@ -104,8 +105,8 @@ impl ProducerConfig {
         Err(invalid_config_error("delivery.timeout.ms", &whole_millis(time).to_string(), expected))
     }
 
-    /// Checks the settings that idempotence restricts. As in Kafka, the limit on in-flight requests applies even if
-    /// `acks` or `retries` would turn the default idempotence off.
+    /// Fails if `acks`, `retries` or `max.in.flight.requests.per.connection` conflicts with idempotence. As in Kafka,
+    /// the in-flight limit is enforced unless `enable.idempotence` is explicitly false.
     fn check_idempotence(&self) -> Result<()> {
         if self.enable_idempotence == Some(false) {
             return Ok(());
@@ -177,7 +178,6 @@ const DELIVERY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2 * 60);
 /// The cap that Kafka's producer applies to durations such as `linger.ms`: `i32::MAX` milliseconds.
 const I32_MAX_MILLIS: Duration = Duration::from_millis(i32::MAX as u64);
 
-/// Setters.
 impl ProducerConfig {
     /// `partitioner.class`: chooses the partition of each record that does not specify one. By default the hash of the
     /// key decides, and records without a key go to the same partition until it has received a batch.
@@ -208,8 +208,7 @@ impl ProducerConfig {
     }
 }
 
-/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
-/// `std::process::Command`.
+/// Crate-internal getters. They have the prefix `get_`, because the builder-style setters use the unprefixed names.
 impl ProducerConfig {
     /// Returns whether batches carry a producer id and sequence numbers.
     pub(crate) fn get_enable_idempotence(&self) -> bool {

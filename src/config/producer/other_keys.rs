@@ -27,7 +27,8 @@ const PRODUCER_CLIENT_KEYS: ClientKeys<ProducerConfig> = ClientKeys {
 
 const PARTITIONER_CLASS: &str = "partitioner.class";
 
-/// Applies one property to `config`. The ranges of fields are checked later, by [`keys::check`].
+/// Parses one property and stores it in `config`. Whether the value is in range is checked later, by
+/// `check_value_ranges`.
 pub(super) fn apply_property(config: &mut ProducerConfig, name: &str, text: &str) -> Result<()> {
     if name == PARTITIONER_CLASS {
         return apply_partitioner_class(config, text);

@@ -185,7 +185,7 @@ fn key_of(config: &ProducerConfig, key: &str) -> &'static str {
 }
 
 #[test]
-fn text_values_are_parsed_as_in_kafka() {
+fn property_values_are_parsed_as_in_kafka() {
     for (text, acks) in [("all", Acks::All), ("-1", Acks::All), ("0", Acks::None), ("1", Acks::Leader)] {
         assert_eq!(read(&[("acks", text)]).unwrap().get_acks(), acks);
     }
@@ -220,7 +220,7 @@ fn codec_missing_from_the_build_is_rejected() {
 }
 
 #[test]
-fn check_rejects_out_of_range_setter_values() {
+fn validation_rejects_out_of_range_values_passed_to_setters() {
     let bad = [
         (ProducerConfig::new().batch_size(1 << 31), "batch.size cannot be 2147483648: expected 0 to 2147483647 bytes"),
         (ProducerConfig::new().retries(u32::MAX), "retries cannot be 4294967295: expected 0 to 2147483647"),
@@ -266,7 +266,7 @@ fn delivery_timeout_must_cover_linger_and_request_timeout() {
 /// Each row has `enable.idempotence`, another key, its value, and the result: whether idempotence is on, or the
 /// rejected key.
 #[test]
-fn idempotence_restricts_acks_retries_and_in_flight_requests() {
+fn settings_that_conflict_with_idempotence_are_rejected() {
     let in_flight = "max.in.flight.requests.per.connection";
     type Row = (Option<&'static str>, &'static str, &'static str, std::result::Result<bool, &'static str>);
     let table: &[Row] = &[
@@ -305,7 +305,7 @@ fn idempotence_restricts_acks_retries_and_in_flight_requests() {
 }
 
 #[test]
-fn transactions_require_idempotence_and_reject_two_phase_commit() {
+fn settings_that_conflict_with_transactions_are_rejected() {
     let error = read(&[("transactional.id", "x"), ("transaction.two.phase.commit.enable", "true")]).unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::UnsupportedVersion { .. }), "{error}");
     assert!(error.to_string().contains("two.phase"));
@@ -326,7 +326,7 @@ fn transactions_require_idempotence_and_reject_two_phase_commit() {
 }
 
 #[test]
-fn unknown_keys_are_reported_with_the_nearest_known_one() {
+fn unknown_key_is_reported_with_most_similar_known_key() {
     let table = [
         ("batch.sise", "batch.size"),
         ("linger_ms", "linger.ms"),
@@ -347,7 +347,7 @@ fn unknown_keys_are_reported_with_the_nearest_known_one() {
 
 /// The keys are a sample of `ProducerConfig.configNames()` in Kafka 4.2.1 that have no field here.
 #[test]
-fn network_settings_are_accepted_and_stored_but_have_no_effect() {
+fn network_settings_are_accepted_and_stored() {
     let kept = [
         ("bootstrap.servers", "a:9092,b:9092"),
         ("client.dns.lookup", "use_all_dns_ips"),
@@ -372,7 +372,7 @@ fn network_settings_are_accepted_and_stored_but_have_no_effect() {
 }
 
 #[test]
-fn partitioner_class_accepts_only_round_robin_and_setter_accepts_any() {
+fn partitioner_class_property_accepts_only_round_robin_partitioner() {
     let kafkas = "org.apache.kafka.clients.producer.RoundRobinPartitioner";
     for name in ["RoundRobinPartitioner", kafkas] {
         let config = read(&[("partitioner.class", name)]).unwrap();
@@ -403,7 +403,7 @@ fn partitioner_class_accepts_only_round_robin_and_setter_accepts_any() {
 }
 
 #[test]
-fn interceptors_keep_their_order() {
+fn interceptors_are_kept_in_the_order_they_were_added() {
     #[derive(Debug)]
     struct Append(char);
     impl ProducerInterceptor for Append {
@@ -419,7 +419,7 @@ fn interceptors_keep_their_order() {
 }
 
 #[test]
-fn keys_without_effect_are_logged() {
+fn settings_that_have_no_effect_are_logged() {
     let quiet = capture_log(|| read(NON_DEFAULT_VALUES.get(..15).unwrap()).map(drop));
     assert_eq!(quiet, Vec::<String>::new());
     let lines = capture_log(|| {
@@ -449,7 +449,7 @@ fn keys_without_effect_are_logged() {
 }
 
 #[test]
-fn defaults_adjusted_because_of_other_settings_are_logged() {
+fn implicit_changes_to_default_settings_are_logged() {
     assert_eq!(capture_log(|| ProducerConfig::new().check()), Vec::<String>::new());
     let off = capture_log(|| ProducerConfig::new().acks(Acks::Leader).check());
     assert_eq!(off, ["INFO enable.idempotence is switched off because acks is 1"]);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_codec_overrides_producer_codec_unless_compression_type_is_producer() {
+    fn codec_set_on_topic_overrides_producer_codec() {
         for source in Compression::ALL {
             assert_eq!(TopicCompression::Producer.codec_to_store(source), source);
             assert_eq!(TopicCompression::from(Compression::Lz4).codec_to_store(source), Compression::Lz4);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn codec_missing_from_the_build_passes_general_validation_but_fails_codec_check() {
+    fn codec_missing_from_build_is_rejected_only_by_check_codec() {
         for codec in Compression::ALL {
             let config = TopicConfig::new().compression_type(codec);
             config.check().unwrap();

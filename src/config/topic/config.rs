@@ -89,8 +89,7 @@ impl TopicConfig {
     }
 }
 
-/// Getters for the engine. The setters use the plain names, so these have the prefix `get_`, as in
-/// `std::process::Command`.
+/// Crate-internal getters. They have the prefix `get_`, because the builder-style setters use the unprefixed names.
 impl TopicConfig {
     /// Returns the size at which a segment rolls, in bytes: `internal.segment.bytes` if it is set, otherwise
     /// `segment.bytes`.
@@ -127,8 +126,8 @@ impl Default for TopicConfig {
     }
 }
 
-/// Rounds `time` up to whole milliseconds, the resolution of Kafka's keys, and caps it at [`NO_LIMIT`]. Rounding up
-/// keeps a short time from becoming zero, which often means "always".
+/// Rounds `time` up to whole milliseconds, the unit of Kafka's settings, and caps it at [`NO_LIMIT`]. Rounding down
+/// could turn a short duration into zero, which has a special meaning for many settings.
 pub(in crate::config) fn in_whole_millis(time: Duration) -> Duration {
     let whole = Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     let rounded = if whole < time { whole.saturating_add(Duration::from_millis(1)) } else { whole };
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_rounded_up_to_milliseconds_and_capped() {
+    fn durations_are_rounded_up_to_whole_milliseconds() {
         let config = TopicConfig::new().flush_interval(Duration::from_micros(1500)).segment_age(Duration::MAX);
         assert_eq!(config.get_flush_interval(), Duration::from_millis(2));
         assert_eq!(config.get_segment_age(), NO_LIMIT);
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn interval_durability_requires_a_flush_limit() {
+    fn interval_durability_requires_flush_ms_or_flush_messages() {
         let unbounded = TopicConfig::new().durability(Durability::Interval).flush_interval(Duration::MAX);
         let error = unbounded.check().unwrap_err();
         assert_eq!(

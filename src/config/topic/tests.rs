@@ -151,7 +151,7 @@ fn range_bounds_are_enforced_for_every_key() {
 }
 
 #[test]
-fn check_rejects_out_of_range_setter_values() {
+fn validation_rejects_out_of_range_values_passed_to_setters() {
     let config = TopicConfig::new().segment_bytes(1).max_message_bytes(usize::MAX);
     let error = config.check().unwrap_err();
     assert_eq!(error.to_string(), "segment.bytes cannot be 1: expected 1048576 to 2147483647 bytes");
@@ -170,7 +170,7 @@ fn check_rejects_out_of_range_setter_values() {
 }
 
 #[test]
-fn text_values_are_parsed_as_in_kafka() {
+fn property_values_are_parsed_as_in_kafka() {
     for (key, wrong) in [
         ("message.timestamp.type", "createtime"),
         ("message.timestamp.type", ""),
@@ -198,7 +198,7 @@ fn text_values_are_parsed_as_in_kafka() {
 
 /// The inputs are what an application gets by splitting the lines of a properties file at `=`.
 #[test]
-fn whitespace_byte_order_mark_and_comments_are_ignored() {
+fn text_editor_artifacts_in_properties_are_ignored() {
     let typed = [
         ("\u{feff}preallocate", "TRUE"),
         (" segment.roll.timer\t", " True \r"),
@@ -225,7 +225,7 @@ fn last_value_of_a_repeated_key_wins() {
 }
 
 #[test]
-fn unknown_key_is_rejected_with_the_nearest_known_key() {
+fn error_for_unknown_key_suggests_most_similar_known_key() {
     for (unknown, near) in [
         ("segment.byte", "segment.bytes"),
         ("segment_ms", "segment.ms"),

@@ -46,9 +46,11 @@ impl<T> Reloadable<T> {
         self.value.load_full()
     }
 
-    /// Reloads the files if they have changed and then stayed the same for one check. The delay avoids reading a
-    /// half-written file: an ACL file that still lacks its deny rules would allow too much. Returns whether the value
-    /// was replaced.
+    /// Reloads the files if they have changed since the last load, and have not changed again since the previous call.
+    /// Returns whether the parsed value was replaced.
+    ///
+    /// Waiting for one more call avoids reading a half-written file. For example, an ACL file that still lacks its deny
+    /// rules would allow too much.
     pub(super) fn reload(&self) -> bool {
         let [loaded, seen] = &mut *self.metadata_at_last_load_and_check.lock();
         if std::mem::replace(seen, stamps(&self.files)) != *seen || seen == loaded {
@@ -79,8 +81,8 @@ fn stamps(files: &[PathBuf]) -> Vec<FileChangeMetadata> {
     files.iter().map(stamp).collect()
 }
 
-/// The users that may read a file. Each value holds the permission bits that must not be set. No file may be
-/// world-writable.
+/// Who may be allowed to read a configuration file. Each discriminant is the mask of Unix permission bits that the file
+/// must not have. Every mask forbids world-writable files.
 #[derive(Clone, Copy)]
 pub(super) enum AllowedFileReaders {
     Anybody = 0o002,

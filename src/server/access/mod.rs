@@ -60,8 +60,8 @@ impl AccessControl {
         self.rules.as_ref().map(Reloadable::reload);
     }
 
-    /// Subscribes to reloads of the TLS files and the users. The receiver starts out as changed, because a reload may
-    /// have happened during the TLS handshake.
+    /// Returns a receiver that is notified whenever the TLS files or the SASL credentials are reloaded. It starts with
+    /// a pending notification, because a reload may have happened during the connection's TLS handshake.
     pub(super) fn reload_notifications(&self) -> watch::Receiver<()> {
         let mut changes = self.reload_notifications.subscribe();
         changes.mark_changed();

@@ -19,11 +19,13 @@ pub(in crate::server) enum SaslExchange {
 pub(in crate::server) struct ScramChallenge {
     hash: ScramHash,
     user: String,
-    /// The base64-encoded GS2 header. The client must repeat it, along with both nonces.
+    /// The base64-encoded GS2 header (RFC 5802) from the client's first message. The client's final message must repeat
+    /// this header and the client and server nonces.
     header: String,
     client_nonce: String,
     nonce: String,
-    /// The client-first and server-first messages, which the proof signs.
+    /// The client's first SCRAM message and the server's reply. The client's proof is a signature over this text and
+    /// its final message.
     transcript: String,
 }
 

@@ -26,8 +26,8 @@ const FIRST_MULTI_GROUP_OFFSET_FETCH_VERSION: i16 = 8;
 /// is stored as a record that repeats the group id.
 const MAX_GROUP_ID_BYTES_WRITTEN_PER_COMMIT: usize = 4 << 20;
 
-/// The limit in bytes on offset metadata for an `OffsetFetch` response to count as small. Small responses are built
-/// concurrently, and larger ones one at a time.
+/// If the offset metadata in an `OffsetFetch` response cannot exceed this many bytes, the response may be built
+/// concurrently with others. Larger responses are built one at a time.
 const MAX_METADATA_BYTES_FOR_CONCURRENT_FETCH: usize = 1 << 20;
 
 /// Commits offsets, and responds once they are as durable as the broker's settings require.
@@ -226,7 +226,8 @@ fn requested_partitions(client: &Client, requested: &wire::OffsetFetchRequestGro
         return all;
     };
     let named = topics.iter().flat_map(|topic| {
-        // Truncate the name, because it is compared once per partition and no valid topic name is longer.
+        // Truncate the topic name to 255 characters. No valid name is longer, and a huge name would be slow to compare
+        // once per partition.
         let name: Arc<str> = topic.name.as_str().chars().take(255).collect::<String>().into();
         topic.partition_indexes.iter().map(move |number| TopicPartition::new(Arc::clone(&name), *number))
     });

@@ -16,17 +16,17 @@ use crate::server::protocol::{
     wire,
 };
 
-// Kafka's `ConfigResource.Type`.
+// Values of Kafka's `ConfigResource.Type`: the kind of resource that a setting belongs to.
 const RESOURCE_TYPE_TOPIC: i8 = 2;
 const RESOURCE_TYPE_BROKER: i8 = 4;
 const RESOURCE_TYPE_GROUP: i8 = 32;
 
-// Kafka's `ConfigSource`.
+// Values of Kafka's `ConfigSource`: where a setting's value comes from.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const STATIC_BROKER_CONFIG: i8 = 4;
 pub(super) const DEFAULT_CONFIG_SOURCE: i8 = 5;
 
-// Kafka's `AlterConfigOp.OpType`.
+// Values of Kafka's `AlterConfigOp.OpType`: the operations of `IncrementalAlterConfigs`.
 pub(super) const SET: i8 = 0;
 pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;

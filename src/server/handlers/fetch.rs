@@ -38,7 +38,8 @@ const PREFETCH_THRESHOLD_BYTES: usize = 64 << 10;
 /// Maximum bytes of batches in a response if the log is not memory-mapped, so that they must be copied into memory.
 const MAX_RESPONSE_BYTES_WITHOUT_MMAP: usize = 1 << 20;
 
-/// A requested topic, identified as in the request, with the plan for each of its partitions.
+/// A topic of a `Fetch` request, with its name or id as the client sent it, and how to answer for each of its
+/// partitions.
 struct TopicFetchPlan {
     name: String,
     id: Uuid,
@@ -47,7 +48,8 @@ struct TopicFetchPlan {
 
 enum PartitionFetchPlan {
     Failed(i16),
-    /// The client's log has diverged: it has read records of `epoch` past `end` that no longer exist.
+    /// The client has read records that were since truncated from this log. Here, leader epoch `epoch` ends at offset
+    /// `end`.
     Diverged {
         epoch: i32,
         end: Offset,
@@ -118,7 +120,8 @@ fn plan_topic_fetch(
     let part = |requested: &FetchPartition| {
         let partition =
             find_partition_and_check_leader_epoch(&topic, requested.partition, requested.current_leader_epoch)?;
-        // Detect divergence as in KIP-595 and Kafka's `Partition.fetchRecords`.
+        // Check whether the client has read records that were since truncated from the log, by comparing leader epochs.
+        // Follows KIP-595 and Kafka's `Partition.fetchRecords`.
         if 0 <= requested.last_fetched_epoch {
             let (epoch, end) = partition
                 .log()?

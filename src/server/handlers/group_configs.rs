@@ -10,7 +10,7 @@ use crate::server::protocol::wire::incremental_alter_configs_request::AlterableC
 use crate::server::protocol::{ApiError, ErrorCode, text};
 use crate::share::wire::DEAD_LETTER_TOPIC_KEY;
 
-/// Kafka's `ConfigSource`.
+/// The value of Kafka's `ConfigSource` for a setting that was set on a group.
 const DYNAMIC_GROUP_CONFIG: i8 = 8;
 
 pub(super) fn describe(client: &Client, group: &str) -> Result<Vec<Entry>, ApiError> {

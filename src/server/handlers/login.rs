@@ -18,7 +18,8 @@ pub(in crate::server) struct Authenticator {
 enum AuthPhase {
     /// The listener does not use SASL.
     NotNeeded,
-    /// The client must authenticate by this deadline. The exchange is set once the client has chosen a mechanism.
+    /// The client has not authenticated yet, and must do so before the `Instant`. The `SaslExchange` is `None` until
+    /// the client has chosen a SASL mechanism.
     Pending(Instant, Option<SaslExchange>),
     /// The client is authenticated. Holds the session's expiry, if any (KIP-368), and the fingerprint of the password
     /// that was used.

@@ -52,8 +52,8 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, D
     }))
 }
 
-/// Decodes and validates a `JoinGroup` request. Returns the group id and the join, or the error response if it is
-/// rejected.
+/// Decodes and validates a `JoinGroup` request. Returns the group id and the request in the group coordinator's format,
+/// or the error response to send if the request is rejected.
 fn decode_join_request(request: &Request<'_>) -> Result<Result<(String, JoinGroup), Response>, Disconnect> {
     let (requested, Request { client, header, body }): (wire::JoinGroupRequestData, _) = (request.decode()?, request);
     check_item_count([requested.protocols.len()])?;
@@ -73,8 +73,8 @@ fn join_error_response(
     Response::encode(header, &wire::JoinGroupResponseData { error_code, member_id, ..Default::default() })
 }
 
-/// Checks that the client may read the group. This is called before and after a wait, because the ACLs can change
-/// meanwhile.
+/// Checks that the ACLs allow the client to read the group. Handlers call this both before and after they wait for a
+/// rebalance, because the ACLs can change meanwhile.
 fn authorize_group_read(client: &Client, group: &str) -> Result<(), ApiError> {
     client.authorize(Operation::Read, Resource::Group(group))
 }
@@ -141,7 +141,8 @@ fn to_wire_join_response(joined: JoinGroupResponse, protocol_type: String) -> wi
 pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let ((group, sync), Request { client, header, body }) =
         (request.decode_without_stalling_runtime(decode_sync_request).await?, request);
-    // Echo the protocol type and name. The coordinator checks them against the group's before it responds.
+    // Copy the request's protocol type and name for the response. The coordinator verifies that they match the group's
+    // protocol before it responds.
     let (protocol_type, protocol_name) = (sync.protocol_type.clone().map(text), sync.protocol.clone().map(text));
     let mut response = wire::SyncGroupResponseData { protocol_type, protocol_name, ..Default::default() };
     if let Err(ApiError { error_code, .. }) = authorize_group_read(&client, &group) {
@@ -180,8 +181,9 @@ fn decode_sync_request(request: &Request<'_>) -> Result<(String, SyncGroup), Dis
 /// A request that the coordinator has accepted, and the waiter that is woken when its response is ready.
 type PendingGroupRequest = Result<(Arc<group::PendingResponse>, Arc<Waiter>), GroupError>;
 
-/// Submits a request to the coordinator on a blocking thread. `len` is the number of bytes that the group may retain
-/// from it. They are charged to the memory budget for members, and the request is rejected if that is used up.
+/// Calls `submit` on a blocking thread to pass a request to the group coordinator. `len` is the number of request bytes
+/// that the group may keep in memory. The request is rejected if the server's memory budget for group member metadata
+/// has no space for them.
 async fn submit_to_coordinator(
     client: &Arc<Client>,
     group: &str,

@@ -118,8 +118,8 @@ pub(super) async fn dispatch(
     }
 }
 
-/// Returns whether a request of this type can wait for other clients for an arbitrary time. The connection releases the
-/// memory reservation of such a request before it waits.
+/// Returns whether a request of this type can wait for other clients for an arbitrary time, as `Fetch` and `JoinGroup`
+/// do. Before such a request waits, its connection returns the request's memory to the shared `RequestMemoryPool`.
 pub(super) fn may_wait_for_other_clients(api: Api) -> bool {
     matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup)
 }
@@ -147,8 +147,9 @@ impl Request<'_> {
         }
     }
 
-    /// Decodes the request and runs `handler` on a blocking thread of `queue`. A large request runs in `LargeRequests`
-    /// instead, unless it is an administrative change.
+    /// Decodes the request and runs `handler` on a blocking thread, within the concurrency limit of `queue`. A request
+    /// above `LARGE_REQUEST_BYTES` uses `WorkQueue::LargeRequests` instead, unless `queue` is
+    /// `WorkQueue::AdminChanges`.
     fn handle_on_work_queue<Q: RequestBody + 'static, A: ResponseBody + 'static>(
         self,
         queue: WorkQueue,

@@ -56,8 +56,8 @@ impl PendingBatch {
         PendingWrite::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
     }
 
-    /// Returns whether the response waits for durability. A transactional batch always does, because its producer
-    /// cannot send it again after a restart of the server.
+    /// Returns whether the `Produce` response must wait until this batch is durable. That is the case with `acks=all`.
+    /// It is also the case for a transactional batch, which its producer cannot resend after a server restart.
     fn needs_durability(&self, request: &ProduceRequest) -> bool {
         request.acks == ACKS_ALL || self.producer.is_some()
     }
@@ -139,8 +139,9 @@ async fn append_partition_batch(
                 .await
         }
     };
-    // Only the `DropOldest` policy frees space here. Under the other policies, reaching `store.max.bytes` is a
-    // retriable error, so clients keep retrying until there is space.
+    // If the append failed because `store.max.bytes` is reached and the policy is `DropOldest`, delete the oldest
+    // segments and append again. Under other policies the client gets a retriable error, and retries until there is
+    // space.
     if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
@@ -172,7 +173,8 @@ fn append(
     partition: &Arc<Partition>,
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
-    // Limit decompression by a server setting, because clients can choose the topic's own limit.
+    // Cap the decompressed size at the server's `queued.max.request.bytes`. The topic's own limit is not enough,
+    // because clients can raise it.
     let max_decompressed_bytes = client.server_context.config.get_queued_max_request_bytes();
     let id = request.transactional_id.as_deref();
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| match id {

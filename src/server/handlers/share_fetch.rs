@@ -190,7 +190,8 @@ fn apply_acknowledgements(client: &Client, request: ShareRequest) -> Result<Pend
     if request.epoch == FINAL_SESSION_EPOCH {
         session.close();
     }
-    // A member that renews locks is busy and needs the result immediately, so do not fetch.
+    // Acquire no new records if the request renews acquisition locks. The member is still processing its records, and
+    // needs the result of the renewal immediately.
     let fetch = request.fetch_limits_and_max_wait.filter(|(demand, _)| 0 < demand.max_records && !request.is_renew_ack);
     Ok(PendingShareRequest { session, partition_responses: parts, acks, fetch_limits_and_max_wait: fetch })
 }
@@ -248,13 +249,15 @@ impl PendingShareRequest {
         settled.await;
     }
 
-    /// Acquires records, waiting for some unless there is a new error to report. The ACLs are checked on every attempt,
-    /// because they can change.
+    /// Acquires records for the share group member. If none are available, waits up to the request's maximum wait time,
+    /// unless a partition has an error that the client has not seen yet. The ACLs are checked again before each
+    /// attempt, because they can change during the wait.
     async fn acquire(&mut self, client: &Arc<Client>) -> Result<Result<(), ApiError>, Disconnect> {
         let Some((demand, wait)) = self.fetch_limits_and_max_wait else { return Ok(Ok(())) };
         let deadline = Instant::now() + wait.min(client.server_context.config.get_connections_max_idle());
-        // Only a new error ends the wait for records. An error that was already reported recurs in every response, so
-        // responding to it immediately would make the client poll in a busy loop.
+        // Do not wait for records if a partition has an error that the client has not seen yet. Ignore errors that the
+        // previous response already reported: they recur on every fetch, so responding immediately would make the
+        // client poll in a busy loop.
         let already_reported = self.session.partitions_rejected_in_last_fetch();
         let may_wait = self.partition_responses.iter().all(|(key, part)| {
             (part.fetch_error.error_code == 0 || already_reported.contains(key))

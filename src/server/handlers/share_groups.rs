@@ -95,7 +95,8 @@ pub(super) fn share_group_describe(
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
     client.authorize(Operation::Describe, Resource::Group(name))?;
     let members = client.server_context.share_group_members.describe(name)?;
-    // No member's assignment depends on another's, so the group needs no epoch of its own.
+    // Report the highest member epoch as the group epoch. The server keeps no group epoch, because each member's
+    // assignment is independent of the other members.
     let epoch = members.iter().map(|member| member.epoch).max().unwrap_or(1);
     Ok(described::DescribedGroup {
         group_state: text(client.engine().share_groups.state(name).to_string()),

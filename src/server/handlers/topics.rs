@@ -12,7 +12,7 @@ use crate::server::protocol::{
 };
 use crate::topic::MAX_PARTITIONS;
 
-/// The limits on the partitions that one request may still create.
+/// Tracks how many more partitions one `CreateTopics` or `CreatePartitions` request may create.
 struct PartitionCreationBudget {
     /// Topic names that occur more than once in the request, and are rejected as ambiguous.
     duplicate_topic_names: HashSet<KafkaString>,
@@ -27,7 +27,9 @@ impl PartitionCreationBudget {
         PartitionCreationBudget { duplicate_topic_names, remaining_partitions: MAX_REQUEST_ITEMS, validate_only }
     }
 
-    /// Charges a topic's new partitions to the budget. Returns `false` if the request only validates.
+    /// Subtracts `partitions` from the number that the request may still create, or fails if too few remain or the
+    /// request names the topic twice. Returns whether to actually create them, which is `false` for a `validate_only`
+    /// request.
     fn charge(&mut self, name: &KafkaString, partitions: i32) -> Result<bool, ApiError> {
         if self.duplicate_topic_names.contains(name) {
             return Err(ApiError::new(ErrorCode::InvalidRequest, "the request names this topic more than once"));

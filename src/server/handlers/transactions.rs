@@ -227,9 +227,11 @@ fn authorize_transactional_id<'a>(client: &Client, id: &'a KafkaString) -> Resul
     client.authorize(Operation::Write, Resource::TransactionalId(id.as_str())).map(|()| id.as_str())
 }
 
-/// Ignores the error for offsets sent to a transaction that the coordinator has aborted. The offsets are dropped, and
-/// the commit fails later. If these requests failed instead, librdkafka would not request a new epoch and would fail
-/// the same way in every transaction.
+/// Turns `TransactionAbortable` into success, for requests that add offsets to a transaction that the coordinator has
+/// already aborted. The offsets are dropped, and the client gets the error when it commits the transaction.
+///
+/// If these requests returned the error, librdkafka would not request a new producer epoch, and all its later
+/// transactions would fail too.
 fn ignore_error_if_transaction_aborted(header: &RequestHeader, error: Error) -> Result<(), ApiError> {
     if matches!(error.kind(), ErrorKind::TransactionAbortable { .. }) {
         Ok(())
@@ -250,7 +252,7 @@ pub(super) fn translate_coordinator_error(header: &RequestHeader, error: &Error)
         (ErrorKind::ProducerFenced { .. }, (Produce | TxnOffsetCommit, _) | (InitProducerId, ..4) | (_, ..2)) => {
             ErrorCode::InvalidProducerEpoch
         }
-        // This code makes clients abort and request a new epoch (KIP-360).
+        // `UNKNOWN_PRODUCER_ID` makes clients abort the transaction and request a new producer epoch (KIP-360).
         (ErrorKind::TransactionAbortable { .. }, (AddPartitionsToTxn | EndTxn, _)) => ErrorCode::UnknownProducerId,
         (ErrorKind::ConcurrentTransactions { .. }, (Produce, _)) => ErrorCode::NotEnoughReplicas,
         (ErrorKind::ConcurrentTransactions { .. }, (TxnOffsetCommit, _)) => ErrorCode::CoordinatorLoadInProgress,

@@ -30,9 +30,10 @@ pub(super) struct Connection<'m, S> {
     authenticator: Authenticator,
     memory: &'m RequestMemoryPool,
     frames: FrameReader<'m>,
-    /// The pending responses in request order, each with the memory that its request holds.
+    /// The pending responses in request order, each with the memory that was reserved for its request from the shared
+    /// pool.
     in_flight: VecDeque<(ResponseFuture, MemoryReservation<'m>)>,
-    /// The API of the pending requests.
+    /// The Kafka API of the requests in `in_flight`, which all have the same one.
     in_flight_api: Api,
 }
 
@@ -95,8 +96,9 @@ impl<'m, S: Socket> Connection<'m, S> {
         }
     }
 
-    /// Returns whether to read from the socket now. Reading stops at a small buffer size while the next request has to
-    /// wait for earlier ones anyway, so that it takes no memory from the shared pool.
+    /// Returns whether to read from the socket now. If the next request must wait for earlier requests anyway, reading
+    /// pauses once `PER_CONNECTION_BYTES_OUTSIDE_POOL` bytes are buffered. The waiting request then uses no memory from
+    /// the pool that all connections share.
     fn should_read(&self) -> bool {
         let may_grow = self.in_flight.is_empty() || self.in_flight_api == Api::Produce;
         self.frames.len() < PER_CONNECTION_BYTES_OUTSIDE_POOL || may_grow && self.frames.has_partial_request()
@@ -122,7 +124,8 @@ impl<'m, S: Socket> Connection<'m, S> {
     /// Starts the next request if it is complete and need not wait for earlier ones. Returns whether it started one.
     async fn start_next_request(&mut self) -> Result<bool, Disconnect> {
         let config = &self.client.server_context.config;
-        // Unauthenticated clients may not use the shared memory pool.
+        // Keep the requests of unauthenticated clients small, so that they take no memory from the pool that all
+        // connections share.
         let size_max = if self.client.principal().is_some() {
             config.get_socket_request_max_bytes()
         } else {
@@ -188,7 +191,8 @@ async fn wait_for_access_reload(mut changes: watch::Receiver<()>) -> watch::Rece
     changes
 }
 
-/// Removes the leading responses that are ready, and concatenates them for one write.
+/// Removes the completed responses from the front of `in_flight`, and concatenates them so that one write sends them
+/// all.
 fn poll_responses(
     in_flight: &mut VecDeque<(ResponseFuture, MemoryReservation<'_>)>,
     context: &mut Context<'_>,

@@ -36,8 +36,8 @@ impl ConnectionLimiter {
         let mut open = self.open_connections_by_ip.lock();
         let taken: usize = open.values().sum();
         let from_same_ip = open.get(&from).copied().unwrap_or(0);
-        // A connection uses one file descriptor, and a second one during `sendfile`. Reserve the remaining third for
-        // the log.
+        // Allow at most a third as many connections as the process may have file descriptors. Each connection uses up
+        // to two (its socket, and a file during `sendfile`), which leaves a third for log files.
         if config.get_max_connections().min(handles_allowed() / 3) <= taken
             || (!from.is_loopback() && config.get_max_connections_per_ip() <= from_same_ip)
             || (!from.is_loopback() && config.get_max_connection_creation_rate() < self.count_attempt(from, now))

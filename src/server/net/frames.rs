@@ -36,8 +36,8 @@ pub(super) struct FrameReader<'m> {
     first_request_start: usize,
     memory: &'m RequestMemoryPool,
     reservation: MemoryReservation<'m>,
-    /// For the minimum transfer rate: the number of bytes of a large request that must have arrived, and the deadline
-    /// for that.
+    /// Enforces `MIN_TRANSFER_RATE` for a large request: the buffer must hold at least this many bytes by this
+    /// deadline.
     min_length_and_deadline: Option<(usize, Instant)>,
 }
 
@@ -67,8 +67,8 @@ impl<'m> FrameReader<'m> {
         }))
     }
 
-    /// Consumes the [first](FrameReader::peek_request) request. Returns its memory reservation, which then covers the decoded
-    /// request.
+    /// Removes the [first](FrameReader::peek_request) request from the buffer. Returns the memory that was reserved for
+    /// it from the shared pool, so that the caller can keep it reserved while the decoded request exists.
     pub(super) fn consume_request(&mut self) -> MemoryReservation<'m> {
         self.first_request_start += SIZE_PREFIX_BYTES + self.first_request_size().unwrap_or(0);
         self.release_buffer_if_empty();

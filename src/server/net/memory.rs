@@ -8,10 +8,12 @@ pub(super) const PER_CONNECTION_BYTES_OUTSIDE_POOL: usize = 128 << 10;
 #[derive(Debug)]
 pub(super) struct RequestMemoryPool {
     request_bytes: Semaphore,
-    /// Lets one connection exceed the limit. Otherwise partial requests could hold all memory and deadlock.
+    /// A single permit that lets one connection exceed the memory limit. Without it, partially received requests could
+    /// hold all the memory, and each would wait forever for more.
     over_limit_permit: Semaphore,
-    /// A separate memory budget for responses, of the same size as the one for requests. A response cannot wait for
-    /// memory, so large produce requests must not be able to use up its budget.
+    /// The memory budget for responses, one permit per byte, as large as the budget for requests. The budgets are
+    /// separate because a response cannot wait for memory, so large `Produce` requests must not be able to starve
+    /// responses.
     response_bytes: Semaphore,
 }
 

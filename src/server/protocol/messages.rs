@@ -120,9 +120,9 @@ apis! {
 }
 
 impl Api {
-    /// Returns the versions advertised in `ApiVersions`. librdkafka requires version 0 of `Produce` to be listed before
-    /// it compresses (KAFKA-18659), and version 0 of `SaslHandshake` before it authenticates. It then uses later
-    /// versions.
+    /// Returns the version range that `ApiVersions` advertises for this API. For `Produce` and `SaslHandshake` it
+    /// includes version 0, because librdkafka otherwise does not compress (KAFKA-18659) or authenticate. librdkafka
+    /// never actually sends version 0.
     pub(in crate::server) fn advertised_versions(self) -> RangeInclusive<i16> {
         match self {
             Api::Produce | Api::SaslHandshake => 0..=*self.versions().end(),

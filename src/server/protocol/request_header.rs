@@ -16,7 +16,8 @@ pub(in crate::server) const MAX_REQUEST_ITEMS: usize = 10_000;
 #[derive(Clone, Debug)]
 pub(in crate::server) struct RequestHeader {
     pub(in crate::server) api: Api,
-    /// A supported version, except for `ApiVersions`, which gets a response in any version.
+    /// The request's API version. It is always one that the server supports, except in an `ApiVersions` request, which
+    /// is answered whatever its version.
     pub(in crate::server) version: i16,
     pub(in crate::server) correlation_id: i32,
     pub(in crate::server) client_id: String,
@@ -64,7 +65,8 @@ pub(in crate::server) fn check_item_count(lens: impl IntoIterator<Item = usize>)
     }
 }
 
-/// Checks the number of items and removes duplicates, so that a small request cannot multiply a large response.
+/// Rejects a request that lists too many `items`, and removes items with a duplicate `key`. Otherwise a small request
+/// could repeat one item many times to cause a huge response.
 pub(in crate::server) fn check_count_and_deduplicate<T, K: Hash + Eq>(
     mut items: Vec<T>,
     key: impl Fn(&T) -> K,

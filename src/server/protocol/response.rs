@@ -11,7 +11,8 @@ use super::request_header::RequestHeader;
 use crate::log::{Fetched, FileRegion};
 use crate::primitive::{Encoding, Writer};
 
-/// Slices up to this size are copied, which is cheaper than a separate chunk.
+/// Byte slices up to this size are copied into the response buffer, which is cheaper than sending them as separate
+/// chunks.
 const MAX_COPIED_SLICE_BYTES: usize = 1024;
 
 /// Minimum slice size for which opening the file for `sendfile` pays off.
@@ -95,7 +96,8 @@ pub(in crate::server) struct ResponseBuilder {
     encoding: Encoding,
     /// The encoded fields, starting with a placeholder for the size prefix.
     own: Vec<u8>,
-    /// The slices to insert, each with the index in `own` before which it belongs.
+    /// Large byte slices that are sent without being copied into `own`. Each is paired with the position in `own` at
+    /// which it is inserted.
     slices: Vec<(usize, ResponseChunk)>,
 }
 
@@ -105,7 +107,8 @@ impl ResponseBuilder {
         let (encoding, mut own) = (header.encoding(), Vec::with_capacity(128));
         own.extend([0; 4]);
         own.extend(header.correlation_id.to_be_bytes());
-        // `ApiVersions` always uses the old header, because the client does not know the server's versions yet.
+        // An `ApiVersions` response always has the header without tagged fields, because the client does not yet know
+        // which versions the server supports.
         if encoding == Encoding::Flexible && header.api != Api::ApiVersions {
             own.push(0); // no tagged fields
         }
@@ -117,7 +120,7 @@ impl ResponseBuilder {
         Writer::new(&mut self.own, self.encoding)
     }
 
-    /// Appends existing bytes, copying them only if they are small.
+    /// Appends `slice` to the response. A small slice is copied, and a large one is kept by reference.
     pub(in crate::server) fn add(&mut self, slice: Bytes) {
         match slice.len() {
             0..=MAX_COPIED_SLICE_BYTES => self.own.extend_from_slice(&slice),

@@ -19,9 +19,12 @@ use crate::types::{FilePos, ReadMode};
 /// instead of a signal, and a sync writes back only the modified bytes instead of whole page cache folios. Files
 /// without a durability guarantee can also be appended to through a [`WriteMap`].
 ///
-/// Readers need no lock, and the bytes of a returned slice never change. There can be more files than descriptors, so
-/// the descriptor may be closed between two operations. Unsynced appends are synced before that if the file has a
-/// durability guarantee or is not mapped. While the file is mapped, the kernel still remembers write-back errors.
+/// Readers need no lock, and the bytes of a returned slice never change.
+///
+/// A broker can have more files than it may keep open, so this file's descriptor may be closed between two operations.
+/// Unsynced appends are synced before the descriptor is closed, so that no write-back error is lost. That sync is
+/// skipped for a memory-mapped file without a durability guarantee, because the kernel remembers write-back errors
+/// while a file is mapped.
 #[derive(Debug)]
 pub(crate) struct AppendFile {
     handle: Arc<EvictableFile>,
@@ -31,10 +34,12 @@ pub(crate) struct AppendFile {
     published_len: Arc<AtomicU32>,
     /// Held throughout an append, so that two appends never write to the same position.
     append_lock: Mutex<PreallocatedTail>,
-    /// The number of appended bytes when the last sync started. Appends use it to decide whether to pre-write zeros
-    /// after the end of the file. A stale value only affects when that happens next.
+    /// The value of `published_len` when the last sync started. An append uses it to compute how many bytes are
+    /// unsynced, which decides whether to write zeros after the end of the data. A stale value affects only that
+    /// optimization.
     len_at_last_sync: AtomicU32,
-    /// Whether appends write zeros ahead of the end, to make later syncs cheaper.
+    /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
+    /// makes their syncs faster.
     writes_zeros_ahead: bool,
 }
 
@@ -45,13 +50,15 @@ struct PreallocatedTail {
     /// the file was opened holds zeros, never old data. Space that the file already had when it was opened has unknown
     /// content.
     file_end: u64,
-    /// Position up to which the tail was actually written with zeros, and not just allocated.
+    /// The file position up to which zeros were explicitly written after the appended bytes. Space beyond it is at most
+    /// allocated.
     zeroed_end: u64,
     /// Number of bytes appended since the file was opened.
     appended_bytes: u64,
-    /// Whether the tail was preallocated by an explicit `reserve` call, and not just for the next few appends.
+    /// Whether the space after the appended bytes was allocated by `AppendFile::preallocate`, as opposed to being
+    /// zero-filled for the next few appends.
     is_explicitly_preallocated: bool,
-    /// Size in bytes of the last writable map over the tail.
+    /// Size in bytes of the most recent writable memory map of the space after the appended bytes.
     write_map_len: u64,
 }
 
@@ -91,21 +98,23 @@ const ZERO_FILL_AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// Zeros are written up to a multiple of this size, because the kernel writes back whole pages anyway.
 const PAGE_BYTES: u64 = 4096;
 
-/// No zeros are written ahead while more than this many bytes are unsynced. At that size, syncing the new length and
-/// block allocations costs less than writing every byte twice.
+/// An append writes zeros after the end of the data only if at most this many bytes are unsynced. With more unsynced
+/// data, writing every byte twice (zeros, then data) costs more time than it saves in the sync.
 const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: FilePos = 256 * 1024;
 
-/// Minimum and maximum size of a writable map. The size doubles with each map while appends are frequent. Each map ends
-/// at a multiple of its size, so that it covers whole page cache folios.
+/// Minimum and maximum size in bytes of a writable memory map of the file. While appends are frequent, each new map is
+/// up to twice as large as the previous one. Each map ends at a multiple of its size, so that it covers whole page
+/// cache folios.
 const WRITE_MAP_BYTES_MIN_MAX: [u64; 2] = [16 << 10, 4 << 20];
 
 /// The ways in which an append can fail.
 #[derive(Debug)]
 pub(crate) enum WriteFailure {
-    /// The append was rolled back. The published bytes are unchanged, and the file accepts further appends. The
-    /// preallocated tail may have been truncated.
+    /// The append failed and left none of its bytes in the file. Earlier appends are unchanged, and the file accepts
+    /// further appends. The file may have lost its preallocated space.
     RolledBack(io::Error),
-    /// Part of the bytes may remain after the published end and could not be removed. No further append is allowed.
+    /// The append failed, and the bytes that it may have partly written could not be truncated. No further append is
+    /// allowed.
     Torn(io::Error),
 }
 
@@ -182,7 +191,8 @@ impl AppendFile {
         let mut tail = self.append_lock.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
         if tail.extends_past(end) {
-            // The existing tail has unknown content. Truncate it, because newly allocated space is all zeros.
+            // The bytes after the appended data have unknown content. Truncate them first, so that all preallocated
+            // space reads as zeros.
             file.set_len(end)?;
             tail.on_truncated(end);
         }
@@ -211,8 +221,8 @@ impl AppendFile {
         self.append_lock.lock().write_map_len = 0;
     }
 
-    /// Truncates the unused zeros that writable maps have left after the end, and ignores errors. Keeps the tail if it
-    /// was preallocated explicitly or exists to speed up syncs.
+    /// Truncates the zeros that were written after the appended bytes for a writable memory map and not used. Ignores
+    /// errors. Does nothing if the space was allocated by `preallocate`, or if `writes_zeros_ahead` is set.
     pub(crate) fn trim_unused_zeros(&self) {
         if self.writes_zeros_ahead {
             return;
@@ -238,8 +248,9 @@ impl AppendFile {
         Ok(Arc::new(bytes))
     }
 
-    /// Ensures that no write-back error is lost once the file is unmapped. Returns false if that is not possible right
-    /// now without blocking on another thread.
+    /// Prepares for the removal of the file's memory map, after which the kernel could forget a write-back error. If
+    /// the descriptor is closed and there are unsynced appends, this reopens and syncs the file. Returns false if the
+    /// file is not ready, for example because another thread holds one of its locks.
     pub(crate) fn try_prepare_for_unmapping(&self) -> bool {
         self.require_sync_before_close(); // an open descriptor is now synced before it is closed
         let Some(is_open) = self.handle.file.try_lock().map(|file| file.is_some()) else { return false };
@@ -295,11 +306,12 @@ impl AppendFile {
         Ok(start)
     }
 
-    /// Writes zeros ahead of `end`: as many as were appended so far, up to `ZERO_FILL_AHEAD_BYTES_MAX`. A sync that only overwrites
-    /// existing blocks takes half as long as one that must also record a new length and new blocks.
+    /// Writes zeros after `end`, the end of the appended data, so that later appends overwrite existing blocks. Syncing
+    /// such an append takes half as long as syncing one that also grows the file. The number of zeros equals the number
+    /// of bytes appended so far, up to `ZERO_FILL_AHEAD_BYTES_MAX`.
     ///
-    /// Recycling old files would give the same effect for free. But another process may still have them mapped, and
-    /// would see its records change.
+    /// Reusing old segment files would have the same effect without the extra writes. That is not safe, because another
+    /// process may still have them mapped, and would see its records change.
     fn write_zeros(&self, file: &dyn DiskFile, tail: &mut PreallocatedTail, end: FilePos) {
         let from = u64::from(end);
         tail.zeroed_end = from;
@@ -314,18 +326,19 @@ impl AppendFile {
         }
     }
 
-    /// Returns whether appends may use a writable map. The file system must support it safely, and the file must have
-    /// no durability guarantee, because syncing mapped writes flushes whole page cache folios.
+    /// Returns whether appends may be written through a memory map. The file system must support that safely. The file
+    /// must also have no durability guarantee, because a sync after a mapped write is slow: it writes back whole page
+    /// cache folios.
     pub(crate) fn supports_write_maps(&self) -> bool {
         !self.writes_zeros_ahead && self.handle.get().is_ok_and(|file| file.supports_write_maps())
     }
 
-    /// Maps the bytes after the published end for writing. Each map is larger than the previous one, up to a limit. The
+    /// Creates a writable memory map of the space after the appended bytes. Successive maps grow, up to a limit. The
     /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
-    /// Bytes copied into the map become readable with [`publish_up_to`](AppendFile::publish_up_to). Do not access the map again
-    /// after anything that can truncate the file: a failed `append`, `reserve`, `trim_unused_zeros` or
-    /// [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
+    /// Bytes copied into the map become readable with [`publish_up_to`](AppendFile::publish_up_to). Do not access the
+    /// map again after anything that can truncate the file: a failed `append`, or a call to `preallocate`,
+    /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
     pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
         let mut tail = self.append_lock.lock();
         let (file, end) = (self.handle.get()?, u64::from(self.published_len()));
@@ -368,8 +381,8 @@ impl AppendFile {
         synced.inspect_err(|_| self.on_sync_failed(&mut failed))
     }
 
-    /// Records a failed sync. The page cache may now hold data that the device lacks, so the next open must not trust
-    /// it.
+    /// Records that a sync has failed. The page cache may now hold data that is not on the device, so this also removes
+    /// the `RunningMarker` file, which would let the next broker trust the page cache.
     fn on_sync_failed(&self, failed: &mut bool) {
         self.handle.open_files.running_marker.remove();
         *failed = true;
@@ -455,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn slice_is_unchanged_by_later_appends() {
+    fn borrowed_bytes_are_unchanged_by_later_appends() {
         let (_dir, file) = new_file(1 << 20);
         file.append(b"first").unwrap();
         let bytes = file.bytes().unwrap();
@@ -510,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn file_is_zero_filled_ahead_only_for_small_appends_that_will_be_synced() {
+    fn small_appends_write_zeros_after_the_end_of_data() {
         let (dir, file) = new_file(4 << 20);
         let len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len();
         let (mut lens, mut end) = (vec![], 0);

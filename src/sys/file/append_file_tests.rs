@@ -9,7 +9,7 @@ use crate::sys::{FaultyDisk, OpenMode};
 /// A sync that runs after the dirty flag is set but before the write does not cover that write. The descriptor must
 /// therefore still be synced before it is evicted.
 #[test]
-fn write_concurrent_with_sync_is_synced_before_file_descriptor_is_evicted() {
+fn write_that_overlaps_a_sync_is_synced_before_file_closes() {
     for mode in [ReadMode::Mmap, ReadMode::Pread] {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default();

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_dropped_by_background_thread_or_else_by_caller() {
+    fn drop_is_deferred_only_while_background_thread_runs() {
         let (sender, receiver) = channel();
         let drop_queue = DropQueue::default();
         let throw = || drop_queue.defer_drop(Arc::new(DropReporter(sender.clone())));

@@ -10,11 +10,11 @@ use crate::sys::disk::DiskFile;
 use crate::sys::file_system::Mapping;
 use crate::types::{FilePos, ReadMode, resize_with_zeros};
 
-/// The bytes of an append-only file up to its [`published_len`](FileBytes::published_len) end, accessed through a map or copied
-/// with `pread`. Bytes below that end never change.
+/// Read access to the first [`published_len`](FileBytes::published_len) bytes of an append-only file. These bytes are
+/// called published: they are completely written, and never change.
 ///
-/// With [`ReadMode::Mmap`] the file is mapped. If the map would exceed the budget for maps or the system rejects it,
-/// reads fall back to `pread`, which is slower.
+/// With [`ReadMode::Mmap`] the file is memory-mapped. If the process already has too many maps or the system rejects
+/// the map, reads fall back to `pread`, which is slower.
 #[derive(Debug)]
 pub(crate) struct FileBytes(ByteSource);
 
@@ -43,9 +43,9 @@ pub(in crate::sys) enum PreadFile {
     Evictable(Arc<EvictableFile>),
 }
 
-/// Whether mapping a file has ever failed in this process. Any thread that opens a file may set it. The server reads it
-/// to limit the size of responses that must be copied, so a stale `false` only lets one more oversized response
-/// through.
+/// Whether memory-mapping a file has ever failed in this process. Any thread that opens a file may set it. If it is
+/// set, the server limits the size of fetch responses, because their data may have to be copied. A stale `false` only
+/// lets one more oversized response through.
 static HAS_MMAP_EVER_FAILED: AtomicBool = AtomicBool::new(false);
 
 fn on_map_failed(error: &io::Error) {
@@ -134,7 +134,8 @@ impl FileBytes {
         matches!(&self.0, ByteSource::Mapped(map) if map.is_of(file.as_file()))
     }
 
-    /// Returns the mapped bytes of `range`, or `None` if the file is not mapped or the range is not fully published.
+    /// Returns the bytes of `range` from the memory map, or `None` if the file is not mapped or `range` extends beyond
+    /// `published_len`.
     #[inline]
     pub(crate) fn mapped(&self, range: Range<FilePos>) -> Option<&[u8]> {
         match &self.0 {
@@ -266,7 +267,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(any(not(unix), thalweg_portable), ignore = "this platform has no maps")]
-    fn only_published_bytes_are_readable_with_both_mmap_and_pread() {
+    fn bytes_beyond_published_length_are_not_readable() {
         for mode in MODES {
             let (_dir, file) = open(b"hello world");
             let read = || PreadFile::Open(Arc::clone(&file));
@@ -284,7 +285,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(any(not(unix), thalweg_portable), ignore = "this platform has no maps")]
-    fn warmed_up_range_is_cached() {
+    fn range_loaded_into_page_cache_is_reported_as_cached() {
         let content: Vec<_> = (0..3_000_000_u32).map(|number| number as u8).collect();
         for mode in MODES {
             let (_dir, file) = open(&content);
@@ -300,7 +301,7 @@ mod tests {
 
     #[test]
     #[cfg(all(target_os = "linux", not(thalweg_portable)))]
-    fn evicted_pages_are_not_cached_until_they_are_warmed_up() {
+    fn range_evicted_from_page_cache_is_reported_as_uncached() {
         let (_dir, file) = open(&vec![7; 8 << 20]);
         file.sync(crate::sys::SyncPoint::Commit).unwrap();
         if file.drop_cache().unwrap() {

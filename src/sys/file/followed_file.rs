@@ -12,9 +12,9 @@ use crate::types::{FilePos, ReadMode};
 
 /// A read-only view of a file that another process appends to.
 ///
-/// Only bytes that this process has verified as complete are readable. The owning process never changes their values;
-/// to shorten the file, it replaces it with a new one. The file is mapped only if the file system shows later appends
-/// through an existing map.
+/// Bytes become readable only after this process has verified that they are completely written. The writing process
+/// never changes such bytes: to shorten the file, it replaces the file with a new one. The file is memory-mapped only
+/// on file systems where an existing map shows later appends.
 #[derive(Debug)]
 pub(crate) struct FollowedFile {
     path: PathBuf,
@@ -25,7 +25,8 @@ pub(crate) struct FollowedFile {
 }
 
 impl FollowedFile {
-    /// Opens the file at `path`, which may grow to `capacity` bytes. No bytes are readable until they are published.
+    /// Opens the file at `path`, which may grow to `capacity` bytes. No bytes are readable until `publish_up_to` is
+    /// called.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, capacity: FilePos, mode: ReadMode) -> io::Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
         let mode = if map_follows_writes(file.as_file()) { mode } else { ReadMode::Pread };
@@ -34,12 +35,12 @@ impl FollowedFile {
         Ok(FollowedFile { path: path.to_owned(), file, bytes, sync_failed: false })
     }
 
-    /// Returns the underlying file, for reading bytes that are not published yet.
+    /// Returns the underlying file, for reading bytes that `publish_up_to` has not made readable yet.
     pub(crate) fn file(&self) -> &dyn DiskFile {
         &*self.file
     }
 
-    /// Returns the view of the published bytes.
+    /// Returns a reader for the bytes that `publish_up_to` has made readable.
     pub(crate) fn bytes(&self) -> &Arc<FileBytes> {
         &self.bytes
     }
@@ -51,7 +52,8 @@ impl FollowedFile {
             return Err(io::Error::other("an earlier sync of the file failed"));
         }
         let mut synced = self.file.sync(SyncPoint::FollowedSegment);
-        // Another program may have blocked write access when the file was opened.
+        // Windows denies a sync on a handle without write access. Another program may have prevented that access when
+        // the file was opened, so reopen the file and try again.
         if synced.as_ref().is_err_and(is_sync_denied)
             && let Ok(reopened) = disk.open(&self.path, OpenMode::Read)
             && reopened.inode()? == self.file.inode()?

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn eintr_is_always_retried_and_eagain_up_to_a_limit() {
+    fn transient_io_errors_are_retried() {
         let mut script = vec![Err(EINTR); 1000];
         script.push(Ok(10));
         write_ten(&script).0.unwrap();

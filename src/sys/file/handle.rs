@@ -49,7 +49,8 @@ impl EvictableFile {
         Ok(opened)
     }
 
-    /// Registers the open descriptor with `OpenFiles`, which may evict another one.
+    /// Adds the open descriptor to the broker's `OpenFiles`. If that exceeds the limit on open descriptors, another
+    /// file is closed.
     pub(in crate::sys) fn register_for_eviction(self: &Arc<Self>) {
         let weak: Weak<EvictableFile> = Arc::downgrade(self);
         self.open_files.handles.register(weak);
@@ -57,8 +58,8 @@ impl EvictableFile {
 }
 
 impl EvictableFile {
-    /// Syncs the descriptor if it is open. Returns `None` if another thread holds one of its locks. After a failure,
-    /// every later sync fails too.
+    /// Syncs the file if its descriptor is open. Returns `None` without syncing if another thread has locked
+    /// `sync_failed` or `file`. A failure is recorded in `sync_failed`, so that every later sync fails too.
     fn try_sync(&self) -> Option<()> {
         let mut failed = self.sync_failed.try_lock()?;
         let file = self.file.try_lock()?.clone();
@@ -90,9 +91,9 @@ impl Evict for EvictableFile {
         }
         match self.file.try_lock() {
             Some(mut file) => {
-                // If another thread still uses the descriptor, it may be making a write that no sync covers yet. A
-                // write that finished since the check above has set `dirty`. No new operation can start while this lock
-                // is held.
+                // Keep the descriptor open if another thread still uses it, because that thread may be making a write
+                // that no sync covers yet. Check `dirty` again, because a write may have finished since the sync above.
+                // No new write can start while `self.file` is locked.
                 let is_in_use = file.as_mut().is_some_and(|file| Arc::get_mut(file).is_none());
                 let is_dirty = self.dirty.load(Ordering::Acquire) && self.syncs_before_close.load(Ordering::Acquire);
                 if is_in_use || is_dirty {

@@ -13,29 +13,32 @@ use crate::types::ReadMode;
 
 /// A resource that can be closed to stay within a limit, and reopened later.
 pub(crate) trait Evict: fmt::Debug + Send + Sync {
-    /// Closes the resource, unless it is in use or was used since the last attempt. Skips a resource that another
-    /// thread has locked, but may block on the disk to sync the file first.
+    /// Closes this descriptor or memory map, unless it is in use, was used since the previous call, or is locked by
+    /// another thread. May block, because the file may have to be synced first.
     fn try_evict(&self) -> Eviction;
 }
 
 /// The result of an eviction attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Eviction {
-    /// Stop tracking the resource: it is closed, or must not be evicted until it is registered again.
+    /// Remove the resource from the `EvictionQueue`. Either it was closed, or it must stay open until it is registered
+    /// again.
     Forget,
     /// The resource was used recently. Try again later.
     Keep,
 }
 
-/// Keeps at most `limit` resources open with the clock algorithm, which evicts the oldest one that was not used
-/// recently. Resources that cannot be evicted stay open, so the limit applies only to the others.
+/// Limits the number of open file descriptors or memory maps to `limit`. It closes the oldest one that was not used
+/// recently (the clock, or second-chance, algorithm). Those that cannot be closed stay open and do not count toward the
+/// limit.
 #[derive(Debug)]
 pub(crate) struct EvictionQueue {
     limit: usize,
     open: Mutex<VecDeque<Weak<dyn Evict>>>,
 }
 
-/// Maximum number of eviction attempts per registration, so that no caller has to scan a long run of resources in use.
+/// Maximum number of entries that one `EvictionQueue::register` call tries to close. This bounds the call's duration
+/// when most entries are in use.
 const EVICTION_ATTEMPTS_MAX: usize = 64;
 
 impl EvictionQueue {
@@ -68,8 +71,8 @@ impl EvictionQueue {
     }
 }
 
-/// The default of `max.mapped.segments`. A lower setting means that the user wants few maps, so it also limits the maps
-/// of active segments.
+/// The default of `max.mapped.segments`, which normally limits only the memory maps of sealed (no longer active)
+/// segments. If the user sets a lower value, it also limits the maps of active segments.
 const MAPS_MAX_DEFAULT: usize = 1024;
 
 /// The descriptors and maps that a broker has open, with their limits and the read mode.
@@ -85,13 +88,14 @@ pub(crate) struct OpenFiles {
     pub(crate) active_segment_maps: EvictionQueue,
     /// Unmaps large unused maps in the background.
     pub(crate) drop_queue: DropQueue,
-    /// The marker file that lets the next open trust the page cache after a process kill. It is removed as soon as the
-    /// page cache may differ from the device, for example after a failed sync.
+    /// The `thalweg.running` file. If this process is killed, the file tells the next broker that the unsynced writes
+    /// are still in the page cache. It is removed as soon as the page cache may differ from the device, for example
+    /// after a failed sync.
     pub(crate) running_marker: RunningMarker,
     /// Statistics on the duration of syncs.
     pub(crate) sync_times: SyncTimes,
-    /// Whether opening files is forbidden, because their paths may now name other files. Set once, before the directory
-    /// lock is released.
+    /// Whether the broker has closed, after which it must not open files: another broker may have put other files at
+    /// their paths. Set once, before the lock on the data directory is released.
     closed: AtomicBool,
 }
 
@@ -102,12 +106,14 @@ impl OpenFiles {
         OpenFiles::with_mode(ReadMode::Mmap, handles_max, maps_max)
     }
 
-    /// Creates the limits on open descriptors and memory maps. Falls back to `pread` if the platform has no maps. In
-    /// that mode sealed segments need descriptors too, and get at most `handles_max` of them.
+    /// Creates an `OpenFiles` that allows `handles_max` descriptors of writable files and `maps_max` memory maps of
+    /// sealed (no longer active) segments. A sealed segment holds its index in memory while it is mapped.
+    ///
+    /// If the platform has no maps, reads use `pread`. In `pread` mode, sealed segments need descriptors instead of
+    /// maps, and get at most `handles_max` of them.
     ///
     /// Maps of active segments have a separate limit, because most reads go to them. That limit is half of the maps
-    /// that the system allows per process, or `maps_max` if the user has set it below the default. Sealed segments hold
-    /// their indexes in memory while they are mapped.
+    /// that the system allows per process, or `maps_max` if the user has set it below the default.
     pub(crate) fn with_mode(read_mode: ReadMode, handles_max: usize, maps_max: usize) -> Arc<Self> {
         let read_mode = if maps_allowed() == 0 { ReadMode::Pread } else { read_mode };
         let active_maps_max = if maps_max < MAPS_MAX_DEFAULT { maps_max } else { maps_allowed() / 2 };
@@ -128,8 +134,8 @@ impl OpenFiles {
         })
     }
 
-    /// Returns whether reads can be expected to borrow from maps. Otherwise they may copy, which takes memory and can
-    /// block.
+    /// Returns whether reads can be expected to use memory maps. If not, a read may copy the data with `pread`, which
+    /// allocates memory and can block.
     #[cfg(feature = "server")]
     pub(crate) fn reads_use_mmap(&self) -> bool {
         self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_mmap_ever_failed()
@@ -140,8 +146,8 @@ impl OpenFiles {
         self.closed.store(true, Ordering::SeqCst);
     }
 
-    /// Returns whether opening files is forbidden. Check it after opening a file: if it is still false, the path named
-    /// the right file.
+    /// Returns whether `close` was called. Call this after opening a file by path: `false` proves that the broker still
+    /// held the data directory's lock, so the path named the intended file.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
     }
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn pinned_and_dropped_resources_do_not_count_toward_the_limit() {
+    fn only_evictable_resources_count_toward_open_file_limit() {
         let queue = EvictionQueue::new(2);
         let pinned: Vec<_> = (0..10).map(|_| open(&queue, true)).collect();
         assert_eq!(open_count(&pinned), 10);

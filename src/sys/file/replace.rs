@@ -10,15 +10,17 @@ use crate::sys::sync::sync_point::SyncPoint;
 /// Name of the temporary file that is written and then renamed over its target.
 pub(crate) const TEMP_FILE_NAME: &str = "thalweg.tmp";
 
-/// Name of the temporary file for segment copies. It is separate so that appends need not wait for checkpoint writes.
+/// Name of the temporary file for copying a segment. It differs from `TEMP_FILE_NAME`, so that an append that must copy
+/// a segment need not wait for a checkpoint write that uses that name.
 pub(crate) const SEGMENT_COPY_TEMP_FILE_NAME: &str = "thalweg-segment.tmp";
 
-/// Name of the temporary file for copies of unverified segments left by a killed process. It is separate so that
-/// appends need not wait for their verification.
+/// Name of the temporary file for copying a segment that a killed process left behind and that is not verified yet. It
+/// differs from the other temporary names, so that appends need not wait for that verification.
 pub(crate) const UNVERIFIED_SEGMENT_TEMP_FILE_NAME: &str = "thalweg-inherited.tmp";
 
-/// Describes why a small file cannot be parsed, for use in a message. Files that duplicate other files are written
-/// without a sync, so a power loss can leave them empty.
+/// Returns the likely reason why the small file at `path` cannot be parsed, for an error message: it is empty or
+/// damaged. Files that only duplicate the content of other files are written without a sync, so a power loss can leave
+/// them empty.
 pub(crate) fn describe_unparsable_file(disk: &dyn Disk, path: &Path) -> &'static str {
     let mut content = [0; 4096];
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0)).unwrap_or(0);
@@ -44,8 +46,8 @@ pub(crate) fn create_temporary(disk: &dyn Disk, path: &Path) -> io::Result<Arc<d
 ///
 /// `points` are the sync points for the file's content and for the directory.
 pub(crate) fn write_atomically(disk: &dyn Disk, path: &Path, content: &[u8], points: [SyncPoint; 2]) -> io::Result<()> {
-    // Use one fixed temporary name per directory, because a topic file's name may be too long for a suffix (the limit
-    // is 255 bytes). Each directory has one writer at a time.
+    // Use one fixed temporary name per directory. Adding a suffix to the target's name could exceed the limit of 255
+    // bytes for a topic with a long name. A fixed name is safe, because each directory has one writer at a time.
     write_via_temporary(disk, TEMP_FILE_NAME, path, content, points)
 }
 
@@ -68,11 +70,11 @@ pub(crate) fn write_via_temporary(
     disk.sync_dir(dir, name_point)
 }
 
-/// Overwrites the backup copy of a small file in place. The primary must already be durable. The copy is used if the
-/// primary is later found corrupt.
+/// Writes `content` in place to `path`, which is the backup copy of a small metadata file. The original file must
+/// already be durable. The backup is read if the original is later found corrupt.
 ///
-/// The copy is not synced, which keeps this cheap: if a power loss damages it, the primary is intact. Returns the file,
-/// so that the caller can sync it if needed.
+/// The backup is not synced, which keeps this cheap: if a power loss damages the backup, the original is intact.
+/// Returns the open backup file, so that the caller can sync it if needed.
 pub(crate) fn write_redundant_copy(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.open(path, OpenMode::Write) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
@@ -136,7 +138,7 @@ mod tests {
     use crate::sys::RealDisk;
 
     #[test]
-    fn write_atomically_replaces_content_and_leaves_no_temporary_file() {
+    fn atomic_write_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         for content in [&b"one"[..], b"two and more", b""] {

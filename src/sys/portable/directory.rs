@@ -39,8 +39,8 @@ impl PinnedDirectory {
         Ok(())
     }
 
-    /// Does nothing. This implementation locks only the lock file, which Windows does not allow to be deleted while it
-    /// is held.
+    /// Does nothing. The Unix implementation also locks `meta.properties` in case the lock file is deleted, but Windows
+    /// does not allow a held lock file to be deleted.
     pub(crate) fn lock_marker(&self) {}
 
     /// Releases the directory lock.

@@ -44,7 +44,7 @@ pub(super) enum DiskChange {
         inode: Inode,
         is_dir: bool,
     },
-    /// Stale bytes that follow the end of a pre-existing file in its last block.
+    /// Old bytes on the device that lie beyond the end of a pre-existing file, within the file's last block.
     Tail {
         inode: Inode,
         bytes: Arc<[u8]>,
@@ -65,7 +65,8 @@ pub(super) enum DiskChange {
     Sync {
         inode: Inode,
     },
-    /// A write-back failed. The unwritten pages are nevertheless marked clean.
+    /// A simulated write-back from the page cache failed. As on Linux, the pages are marked clean although they were
+    /// not written.
     WriteBackFailed {
         inode: Inode,
     },

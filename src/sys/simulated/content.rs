@@ -19,7 +19,8 @@ const SECTOR_BYTES: u64 = 512;
 pub(super) struct FileContent {
     /// The content that syncs have made durable.
     durable_bytes: Vec<u8>,
-    /// Stale bytes after `durable_bytes` in the same block. Reads do not show them, and writing the block erases them.
+    /// Old bytes on the device that lie beyond the end of the file, within its last block. Reads do not return them,
+    /// and writing that block erases them.
     stale_bytes_past_eof: Vec<u8>,
     /// The changes since the last successful sync, by page number and in order.
     unsynced_page_changes: BTreeMap<u64, Vec<PageChange>>,
@@ -34,8 +35,8 @@ pub(super) struct FileContent {
 struct PageChange {
     start: u64,
     end: u64,
-    /// The written buffer and this change's start index in it. `None` for a truncated range, which reads as zeros if
-    /// the file grows again.
+    /// The buffer that was written, and the index in it at which this page's part starts. `None` if this change is a
+    /// truncation; the truncated range reads as zeros if the file grows again.
     bytes: Option<(Arc<[u8]>, usize)>,
     /// Whether the next sync writes this change. A failed sync clears the flag, and the change may or may not be on the
     /// device.
@@ -67,7 +68,8 @@ impl FileContent {
         self.grow(end);
     }
 
-    /// Adds a change and marks the whole page dirty, including changes that a failed sync left in it.
+    /// Records an unsynced change to `page`. Also marks the page's earlier changes dirty again, so that the next sync
+    /// writes those that a failed sync skipped.
     fn add_page_change(&mut self, page: u64, change: PageChange) {
         let changes = self.unsynced_page_changes.entry(page).or_default();
         for earlier in changes.iter_mut() {
@@ -136,8 +138,9 @@ impl FileContent {
         }
     }
 
-    /// Discards changes in clean pages, which exist only in the cache. Returns the position and on-device content of
-    /// each discarded page within the file.
+    /// Simulates evicting the file's clean pages from the page cache. This loses the changes that a failed write-back
+    /// marked clean without writing them. Returns the file position and the on-device content of each page that lost
+    /// changes.
     pub(super) fn drop_cache(&mut self) -> Vec<(u64, Vec<u8>)> {
         let clean = |changes: &[PageChange]| changes.iter().all(|change| !change.dirty);
         let dropped: Vec<_> =

@@ -87,7 +87,8 @@ impl Survival {
     }
 }
 
-/// The probabilities, in eighths, that unsynced content, lengths and directory entries survive.
+/// The probabilities that unsynced file content, file lengths and directory entries survive a simulated power cut. Each
+/// is a number from 0 (never) to 8 (always).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SurvivalOdds {
     pub(super) content_eighths: u64,
@@ -110,9 +111,10 @@ impl fmt::Display for Cut {
 pub struct Survived {
     pub(super) dirs: HashMap<Inode, BTreeMap<String, (HardLinkId, Inode)>>,
     pub(super) files: HashMap<Inode, Vec<u8>>,
-    /// Bytes that follow the end of a file in its last block, unless they are zeros.
+    /// For each file, the bytes on the device that lie beyond its end, within its last block. Omitted if they are all
+    /// zeros.
     pub(super) stale_bytes_past_eof: HashMap<Inode, Vec<u8>>,
-    /// The paths to which files have been written out.
+    /// The real path to which each surviving file has been exported.
     pub(super) exported_paths: HashMap<Inode, PathBuf>,
 }
 
@@ -131,7 +133,7 @@ impl Survived {
         Ok(true)
     }
 
-    /// Returns the files written out so far that have stale bytes after their end, along with those bytes.
+    /// Returns the path of each exported file that has old bytes on the device beyond its end, along with those bytes.
     pub(super) fn stale_bytes_past_eof(&self) -> impl Iterator<Item = (&Path, &[u8])> {
         self.stale_bytes_past_eof
             .iter()

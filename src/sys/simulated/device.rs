@@ -16,7 +16,8 @@ pub(super) struct Device {
     directory_tree: DirectoryTree,
     /// Unsynced changes of directory entries, in order.
     unsynced_entry_changes: Vec<EntryChange>,
-    /// Names that [`Survival::OldNames`] can restore, in the order in which they were removed.
+    /// File names that were renamed or removed, oldest first. A power cut with [`Survival::OldNames`] can make them
+    /// reappear.
     removed_names: Vec<(EntryName, HardLinkId, Inode)>,
 }
 
@@ -89,9 +90,9 @@ impl Device {
         self.files.get_mut(&inode)
     }
 
-    /// Makes the pending changes to the entries of `dir` durable. Also discards older pending changes in other
-    /// directories that affect the same hard links or target names, because a power cut must not apply them after the
-    /// newer change.
+    /// Makes the unsynced changes to the entries of `dir` durable. Also discards older unsynced changes in other
+    /// directories that affect the same hard link or the same target name. Otherwise a simulated power cut could apply
+    /// such an older change on top of the newer, durable one.
     fn sync_dir(&mut self, dir: Inode) {
         let mut still_pending: Vec<EntryChange> = Vec::new();
         for change in std::mem::take(&mut self.unsynced_entry_changes) {
@@ -108,7 +109,8 @@ impl Device {
     }
 
     fn remember_removed_name(&mut self, change: &EntryChange) {
-        // A name can only be restored to the last file that had it.
+        // Forget earlier files that had these names, because a removed name can reappear only for the last file that
+        // had it.
         self.removed_names.retain(|(entry_name, ..)| {
             ![&change.from, &change.to].into_iter().flatten().any(|other| other == entry_name)
         });

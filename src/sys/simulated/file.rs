@@ -25,7 +25,8 @@ pub(super) struct SimulatedFile {
     file: Arc<dyn DiskFile>,
     /// Whether reads bypass the page cache.
     is_direct_io: bool,
-    /// The file's write-back error count as last reported through this descriptor.
+    /// How many of the write-back errors of this file the descriptor need not report anymore. A sync fails if the
+    /// `write_back_error_count` of the file differs from this value.
     write_back_errors_seen: AtomicU64,
     write_gate: Arc<Gate>,
     sync_gate: Arc<Gate>,

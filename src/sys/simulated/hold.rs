@@ -8,7 +8,7 @@ use crate::sync::{Arc, Condvar, Mutex};
 #[must_use = "the blocked operations resume as soon as this guard is dropped"]
 pub struct Held(Arc<Gate>);
 
-/// A gate that every write, or every sync, must pass, and that tests can close.
+/// Blocks the simulated disk's writes or its syncs while a test keeps it closed.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     state: Mutex<GateState>,

@@ -21,8 +21,8 @@ pub(super) const ROOT: Inode = 0;
 pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
-    /// The state from which a simulated power cut replays the changes: pre-existing files, recorded on first access,
-    /// and the inodes of new files.
+    /// The changes that set up the device before a simulated power cut replays `changes`. They create the files that
+    /// existed before the simulation, and the inodes of new files.
     initial_changes: Vec<DiskChange>,
     changes: Vec<DiskChange>,
     /// The public description of each entry of `changes`, at the same index.
@@ -52,13 +52,14 @@ pub(super) struct DiskState {
 #[derive(Debug, Default)]
 pub(super) struct InodeState {
     is_dir: bool,
-    /// Whether all entries of this directory have been registered.
+    /// Whether all entries that this directory has on the real disk have been imported into the simulation.
     are_all_entries_registered: bool,
     link_count: usize,
     pub(super) handles: usize,
     /// Disk space allocated to the file, in bytes.
     allocated_bytes: u64,
-    /// The write-back error count. A new error increments it only if the previous one was already reported.
+    /// The number of simulated write-back errors of this file. An error is not counted if no sync has reported the
+    /// previous one yet.
     pub(super) write_back_error_count: u64,
     /// Whether a sync has reported the latest write-back error.
     pub(super) is_error_reported: bool,
@@ -107,7 +108,7 @@ impl DiskState {
         if self.faults.is_empty() { Ok(()) } else { self.faults.check_operation(kind) }
     }
 
-    /// Counts a sync request. Returns false if syncs at `point` are switched off.
+    /// Counts a sync request at `point`. Returns false if the test has disabled the syncs at that point.
     pub(super) fn count_sync_and_is_enabled(&mut self, point: SyncPoint) -> bool {
         *self.sync_counts.entry(point).or_default() += 1;
         !self.disabled_sync_points.contains(&point)
@@ -139,7 +140,7 @@ impl DiskState {
         Some(current)
     }
 
-    /// Registers a file or directory that exists on the real disk but has not been accessed yet.
+    /// Imports into the simulation a file or directory that exists on the real disk and has not been accessed yet.
     fn register_from_real_disk(&mut self, path: &Path, entry_name: EntryName) -> Option<(HardLinkId, Inode)> {
         if !self.inodes.get(entry_name.dir)?.is_dir {
             return None;
@@ -186,7 +187,7 @@ impl DiskState {
         self.allocated_link_ids - 1
     }
 
-    /// Recursively registers all entries of a pre-existing directory.
+    /// Imports into the simulation everything that the directory at `path` contains on the real disk, recursively.
     pub(super) fn register_entries_recursively(&mut self, path: &Path) -> io::Result<()> {
         let Some((_, inode)) = self.look_up(path) else { return Ok(()) };
         match self.inodes.get_mut(inode) {
@@ -212,7 +213,7 @@ impl DiskState {
         if is_dir {
             self.tree.insert(inode, BTreeMap::new());
         }
-        // Creating the inode is not a separate operation, because it is invisible until it has a name.
+        // Do not log the new inode as a separate operation, because it is invisible until it has a directory entry.
         let new = DiskChange::New { inode, is_dir };
         self.device.apply(&new);
         self.initial_changes.push(new);

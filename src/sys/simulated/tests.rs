@@ -98,7 +98,7 @@ fn names(list: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn synced_data_survives_and_unsynced_data_may_be_lost() {
+fn only_synced_data_is_guaranteed_to_survive_power_cut() {
     let fixture = fixture();
     let file = fixture.durable("f", b"one");
     assert_eq!(fixture.outcomes("f"), [Some(b"one".to_vec())].into());
@@ -131,7 +131,7 @@ fn file_sync_and_directory_sync_are_independent() {
 }
 
 #[test]
-fn unsynced_sectors_survive_power_cut_independently_of_each_other() {
+fn power_cut_can_lose_any_subset_of_unsynced_sectors() {
     let fixture = fixture();
     let file = fixture.durable("f", &[1; 4 * 512]);
     file.write_at(&[2; 4 * 512], 0).unwrap();
@@ -148,7 +148,7 @@ fn unsynced_sectors_survive_power_cut_independently_of_each_other() {
 }
 
 #[test]
-fn unsynced_file_length_and_content_survive_power_cut_independently() {
+fn file_length_and_content_survive_power_cut_independently() {
     let fixture = fixture();
     let file = fixture.durable("f", b"old");
     file.reserve(1000).unwrap();
@@ -162,7 +162,7 @@ fn unsynced_file_length_and_content_survive_power_cut_independently() {
 }
 
 #[test]
-fn unwritten_sector_occasionally_contains_garbage() {
+fn unwritten_sector_can_contain_garbage_after_power_cut() {
     let fixture = fixture();
     let file = fixture.durable("f", b"");
     file.write_at(&[7; 512], 0).unwrap();
@@ -175,7 +175,7 @@ fn unwritten_sector_occasionally_contains_garbage() {
 }
 
 #[test]
-fn unsynced_rename_and_removal_can_be_undone() {
+fn power_cut_can_undo_unsynced_directory_changes() {
     let fixture = fixture();
     fixture.durable("a", b"a");
     fixture.durable("b", b"b");
@@ -191,7 +191,7 @@ fn unsynced_rename_and_removal_can_be_undone() {
 }
 
 #[test]
-fn power_cut_after_several_unsynced_renames_leaves_file_with_exactly_one_name() {
+fn renamed_file_has_exactly_one_name_after_power_cut() {
     let fixture = fixture();
     fixture.durable("a", b"a");
     fixture.disk.rename(&fixture.path.join("a"), &fixture.path.join("b")).unwrap();
@@ -217,7 +217,7 @@ fn hard_links_share_content_after_power_cut() {
 }
 
 #[test]
-fn file_survives_only_if_all_parent_directories_are_synced() {
+fn file_survives_power_cut_only_if_parent_directories_are_synced() {
     let fixture = fixture();
     fixture.disk.create_dir(&fixture.path.join("d/e")).unwrap();
     let file = fixture.disk.open(&fixture.path.join("d/e/f"), OpenMode::Create).unwrap();
@@ -251,7 +251,7 @@ fn preexisting_files_are_durable_even_if_never_accessed() {
 }
 
 #[test]
-fn unsynced_top_level_directory_can_be_lost() {
+fn power_cut_can_lose_unsynced_top_level_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, path) = (SimulatedDisk::new(), dir.path().join("x"));
     disk.create_dir(&path).unwrap();
@@ -261,7 +261,7 @@ fn unsynced_top_level_directory_can_be_lost() {
 }
 
 #[test]
-fn sync_after_failed_sync_succeeds_without_writing_the_data() {
+fn retrying_failed_sync_does_not_make_data_durable() {
     let fixture = fixture();
     let file = fixture.durable("f", b"old");
     file.write_at(b"new", 0).unwrap();
@@ -297,7 +297,7 @@ fn rewriting_one_byte_makes_the_whole_page_dirty() {
 }
 
 #[test]
-fn dropping_page_cache_has_no_effect_if_disabled_or_if_file_is_mapped() {
+fn page_cache_eviction_can_be_made_ineffective() {
     for pinned in [false, true] {
         let fixture = fixture();
         let file = fixture.durable("f", b"old");
@@ -321,7 +321,7 @@ fn dropping_page_cache_has_no_effect_if_disabled_or_if_file_is_mapped() {
 }
 
 #[test]
-fn writeback_error_is_seen_by_all_open_descriptors_and_by_new_ones_if_unreported() {
+fn writeback_error_is_reported_once_per_open_descriptor() {
     let fixture = fixture();
     let path = fixture.path.join("f");
     let [one, two] = [fixture.durable("f", b"old"), fixture.disk.open(&path, OpenMode::Write).unwrap()];
@@ -409,7 +409,7 @@ fn power_cut_is_deterministic_per_seed() {
 }
 
 #[test]
-fn clock_advances_manually_and_on_each_monotonic_read() {
+fn simulated_clock_advances_by_the_requested_duration() {
     use crate::clock::Clock;
     use std::time::Duration;
 

@@ -14,27 +14,31 @@ pub(in crate::sys) const RESERVE_FILE: &str = "thalweg.reserve";
 /// checkpoint.
 const RELEASE_STEP_BYTES: u64 = 64 * 1024;
 
-/// If the disk was so full on open that the disk space reserve got fewer bytes than this, the reserve later grows to at
-/// most this size once space is available.
+/// Size in bytes that the disk space reserve tries to reach later, if the disk was too full to allocate that much when
+/// the broker opened. A smaller `store.reserve.bytes` takes precedence.
 const UNDERSIZED_RESERVE_TARGET_BYTES: u64 = 1 << 20;
 
-/// Emergency disk space and inodes. Deleting records and topics, committing offsets and closing cleanly must work even
-/// if the disk is out of space or inodes. When such an operation fails for lack of space, the reserve is released step
-/// by step. It is reacquired before ordinary writes may use free space.
+/// Disk space and inodes that are set aside for emergencies. Deleting records and topics, committing offsets and
+/// closing cleanly must work even if the disk is full. When such an operation fails for lack of space, part of the
+/// reserved space is released and the operation is retried. The space is reserved again before ordinary writes may
+/// continue.
 ///
-/// The system reports the same error for a lack of space and a lack of inodes, so each step releases some of both.
+/// The system reports the same error for a lack of space and a lack of inodes, so each release frees some of both.
 ///
-/// The space has two parts. The base is `store.reserve.bytes`. The workspace grows and shrinks with the largest queue.
+/// The reserved space has two parts. The base has the fixed size `store.reserve.bytes`. The workspace lets job queues
+/// be drained on a full disk, and grows and shrinks with the largest queue.
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpaceReserve {
     resources: Mutex<ReservedResources>,
-    /// Whether part of the disk space reserve may have been released. Any thread that finds the disk full sets this
-    /// flag, and it is cleared under the `held` lock. A stale value costs one more failed write.
+    /// Whether some of the reserved disk space may have been released and must be allocated again. Any thread that
+    /// finds the disk full sets this flag. It is cleared while `resources` is locked. A stale value costs one more
+    /// failed write.
     is_depleted: AtomicBool,
-    /// Whether a write has found the disk full, and the disk space reserve has not been fully restored since. A stale
-    /// value delays reclaiming disk space by one write.
+    /// Whether a write has found the disk full, and the reserved disk space has not been fully allocated again since.
+    /// Reading a stale value only delays the reclaiming of disk space by one write.
     is_disk_full: AtomicBool,
-    /// The number of attempts to reacquire space. Incremented under the `held` lock after each attempt.
+    /// The number of attempts to allocate the released disk space again. It is incremented after each attempt, while
+    /// `resources` is locked.
     reacquire_attempt_count: AtomicU64,
 }
 
@@ -43,43 +47,42 @@ pub(crate) struct DiskSpaceReserve {
 struct ReservedResources {
     space: Option<ReserveFile>,
     inodes: Option<SpareInodeFiles>,
-    /// Number of operations that have used up their share of the disk space reserve and are retrying one last time. No
-    /// space is reacquired while it is nonzero.
+    /// Number of operations that are making their last attempt on a full disk, after releasing all the reserved space
+    /// that they may use. While it is nonzero, no thread may allocate the released space again.
     operations_in_final_retry: usize,
 }
 
 #[derive(Debug)]
 struct ReserveFile {
     file: Arc<dyn DiskFile>,
-    /// The part of `store.reserve.bytes` that could be allocated.
+    /// The number of bytes of the configured `store.reserve.bytes` that could actually be allocated on the disk.
     base_bytes: u64,
-    /// The size in bytes to which `base`, the fixed part of the disk space reserve, should at least grow once space is
-    /// available.
+    /// The size that `base_bytes` is raised to once the disk has space, if it is currently smaller.
     base_target_bytes: u64,
     queue_disk_workspace_bytes: u64,
     /// Current length of the reserve file in bytes.
     len: u64,
 }
 
-/// How much of the disk space reserve an operation may use. The reserve has a fixed base and a workspace for queues.
-/// Each variant leaves some space for the operations of the variants listed before it, which free disk space.
+/// How much of the reserved disk space an operation may release for its own use when the disk is full. The reserved
+/// space consists of a base of `store.reserve.bytes` and a workspace for job queues. Each variant leaves some space for
+/// the variants listed before it, whose operations free disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DiskReserveAllowance {
     All,
-    /// The operation may use the whole disk space reserve except for half of its fixed base.
+    /// The operation may use all reserved disk space except for half of `store.reserve.bytes`.
     Half,
-    /// The operation, which copies a queued job, may use the whole disk space reserve except for half of its fixed base
-    /// and a quarter of the workspace for queues.
+    /// For copying a job that is already in a queue. The operation may use all reserved disk space except for half of
+    /// `store.reserve.bytes` and a quarter of the space reserved for job queues.
     Move,
-    /// The operation, which appends new jobs, may use a quarter of the disk space that is reserved as workspace for
-    /// queues.
+    /// For appending new jobs to a queue. The operation may use a quarter of the disk space reserved for job queues.
     Push,
 }
 
 impl DiskSpaceReserve {
-    /// Reserves up to `bytes` of disk space in `dir`, and a few inodes. Errors only make the reserve smaller or empty,
-    /// because they should not prevent the broker from opening. If the existing reserve file is longer than `bytes`,
-    /// the excess is kept as workspace for draining queues.
+    /// Reserves up to `bytes` of disk space in `dir` by preallocating a file, and reserves a few inodes. After an
+    /// error, less or nothing is reserved, because that should not prevent the broker from opening. If the file already
+    /// exists and is longer than `bytes`, the excess stays reserved for draining job queues.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         if bytes == 0 {
             let _ = disk.remove_file(&dir.join(RESERVE_FILE)); // usually absent
@@ -109,8 +112,9 @@ impl DiskSpaceReserve {
         self.retry_within_allowance(DiskReserveAllowance::All, work, is_disk_full_error)
     }
 
-    /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), but for work that might use up the disk space reserve. Half of the reserve's fixed
-    /// part is kept for other operations.
+    /// Like [`retry_releasing_space`](DiskSpaceReserve::retry_releasing_space), but leaves half of
+    /// `store.reserve.bytes` reserved for other operations. Use it for work that could otherwise consume all reserved
+    /// disk space.
     pub(crate) fn retry_releasing_up_to_half<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -134,11 +138,11 @@ impl DiskSpaceReserve {
         self.retry_within_allowance(DiskReserveAllowance::Move, work, is_out_of_space)
     }
 
-    /// Runs `work`, which appends new jobs. On a full disk, `work` may use a small part of the disk space that is
-    /// reserved for queues.
+    /// Runs `work`, which appends new jobs to a queue. If the disk is full, releases up to a quarter of the disk space
+    /// that is reserved for job queues, and retries.
     ///
-    /// The append that first finds the disk full thus succeeds, and the next append knows in advance that it must
-    /// reclaim space.
+    /// The first append that finds the disk full therefore still succeeds. It also sets `is_disk_full`, which tells the
+    /// next append to reclaim disk space first.
     pub(crate) fn run_job_append_with_workspace<T, E>(
         &self,
         work: impl FnMut() -> Result<T, E>,
@@ -165,8 +169,9 @@ impl DiskSpaceReserve {
             if self.reacquire_attempt_count.load(Ordering::Acquire) == attempts {
                 return outcome;
             }
-            // Retry one last time while no thread may refill the disk space reserve. A refill that fails takes all free
-            // space for a moment, so another thread's refill may have caused the error.
+            // Another thread tried to allocate the reserved disk space again while `work` ran. Such an attempt can
+            // briefly take all free space, which may be why `work` failed. Block those attempts, and retry one last
+            // time.
             self.resources.lock().operations_in_final_retry += 1;
             let _last = FinalRetryGuard(self);
             return work();
@@ -196,18 +201,19 @@ impl DiskSpaceReserve {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
-    /// Reacquires any released space, so that ordinary writes cannot consume it.
+    /// Allocates the reserved disk space again if some of it was released, so that ordinary writes cannot consume it.
     ///
     /// # Errors
     ///
-    /// The allocation error, which means that there is no space for ordinary writes either.
+    /// Fails if the allocation fails, which means that there is no space for ordinary writes either.
     #[inline]
     pub(crate) fn restore_if_depleted(&self) -> io::Result<()> {
         if self.is_depleted.load(Ordering::Relaxed) { self.reacquire() } else { Ok(()) }
     }
 
-    /// Like [`restore_if_depleted`](DiskSpaceReserve::restore_if_depleted), but always tries to reacquire the inodes too. Only callers that create
-    /// files need that; existing files can be written without free inodes.
+    /// Like [`restore_if_depleted`](DiskSpaceReserve::restore_if_depleted), but runs even if `is_depleted` is not set,
+    /// so that missing spare inodes are reserved again too. Only callers that create files need that, because writing
+    /// to an existing file needs no free inode.
     #[cold]
     pub(crate) fn reacquire(&self) -> io::Result<()> {
         self.reacquire_locked(&mut self.resources.lock())
@@ -230,7 +236,8 @@ impl DiskSpaceReserve {
         Ok(())
     }
 
-    /// Reacquires as much space as is available, so that another program cannot take the space that was just freed.
+    /// Allocates as much of the released reserve space again as the disk has free. This keeps other programs from
+    /// taking disk space that the broker has just freed.
     pub(crate) fn reacquire_available_space(&self) {
         let mut held = self.resources.lock();
         if self.reacquire_locked(&mut held).is_err()
@@ -244,8 +251,8 @@ impl DiskSpaceReserve {
         }
     }
 
-    /// Raises the disk space that is reserved for draining queues to `bytes`. If the disk has no space for that, the
-    /// reserve is marked as depleted.
+    /// Raises the disk space that is reserved for draining job queues to `bytes`. If the disk has no space for that,
+    /// sets `is_depleted`, so that the allocation is retried before the next ordinary write.
     pub(crate) fn grow_queue_disk_workspace(&self, bytes: u64) {
         let mut held = self.resources.lock();
         let Some(file) = held.space.as_mut().filter(|file| file.queue_disk_workspace_bytes < bytes) else { return };
@@ -399,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_space_reserve_is_released_in_steps_and_reacquired() {
+    fn reserved_disk_space_is_released_in_steps() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
@@ -413,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_space_reserve_is_finite_and_released_only_for_disk_full_errors() {
+    fn reserved_disk_space_is_released_only_for_disk_full_errors() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 {
@@ -429,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_limited_to_half_of_disk_space_reserve_leaves_other_half_available() {
+    fn operation_can_be_limited_to_half_of_reserved_disk_space() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if cfg!(any(not(target_os = "linux"), thalweg_portable)) {
@@ -449,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn reacquiring_disk_space_reserve_fails_while_the_disk_is_full() {
+    fn reserving_space_again_fails_while_disk_is_full() {
         let fixture = ReserveFixture::new();
         let reserve = fixture.open(RESERVE_LEN);
         if fixture.len() == 0 || !reserve.release_some_space(DiskReserveAllowance::All) {

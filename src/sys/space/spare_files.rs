@@ -33,7 +33,8 @@ impl SpareInodeFiles {
         let _ = (0..SPARE_INODE_FILE_COUNT).try_for_each(|number| disk.remove_file(&dir.join(spare_file_name(number)))); // usually absent
     }
 
-    /// Deletes one spare file. Returns false if none is left, or if `keeps_half` is set and only half are left.
+    /// Deletes one of the empty spare files to free its inode. Returns false and deletes nothing if none is left, or if
+    /// `keeps_half` is set and only half of the files are left.
     pub(in crate::sys) fn release_one_inode(&mut self, keeps_half: bool) -> bool {
         let kept = if keeps_half { SPARE_INODE_FILE_COUNT / 2 } else { 0 };
         while kept < self.left {
@@ -55,7 +56,7 @@ impl SpareInodeFiles {
     }
 }
 
-/// Returns whether `name` is the reserve file or a spare file, whose content is irrelevant.
+/// Returns whether `name` is one of the files that only reserve disk space or an inode, and hold no data.
 pub(crate) fn is_disk_reserve_file(name: &str) -> bool {
     name == RESERVE_FILE || (0..SPARE_INODE_FILE_COUNT).any(|number| name == spare_file_name(number))
 }

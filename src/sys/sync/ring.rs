@@ -11,13 +11,13 @@ use rustix::io::Errno;
 
 /// An io_uring instance that is used only to sync files.
 pub(in crate::sys) struct Ring {
-    /// The io_uring instance, which is taken out of this field while a batch of syncs runs. If the batch cannot finish,
-    /// the instance is closed. The next batch then opens a new one, and so never sees the old batch's completions.
+    /// The io_uring instance. `Ring::sync` takes it out of this field while syncs run, and closes it if they cannot all
+    /// be submitted. The next call then opens a new instance, and so never sees completions from the earlier call.
     ring: Option<IoUring>,
 }
 
 impl Ring {
-    /// Maximum number of files per batch.
+    /// Maximum number of files that one `Ring::sync` call syncs.
     pub(in crate::sys) const ENTRIES: usize = 64;
 
     /// Number of kernel worker threads per submitting thread. The kernel's default is four per core. On two cores,
@@ -69,8 +69,8 @@ fn open() -> io::Result<IoUring> {
     if !probe.is_supported(opcode::Fsync::CODE) {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring does not support fsync"));
     }
-    // The worker limit is shared by all rings of the calling thread, so only ever raise it. Kernels before 5.15 cannot
-    // set it, which only costs speed.
+    // All io_uring instances of the calling thread share one limit on kernel worker threads, so never lower that limit.
+    // Kernels before 5.15 cannot set it, which only makes syncs slower.
     let mut limits = [0, 0]; // zeros query the limits: bounded workers (files), unbounded workers
     if ring.submitter().register_iowq_max_workers(&mut limits).is_ok() && limits[0] < Ring::WORKERS {
         let _ = ring.submitter().register_iowq_max_workers(&mut [Ring::WORKERS, 0]);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn files_beyond_io_uring_capacity_are_left_for_the_caller_to_sync() {
+    fn files_beyond_io_uring_capacity_are_reported_as_not_synced() {
         let Ok(mut ring) = Ring::open() else { return println!("skipped: no io_uring here") };
         let file = tempfile::tempfile().unwrap();
         let results = ring.sync(&vec![&file; Ring::ENTRIES + 3]);

@@ -29,16 +29,16 @@ impl fmt::Display for SyncMethod {
 
 /// Syncs several files concurrently, so that their writes reach the device together and can share one cache flush.
 ///
-/// The io_uring instance is opened on the first multi-file sync or query of the method. Threads are started when a sync
-/// first needs them.
+/// The io_uring instance is opened when several files are first synced together, or when `method` is first called.
+/// Worker threads are started when a sync first needs them.
 #[derive(Debug)]
 pub(crate) struct SyncMany {
     preferred_method: SyncMethod,
     /// The function that syncs a single file.
     pub(in crate::sys) sync_file: SyncFileFn,
-    /// The io_uring instance, opened on first use, or the error that made it unavailable. If the ring is busy, a caller
-    /// uses the thread pool instead: two callers with 8 files each finished in 0.8 ms that way, and in 1.4 ms if the
-    /// second waited.
+    /// The io_uring instance, opened on first use, or the error that made io_uring unavailable. If another thread is
+    /// using the instance, a caller uses the thread pool instead of waiting. In a measurement with two callers and 8
+    /// files each, that took 0.8 ms instead of 1.4 ms.
     ring: OnceLock<io::Result<Mutex<Ring>>>,
     pool: SyncPool,
 }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn syncing_files_together_gives_same_results_as_syncing_each_alone() {
+    fn concurrent_and_sequential_syncs_return_the_same_results() {
         let (good, bad) = (dirty_files(200), bad_files());
         let read_only = File::open("/proc/self/exe").unwrap();
         for sync_many in methods() {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_callers_get_their_own_results() {
+    fn concurrent_sync_calls_each_get_their_own_results() {
         for sync_many in methods() {
             thread::scope(|scope| {
                 for caller in 0..4 {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn forbidden_io_uring_falls_back_to_threads_and_reports_the_reason() {
+    fn sync_falls_back_to_threads_if_io_uring_is_forbidden() {
         let mut sync_many = SyncMany::new(SyncMethod::IoUring);
         sync_many.ring = OnceLock::from(Err(io::ErrorKind::PermissionDenied.into()));
         assert_eq!(sync_many.method(), SyncMethod::Threads);

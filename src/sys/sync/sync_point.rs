@@ -1,7 +1,7 @@
 //! The list of all syncs that the engine performs, each with the reason why it is needed.
 
-/// Defines `SyncPoint`. Every sync passes its point, so that a test can disable one at a time and check that data is
-/// lost.
+/// Defines the `SyncPoint` enum, which has one variant for each purpose for which the engine calls fsync. Every sync
+/// call takes its variant as an argument, so that a test can disable one kind of sync and check that data is then lost.
 macro_rules! sync_points {
     ($($(#[doc = $doc:literal])+ $point:ident,)+) => {
         /// Identifies one of the engine's syncs. Each variant documents why that sync is needed.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_sync_has_a_reason_and_a_name() {
+    fn every_sync_point_documents_why_it_is_needed() {
         for point in SyncPoint::ALL {
             assert!(point.reason().len() > 20 && !point.reason().starts_with(' '), "{point}: {}", point.reason());
         }

@@ -27,8 +27,8 @@ struct SyncQueue {
 
 #[derive(Debug, Default)]
 struct SyncQueueState {
-    /// One entry per thread that should help with a batch. The entries are removed once all files of the batch are
-    /// claimed.
+    /// The batches of files that wait for a pool thread. A batch is queued once for each thread that should work on it.
+    /// Its entries are removed once every file in it has been taken by some thread.
     batches: VecDeque<Arc<SyncBatch>>,
     is_closed: bool,
 }
@@ -46,8 +46,8 @@ impl SyncPool {
         if files.len() < 2 {
             return files.iter().map(|file| sync(file)).collect();
         }
-        // Duplicate the descriptors, because the threads outlive the borrow. If that fails, the caller syncs all files
-        // itself.
+        // Duplicate the file descriptors, because the pool's threads cannot borrow `files`. If duplicating fails, the
+        // calling thread syncs all files itself.
         let copies = files.iter().map(|file| file.try_clone()).collect::<io::Result<Vec<_>>>();
         let Ok(copies) = copies else { return files.iter().map(|file| sync(file)).collect() };
         let batch = Arc::new(SyncBatch::new(copies, sync));
@@ -192,7 +192,7 @@ mod tests {
 
     /// Defends D10.
     #[test]
-    fn panic_during_sync_becomes_that_files_error() {
+    fn panic_while_syncing_a_file_is_returned_as_an_error() {
         let pool = SyncPool::default();
         let mut files = files(20);
         for index in [3, 17] {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_start_on_demand_and_stop_on_drop() {
+    fn sync_threads_start_on_demand_and_stop_with_the_pool() {
         let pool = SyncPool::default();
         let count = |pool: &SyncPool| pool.threads.lock().len();
         let files = files(40);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sync_time_percentiles_cover_recent_syncs_and_totals_cover_all_syncs() {
+    fn sync_duration_percentiles_cover_only_recent_syncs() {
         let times = SyncTimes::default();
         assert_eq!(times.stats(), SyncStats::default());
         let millis = Duration::from_millis;

@@ -31,10 +31,10 @@ fn unique_mount(_dir: BorrowedFd<'_>, _name: &Path) -> Option<u64> {
 /// Implements [`Disk::page_cache_identity`](crate::sys::Disk::page_cache_identity).
 ///
 /// - The boot id changes with every boot, and a mount id is never reused.
-/// - A file that is copied or unpacked over the original can get the same inode number and timestamps, except for the
-///   birth time.
-/// - A file system qualifies only if it honors direct reads, and has no snapshots that keep the original's inode
-///   numbers and timestamps. These are ext4 and XFS, and also tmpfs, which has no device.
+/// - The file's birth time is included, because a file that is copied or unpacked over the original can get the same
+///   inode number and the same other timestamps.
+/// - Only ext4, XFS and tmpfs get an identity. ext4 and XFS honor direct reads, and have no snapshots that keep the
+///   original's inode numbers and timestamps. tmpfs has no device that could differ from the page cache.
 #[cfg(target_os = "linux")]
 pub(super) fn read_cache_identity(dir: BorrowedFd<'_>, name: &Path) -> Option<String> {
     use rustix::fs::{Mode, OFlags, fstatfs, openat};

@@ -13,8 +13,8 @@ use crate::types::resize_with_zeros;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 
-/// No flag is needed on other platforms, because they have no [cache identity](super::cache_identity) and so never read
-/// directly.
+/// Platforms other than Linux need no open flag. The engine reads directly only where a [cache
+/// identity](super::cache_identity) is available, and they have none.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub(super) const DIRECT: OFlags = OFlags::empty();
 

@@ -13,7 +13,7 @@ use super::process::ForkGuard;
 use super::record_lock::{lock_records, unlock_records};
 
 /// The lock on a data directory, held until this value is dropped. The kernel releases it when the process exits for
-/// any reason. The lock file contains the owner's process id, for the error message of a second opener.
+/// any reason. The lock file contains the holder's process id, which other processes show in their error message.
 ///
 /// The file is locked with `flock`, which all versions of thalweg use. On Linux it is also locked with the `fcntl`
 /// record lock that Apache Kafka uses; on other systems Kafka is not excluded.
@@ -28,7 +28,8 @@ pub(super) struct DirectoryLock {
 impl DirectoryLock {
     /// Acquires the lock, or fails immediately if another owner holds it.
     pub(super) fn acquire(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Self, LockFailure> {
-        // Lock the marker file first, so that a rejected opener never holds the lock file, even briefly.
+        // Lock `meta.properties` (`files.marker`) before the lock file, so that a process that is rejected never holds
+        // the lock file, even briefly.
         let marker = lock_marker(dir, files)?;
         let file = lock_file(dir, files.lock).inspect_err(|_| {
             let _ = marker.as_ref().map(File::unlock);
@@ -36,8 +37,9 @@ impl DirectoryLock {
         Ok(DirectoryLock { file, locked_marker_file: marker, fork_guard: ForkGuard::current() })
     }
 
-    /// Locks the marker file if it did not exist when the lock was acquired. This can block briefly on a competing
-    /// opener, which releases the marker as soon as it fails to get the lock file.
+    /// Locks `meta.properties` (`files.marker`) if `acquire` did not, because the file did not exist yet. This can
+    /// block briefly if another process is trying to open the data directory. That process unlocks `meta.properties` as
+    /// soon as it fails to lock the lock file.
     pub(super) fn lock_marker_file_if_missing(&mut self, dir: BorrowedFd<'_>, files: LockFiles) {
         if self.locked_marker_file.is_none() {
             self.locked_marker_file =
@@ -45,11 +47,12 @@ impl DirectoryLock {
         }
     }
 
-    /// Reacquires the lock if the lock file was removed or replaced, provided that the marker file is still the same.
+    /// Creates and locks the lock file again if it was removed or replaced. This is done only if `meta.properties`
+    /// (`files.marker`), the second file that this process has locked, is still the same file.
     ///
     /// # Errors
     ///
-    /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if the marker file
+    /// [`Held`](LockFailure::Held) if another process has taken the lock meanwhile, and `NotFound` if `meta.properties`
     /// was removed or replaced too.
     pub(super) fn relock_if_lock_file_replaced(
         &mut self,
@@ -99,10 +102,12 @@ fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
     Ok(file)
 }
 
-/// Locks the marker file, which protects the data directory even if the lock file is deleted. Returns `None` if the
-/// marker file does not exist yet, or if the system cannot lock it. Also returns `None` if it is locked but has several
-/// hard links, because the holder may be using a hard-linked copy of the directory. In these cases only the lock file
-/// protects the directory.
+/// Locks `meta.properties` (`files.marker`) as a second lock, which protects the data directory even if the lock file
+/// is deleted.
+///
+/// Returns `None` if the file cannot be opened, for example because it does not exist yet. Also returns `None` if the
+/// file is already locked but has several hard links, because the holder may be using a hard-linked copy of the
+/// directory. In these cases, and if the system cannot lock the file, only the lock file protects the directory.
 fn lock_marker(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, LockFailure> {
     let Ok(marker) = open(dir, files.marker, OFlags::RDONLY) else { return Ok(None) };
     if matches!(marker.try_lock(), Err(TryLockError::WouldBlock)) {
@@ -163,7 +168,7 @@ mod tests {
 
     /// Defends D18.
     #[test]
-    fn second_opener_is_rejected_with_the_owners_pid() {
+    fn error_for_locked_directory_names_pid_of_lock_holder() {
         let dir = tempfile::tempdir().unwrap();
         let locked = lock(&dir).unwrap();
         assert_held(lock(&dir), Some(std::process::id()));
@@ -200,7 +205,7 @@ mod tests {
 
     /// A hard-linked copy shares the marker file, but has its own lock file.
     #[test]
-    fn hard_linked_copy_of_locked_directory_can_be_locked_independently() {
+    fn hard_linked_copy_of_directory_has_its_own_lock() {
         let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(dir.path().join("mark"), "").unwrap();
         std::fs::hard_link(dir.path().join("mark"), copy.path().join("mark")).unwrap();
@@ -210,7 +215,7 @@ mod tests {
 
     /// When two processes open a new directory concurrently, the rejected one holds the marker's lock briefly.
     #[test]
-    fn lock_owner_waits_to_lock_marker_file_that_a_competitor_briefly_holds() {
+    fn locking_meta_properties_waits_for_competing_process() {
         let dir = tempfile::tempdir().unwrap();
         let handle = File::open(dir.path()).unwrap();
         let mut locked = lock(&dir).unwrap();

@@ -23,9 +23,9 @@ use crate::sync::{Mutex, OnceLock};
 /// operations then still apply to the directory that holds its records, and cannot damage another one. Subdirectories
 /// are protected too: access to one that was replaced is rejected.
 ///
-/// Two gaps remain. A subdirectory can be replaced between the identity check and its own rename or removal, because no
-/// system offers these calls by descriptor. And on file systems without stable inode numbers (overlayfs, network file
-/// systems, FUSE), only the data directory itself is protected.
+/// The protection has two limits. First, a subdirectory can be replaced after this type has verified its identity and
+/// before it is renamed or removed, because no system can rename or remove by descriptor. Second, on file systems
+/// without stable inode numbers (overlayfs, network file systems, FUSE), subdirectories are not protected at all.
 #[derive(Debug)]
 pub(crate) struct PinnedDirectory {
     path: PathBuf,
@@ -35,7 +35,8 @@ pub(crate) struct PinnedDirectory {
     lock: Mutex<Option<DirectoryLock>>,
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
-    /// Set to the reason once ownership of the directory is lost. All changes are then rejected.
+    /// Set once the data directory was replaced or this process lost its lock, and describes what happened. All further
+    /// modifications of the directory are then rejected.
     ownership_lost_reason: OnceLock<String>,
     fork_guard: ForkGuard,
 }
@@ -90,15 +91,16 @@ impl PinnedDirectory {
         Ok(())
     }
 
-    /// Also locks the marker file, if it was created after the directory was locked.
+    /// Locks `meta.properties` as a second lock on the data directory, if that file was created after the directory was
+    /// locked.
     pub(crate) fn lock_marker(&self) {
         if let Some(lock) = self.lock.lock().as_mut() {
             lock.lock_marker_file_if_missing(self.dir.as_fd(), self.files);
         }
     }
 
-    /// Releases the directory lock. In a forked child this only closes the inherited descriptors, so that the lock ends
-    /// with the parent.
+    /// Releases the directory lock. In a forked child this only closes the inherited descriptors, so that the parent
+    /// keeps the lock and the child cannot prolong it.
     pub(crate) fn release(&self) {
         if self.fork_guard.is_current() {
             self.lock.lock().take();
@@ -107,7 +109,8 @@ impl PinnedDirectory {
         }
     }
 
-    /// Fails if ownership of the directory was lost, or if the caller is a forked child. Called before each change.
+    /// Fails if `check_ownership` has found that the data directory was replaced or its lock was lost, or if the caller
+    /// is a forked child. Called before each modification.
     #[inline]
     pub(super) fn check_not_lost_or_forked(&self) -> io::Result<()> {
         self.fork_guard.check().map_err(io::Error::other)?;
@@ -172,8 +175,8 @@ impl PinnedDirectory {
         fs::read_link(format!("/proc/self/fd/{}", self.dir.as_raw_fd())).ok()
     }
 
-    /// Resolves `path` relative to this directory, or returns `None` if it lies outside. This still works after
-    /// ownership was lost, so that reads can continue.
+    /// Resolves `path` relative to this directory's descriptor, or returns `None` if `path` lies outside the directory.
+    /// This works even after `check_ownership` has failed, so that reads can continue.
     pub(super) fn resolve<'a>(&'a self, path: &'a Path) -> io::Result<Option<ResolvedPath<'a>>> {
         let Ok(name) = path.strip_prefix(&self.path) else { return Ok(None) };
         self.fork_guard.check().map_err(io::Error::other)?;
@@ -216,8 +219,8 @@ impl PinnedDirectory {
         Ok(Some(dir))
     }
 
-    /// Runs `act`, which renames or removes `path`, unless that is a subdirectory that was replaced. Then forgets its
-    /// identity, so that the name can be reused.
+    /// Runs `act`, which renames or removes `path`. Fails instead if `path` is a subdirectory that was replaced since
+    /// its first access. On success, removes the subdirectory from `subdirs`, so that a new one can take its name.
     pub(super) fn rename_or_remove(&self, path: &Path, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let known = self.child_name(path).filter(|name| self.subdirs.lock().contains_key(*name));
         if let Some(name) = known {
@@ -228,7 +231,8 @@ impl PinnedDirectory {
         Ok(())
     }
 
-    /// Forgets the recorded identity for `path`, because the engine has just created a new directory there.
+    /// Removes `path` from `subdirs`, so that the directory that the engine has just created there is not rejected as a
+    /// replacement.
     pub(super) fn on_dir_created(&self, path: &Path) {
         if let Some(name) = self.child_name(path) {
             self.subdirs.lock().remove(name);

@@ -1,17 +1,18 @@
-//! The budget for maps of log files, in number and in address space.
+//! Process-wide limits on the number and the total size of memory maps of log files.
 //!
-//! A process that exhausts either cannot allocate memory or start a thread, and the allocator aborts it. Logs therefore
-//! use only part of each. If a map is denied, the file is read with `pread` and written with `pwrite`.
+//! A process that runs out of maps or address space cannot allocate memory or start a thread, and the allocator aborts
+//! it. Log files may therefore use only part of each. A file that would exceed a limit is read with `pread` and written
+//! with `pwrite`.
 
 use rustix::process::{Resource, getrlimit};
 
 use crate::sync::{AtomicUsize, OnceLock, Ordering};
 
-/// The maps of log files in this process, over all its brokers.
+/// The number and total size of the memory maps of log files, for all brokers in this process.
 static PROCESS_MMAP_TOTALS: MmapTotals = MmapTotals::new();
 
-/// Totals that any thread updates when it maps or unmaps a file. They synchronize no other memory; a stale value at
-/// worst rejects a map that would fit.
+/// The number and total size of memory maps. Any thread updates them when it maps or unmaps a file. The atomics
+/// synchronize no other memory; a stale value at worst rejects a map that would fit within the limits.
 #[derive(Debug)]
 struct MmapTotals {
     count: AtomicUsize,
@@ -24,7 +25,7 @@ impl MmapTotals {
     }
 }
 
-/// A permit for one map, which counts against the budget until it is dropped.
+/// Permission to create one memory map. It counts against the process-wide limits on maps until it is dropped.
 #[derive(Debug)]
 pub(super) struct MmapPermit {
     maps: &'static MmapTotals,
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mmap_denied_by_the_budget_does_not_count_against_the_budget() {
+    fn denied_mmap_does_not_count_against_the_limits() {
         static PROCESS_MMAP_TOTALS: MmapTotals = MmapTotals::new();
         let totals =
             || (PROCESS_MMAP_TOTALS.count.load(Ordering::Relaxed), PROCESS_MMAP_TOTALS.bytes.load(Ordering::Relaxed));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn quarter_of_the_process_mmap_limit_is_left_to_the_application() {
+    fn log_files_use_at_most_three_quarters_of_mmap_limit() {
         let count = AtomicUsize::new(0);
         assert_eq!((0..100).filter(|_| try_increment(&count, 40)).count(), 30);
         count.fetch_sub(1, Ordering::Relaxed);

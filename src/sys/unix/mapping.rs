@@ -59,9 +59,9 @@ pub(super) fn identity(file: &File) -> Option<(u64, u64)> {
 }
 
 impl Mapping {
-    /// Maps `capacity` bytes of `file`, of which the first `published` must exist and be final. Capacity beyond the end
-    /// of the file reserves address space for growth and uses no memory. Fails if the process's budget for maps is
-    /// exhausted or the system rejects the map.
+    /// Memory-maps `capacity` bytes of `file`. The first `published` bytes must already be written and must never
+    /// change. The part of the map beyond the end of the file reserves address space for later appends and uses no
+    /// memory. Fails if the process-wide limits in `map_count` are reached or the system rejects the map.
     pub(crate) fn new(file: &File, capacity: FilePos, published: &Arc<AtomicU32>) -> io::Result<Self> {
         debug_assert!(published.load(Ordering::Relaxed) <= capacity);
         let len = capacity.max(1) as usize; // every system rejects an empty map
@@ -104,7 +104,7 @@ impl Mapping {
         self.published.store(end, Ordering::Release);
     }
 
-    /// Returns the bytes of `range`, or `None` if it is not fully published.
+    /// Returns the bytes of `range`, or `None` if `range` extends beyond the readable length, `published`.
     #[inline]
     pub(crate) fn slice(&self, range: Range<FilePos>) -> Option<&[u8]> {
         if range.end > self.published() {

@@ -48,7 +48,8 @@ impl CacheProbe {
     /// Returns whether `mapped`, which maps the file from byte `pos`, is known to be in memory. Does not wait for the
     /// device.
     pub(super) fn is_resident(&self, mapped: &[u8], pos: u64) -> bool {
-        // For a long range, checking the page table is faster than probing the range with reads, which copy its bytes.
+        // For a long range, first look the pages up in this process's page table. That is faster than testing them with
+        // non-blocking reads, which copy the bytes.
         let is_long = PROBE_BUFFER_BYTES < mapped.len() && matches!(self, CacheProbe::OnDevice { .. });
         (is_long && is_in_page_table(mapped))
             || self.probe(mapped, |file| can_read_without_blocking(file, pos, mapped.len()))
@@ -64,8 +65,9 @@ impl CacheProbe {
         })
     }
 
-    /// Probes with `read` on the reopened file. Falls back to the page table if the file was renamed or the file system
-    /// lacks `RWF_NOWAIT`, as overlayfs does.
+    /// Reopens the file and calls `read`, which reports whether the bytes of `mapped` are in the page cache. If the
+    /// file was renamed or the file system lacks `RWF_NOWAIT`, as overlayfs does, looks `mapped` up in this process's
+    /// page table instead.
     fn probe(&self, mapped: &[u8], read: impl FnOnce(&File) -> Option<bool>) -> bool {
         let (path, expected) = match self {
             CacheProbe::Forbidden => return false,
@@ -79,15 +81,15 @@ impl CacheProbe {
     }
 }
 
-/// Bytes that a probe copies at a time.
+/// Size in bytes of each non-blocking read that tests whether data is in the page cache.
 const PROBE_BUFFER_BYTES: usize = 32 << 10;
 
 fn descriptor_path(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
-/// Returns whether `len` bytes at `pos` are in the page cache, or `None` if the file system cannot report that. A miss
-/// starts an asynchronous read.
+/// Returns whether `len` bytes at `pos` are in the page cache, or `None` if the file system cannot report that. If they
+/// are not, the kernel starts reading them in the background as a side effect.
 fn can_read_without_blocking(file: &File, mut pos: u64, mut len: usize) -> Option<bool> {
     let scratch: &mut [u8] = if len == 1 { &mut [0] } else { &mut [0; PROBE_BUFFER_BYTES] };
     while 0 < len {
@@ -124,8 +126,8 @@ pub(super) fn is_on_tmpfs(file: &File) -> bool {
     fstatfs(file).is_ok_and(|found| found.f_type as i64 == TMPFS)
 }
 
-/// Returns whether most of a few evenly spaced pages are missing from the page cache. May block, because it evicts the
-/// pages that the probe loaded.
+/// Samples a few evenly spaced pages of `file`, and returns whether most of them are missing from the page cache.
+/// Testing a missing page makes the kernel load it, so this function waits for each such page and evicts it again.
 pub(super) fn is_mostly_uncached(file: &File) -> bool {
     const SAMPLED_PAGE_COUNT: u64 = 7;
     let page = page_size() as u64;
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn checking_whether_file_is_cached_does_not_leave_it_in_page_cache() {
+    fn page_cache_check_leaves_uncached_file_uncached() {
         let Some(file) = synced_file() else { return };
         assert!(!is_mostly_uncached(&file));
         fadvise(&file, 0, None, Advice::DontNeed).unwrap();
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn comparing_page_cache_with_device_succeeds_for_synced_bytes_and_fails_past_eof() {
+    fn page_cache_matches_disk_for_synced_file() {
         let Some(file) = synced_file() else { return };
         assert!(page_cache_matches_disk(&file, 1001..LEN as u64).unwrap());
         assert!(page_cache_matches_disk(&file, 1001..LEN as u64 + 1).is_err());

@@ -58,8 +58,8 @@ impl RealDisk {
         Ok(data_dir.unwrap_or_else(|| ResolvedPath::outside_data_dir(path)))
     }
 
-    /// Like [`resolve`](RealDisk::resolve), but also checks ownership of the data directory. Used before changing a directory
-    /// entry.
+    /// Like [`resolve`](RealDisk::resolve), but also fails if the data directory was replaced or this process has lost
+    /// its lock. Used before creating, renaming or removing a file.
     fn resolve_for_modification<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
         let resolved = self.resolve(path)?;
         if !resolved.is_outside_data_dir() {
@@ -255,7 +255,8 @@ struct RealFile {
 }
 
 impl RealFile {
-    /// Fails if ownership of the data directory was lost, or if the caller is a forked child.
+    /// Fails if the data directory is known to have been replaced or its lock to have been lost, or if the caller is a
+    /// forked child.
     #[inline]
     fn check_not_lost_or_forked(&self) -> io::Result<()> {
         self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_not_lost_or_forked())
@@ -289,8 +290,9 @@ impl DiskFile for RealFile {
         write_full(bytes, pos, |rest, pos| self.file.write_at(rest, pos))
     }
 
-    /// Writes zeros in large calls, because the page cache keeps the data of one call in one folio. Large folios are
-    /// faster to map and read, but a mapped write dirties the whole folio, and a sync writes all of it back.
+    /// Writes the zeros with a few large system calls, so that the page cache stores them in large folios (groups of
+    /// pages), one per call. Large folios are faster to map and read. Their drawback is that a write through a memory
+    /// map dirties a whole folio, and a sync writes all of it back.
     #[cfg(target_os = "linux")]
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         use super::super::disk::ZEROS;
@@ -414,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn read_at_stops_at_the_end() {
+    fn read_at_stops_at_end_of_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         file.write_at(b"abcdef", 0).unwrap();

@@ -11,8 +11,9 @@ use super::map_count::MmapPermit;
 use crate::sync::Arc;
 use crate::types::FilePos;
 
-/// A writable map of a file range that is not readable yet. The range was first filled with zeros, so that a full disk
-/// fails that write instead of raising a signal on a mapped write.
+/// A writable memory map of the part of a file that the next appends will fill. The range is filled with zeros by an
+/// ordinary write before it is mapped. A full disk thus fails that write, instead of raising a signal during a write to
+/// the map.
 ///
 /// Bytes copied into the map are in the page cache, as after `pwrite`. They survive a process crash and need no system
 /// call. A sync then writes back whole page cache folios, so the map is unsuitable for files that are synced after
@@ -21,7 +22,8 @@ use crate::types::FilePos;
 pub(crate) struct WriteMap {
     map: MmapMut,
     start: FilePos,
-    /// The pinned data directory. Writes are rejected once its ownership is lost.
+    /// The data directory that contains the file. Writes are rejected once that directory is known to have been
+    /// replaced or its lock to have been lost.
     data_dir: Option<Arc<PinnedDirectory>>,
     _permit: MmapPermit,
 }
@@ -49,8 +51,9 @@ impl WriteMap {
         Ok(WriteMap { map, start: range.start, data_dir: data_dir.cloned(), _permit: permit })
     }
 
-    /// Returns the `len` bytes at file position `pos` for the appender to fill. `pos` must not be below the published
-    /// end. Returns `None` if the bytes are not all mapped, or if the data directory may no longer be changed.
+    /// Returns the `len` bytes at file position `pos` for the writer to fill. `pos` must not lie within the bytes that
+    /// readers can already see. Returns `None` if the bytes are not all mapped, or if the data directory may no longer
+    /// be modified.
     #[inline]
     pub(crate) fn slice_mut(&mut self, pos: FilePos, len: usize) -> Option<&mut [u8]> {
         if self.data_dir.as_ref().is_some_and(|data_dir| data_dir.check_not_lost_or_forked().is_err()) {

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn followed_file_syncs_after_virus_scanner_closes_it() {
+    fn reader_can_sync_file_after_virus_scanner_closes_it() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
         let scanner = open_like_virus_scanner(&path);
