@@ -166,23 +166,24 @@ impl Broker {
         let was_truncated =
             |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
         let may_have_lost = |partition: &_| !directory.clean || was_truncated(partition);
-        // Load transactions before groups, because their outcomes decide which committed offsets are valid.
+        // Load the transaction coordinator before the group coordinator. Whether a transactional offset commit is valid
+        // depends on the outcome of its transaction.
         let is_backup = has_backup_marker(&directory)?;
         let transactions = TransactionCoordinator::open(&topics, &clock, &linger_timer, &config, is_backup)?;
         if is_backup && !transactions.has_abort_missing_from_state_log() {
             remove_backup_marker(&directory)?;
         }
         let resumed = transactions.producer_ids_with_resumed_transaction();
-        // The coordinator writes group metadata from timer tasks, so it uses the timer whose tasks may block on disk
-        // I/O.
+        // The group coordinator's timer tasks write group metadata to disk. It therefore gets `linger_timer`, the timer
+        // for tasks that may block on I/O.
         let (coordinator, clamped) =
             GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, may_have_lost)?;
         transactions.start(&coordinator);
         let (shares, clamped_shares) =
             ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, may_have_lost)?;
         for (name, error) in shares.corrupt_state_partitions() {
-            // Do not report the partition twice: if log recovery already found the corruption, it is already in the
-            // recovery report.
+            // If log recovery found this partition corrupt, it has already added the partition to the recovery report.
+            // Do not report it twice.
             let is_reported = topics.partition(&name).is_ok_and(|found| found.check_can_receive_records().is_err());
             if !is_reported {
                 recovery.failed.push(error);
@@ -417,8 +418,8 @@ impl Broker {
         self.engine.closed.store(true, Ordering::Release);
         let consumers = Arc::strong_count(&self.engine.auto_commit_consumer_refcount) - 1;
         if consumers > 0 {
-            // Only warn: the broker cannot commit offsets for the open consumers, because only the application knows
-            // which records it has processed.
+            // Consumers with automatic commits are still open, so log a warning. The broker cannot commit their offsets
+            // for them, because only the application knows which records it has processed.
             tracing::warn!(
                 "the broker is closing with {consumers} auto-commit consumers still open: records they read \
                  since their last commit will be delivered again; close consumers before the broker"
@@ -542,8 +543,9 @@ mod tests {
         assert_eq!(closed(|broker, consumers| drop((consumers, broker))), [""; 0]);
     }
 
+    /// The disk does not support hard links, so the successful checkpoint at the end must copy the segments.
     #[test]
-    fn checkpoint_copies_without_hard_links_and_cleans_up_after_failure() {
+    fn failed_checkpoint_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default(); // does not support hard links
         let faults = disk.faults();

@@ -40,7 +40,8 @@ pub(crate) struct Engine {
     pub(crate) consumers_created: AtomicU64,
     /// The statistics of each mirror to a Kafka cluster, keyed by mirror id.
     pub(crate) mirror_metrics: Mutex<BTreeMap<String, MirrorMetrics>>,
-    /// Every consumer with automatic commits holds a clone, so the reference count gives their number at shutdown.
+    /// Counts the open consumers that have automatic commits enabled. Each holds a clone of this `Arc`, and shutdown
+    /// reads the reference count.
     pub(crate) auto_commit_consumer_refcount: Arc<()>,
     /// Set once at the start of shutdown, before any component is closed.
     pub(super) closed: AtomicBool,
@@ -62,7 +63,8 @@ pub(crate) struct MirrorMetrics {
 }
 
 impl fmt::Debug for Engine {
-    /// Omits topics and groups. Their output can be megabytes, and every client's `Debug` output includes the engine.
+    /// Leaves out the topics and groups, whose `Debug` output can be megabytes long. Producers and consumers include
+    /// the engine in their own `Debug` output.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Engine").field("config", &self.config).finish_non_exhaustive()
     }

@@ -11,7 +11,8 @@
 //! | `thalweg.reserve`, `thalweg.reserve.0` and so on | reserved space and inodes, so that deletions work on a full disk |
 //! | topics and partitions | see [`crate::topic`] |
 
-// Declared first, because rustdoc lists methods in the order of these declarations.
+// `broker` is declared before the other modules so that rustdoc, which follows the order of declaration, lists its
+// methods of `Broker` first.
 #[expect(clippy::module_inception, reason = "the file is named after its main type")]
 mod broker;
 

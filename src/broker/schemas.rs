@@ -148,8 +148,8 @@ impl Schemas for Engine {
         self.check_open()?;
         let partition = self.schemas_topic().partition(0)?;
         let end = {
-            // Hold the lock from the compatibility check to the append, so that two conflicting schemas cannot both
-            // pass.
+            // Hold the cache lock until the new schema is appended. Otherwise two threads could each pass the
+            // compatibility check (`allow`) with schemas that conflict with each other.
             let mut cache = self.schemas.lock();
             cache.catch_up(&partition)?;
             match cache.by_id.get(id) {
@@ -164,8 +164,9 @@ impl Schemas for Engine {
             }
             cache.last_append_end_offset
         };
-        // Sync even if another thread appended the schema, which may not be durable yet. The cache lock is released
-        // first, because waking the partition's waiters may run their tasks on this thread.
+        // Sync the schemas topic even if another thread appended this schema, because that append may not be durable
+        // yet. The cache lock must already be released here: waking the partition's waiters may run their tasks on this
+        // thread.
         partition.wake_waiters();
         Ok(partition.sync_to(end)?)
     }

@@ -35,7 +35,9 @@ impl Topics {
         validate_new_topic(name, partitions, &config)?;
         let admin = self.lock_admin()?;
         {
-            // On-demand creation does not take `admin`, so the check and the reservation must be atomic with respect to it.
+            // Check that the topic name is free and reserve it under one hold of `on_demand_creation`. On-demand topic
+            // creation does not take the `admin` lock, so it could otherwise create the same topic between these two
+            // steps.
             let mut materialization = self.on_demand_creation.lock();
             self.check_name_is_available(name, &admin)?;
             materialization.reserve_name(name);
@@ -45,7 +47,8 @@ impl Topics {
         created
     }
 
-    /// Creates and publishes a topic whose name the caller has reserved. The caller holds `admin`.
+    /// Creates a topic on disk and makes it visible to clients. The caller must hold the `admin` lock, and must have
+    /// reserved `name` with `reserve_name`.
     fn create_reserved(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         let file = TopicFile {
             state: TopicState::Creating,
@@ -107,7 +110,8 @@ impl Topics {
         let previous = self.get(name)?;
         let topic = Arc::new(previous.with_config(Arc::new(config)));
         self.layout.write_topic_file(name, &topic.to_topic_file()).inspect_err(|_| {
-            // If this rollback also fails, the next open finds either the old or the new settings.
+            // Try to restore the previous topic file. If that also fails, the next open finds either the old or the new
+            // settings.
             let _ = self.layout.write_topic_file(name, &previous.to_topic_file());
         })?;
         for partition in &topic.partitions {
@@ -192,8 +196,8 @@ impl Topics {
         outcome.map(drop)
     }
 
-    /// Fails if logs with this topic's name exist beyond its partition count. Once the topic file is deleted, the next
-    /// open would import them as a topic.
+    /// Fails if a directory `<topic>-<n>` contains a log although the topic has no partition `n`. Deleting the topic
+    /// would leave that log without a topic file, and the next open would import it as a new topic.
     fn check_no_logs_beyond_partition_count(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {
         let file = topic.to_topic_file();
         self.layout.find_stray_partition_dirs(&topic.name, &file, strays)?;
@@ -217,7 +221,8 @@ impl Topics {
         let deleting = TopicFile { state: TopicState::Deleting, ..live.clone() };
         self.layout.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
             if self.layout.write_topic_file(&topic.name, &live).is_err() {
-                // The next open may find the topic either live or deleted, so no further append may be acknowledged.
+                // The topic file could be neither marked as `deleting` nor restored, so the next open may delete the
+                // topic. Fail its partitions, so that they acknowledge no more appends.
                 let reason =
                     "the deletion of the topic failed with a disk error, and may or may not have taken effect: \
                      delete it again, or reopen the broker";
@@ -228,8 +233,8 @@ impl Topics {
         })
     }
 
-    /// Completes a committed deletion and frees the topic's name. Returns the names of the removed partition
-    /// directories.
+    /// Cleans up after a topic whose topic file is already marked as `deleting`, and makes its name available again.
+    /// Returns the names of the removed partition directories.
     fn finish_deletion(
         &self,
         admin: &mut TopicAdminState,
@@ -241,7 +246,7 @@ impl Topics {
         let strays = admin.stray_partition_dirs.entry(name.to_owned()).or_default();
         let finished = self.layout.rename_deleted_partitions(name, &deletion.file, strays).and_then(|cleared| {
             // Delete the topic's committed offsets and other state before removing the topic file. After a crash, only
-            // that file shows that this state still has to be deleted.
+            // the topic file tells the next open that this cleanup is unfinished.
             delete_state(name)?;
             self.layout.remove_topic_file(name)?;
             Ok(cleared)

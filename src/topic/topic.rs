@@ -20,8 +20,9 @@ pub(crate) struct Topic {
     pub(super) id: Uuid,
     pub(super) config: Arc<TopicConfig>,
     pub(super) partitions: Vec<Arc<Partition>>,
-    /// Whether the topic was changed or deleted since this snapshot. It is set once, after the topic map is updated. A
-    /// stale `false` is equivalent to reading just before the change.
+    /// Whether the topic was changed or deleted after this snapshot was taken. The flag is set once, after the snapshot
+    /// is replaced or removed in `Topics::by_name`. A stale `false` is harmless: it is the same as reading just before
+    /// the change.
     is_outdated_snapshot: AtomicBool,
 }
 

@@ -14,7 +14,8 @@ pub(super) struct TopicMap {
     topics: HashMap<Arc<str>, Arc<Topic>>,
     /// The topic name for each topic id.
     by_id: HashMap<Uuid, Arc<str>>,
-    /// The number of topics with each normalized metric name, for names that contain `.` or `_`.
+    /// The number of topics for each metric name, which is the topic name with `.` replaced by `_`. Only topics whose
+    /// name contains `.` or `_` are counted, because only they can collide.
     topic_counts_by_metric_name: HashMap<String, usize>,
 }
 
@@ -73,7 +74,8 @@ impl TopicMap {
     }
 }
 
-/// Returns the name that Kafka uses for a topic in metrics, or `None` if it cannot collide with another topic's.
+/// Returns the topic name with `.` replaced by `_`, as Kafka does in metric names. Returns `None` if the name contains
+/// neither character, because it then cannot collide with another topic's metric name.
 fn metric_name(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
@@ -84,7 +86,7 @@ mod tests {
     use crate::config::TopicConfig;
 
     #[test]
-    fn topic_names_differing_only_in_dot_or_underscore_collide_while_one_exists() {
+    fn topic_names_that_swap_dot_and_underscore_collide() {
         let mut map = TopicMap::default();
         let topic = |name: &str| Arc::new(Topic::new(name.into(), Uuid::new_v4(), TopicConfig::new(), Vec::new()));
         for name in ["a.b", "a-b", "ab", "a.b"] {

@@ -39,8 +39,8 @@ pub(crate) fn is_internal(topic: &str) -> bool {
     stores_broker_state(topic) || topic == SCHEDULE_TOPIC
 }
 
-/// Returns whether the topic stores broker state instead of application records. Such a topic may use the space that is
-/// reserved for a full disk.
+/// Returns whether the topic stores broker state instead of application records. On a full disk, such a topic may use
+/// the broker's preallocated disk space reserve.
 pub(crate) fn stores_broker_state(topic: &str) -> bool {
     is_compacted_internal_topic(topic) || topic == SHARE_STATE_TOPIC
 }
@@ -50,8 +50,8 @@ fn is_compacted_internal_topic(topic: &str) -> bool {
     [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC].contains(&topic)
 }
 
-/// Returns whether this is a topic that only a Kafka broker can use, if Kafka wrote it: cluster metadata, tiered
-/// storage metadata, or transaction state.
+/// Returns whether `name` is one of Kafka's internal topics for cluster metadata, tiered storage metadata or
+/// transaction state. thalweg cannot use the logs that a Kafka broker wrote for these topics.
 pub(crate) fn is_kafka_internal_topic(name: &str) -> bool {
     ["__cluster_metadata", TRANSACTION_STATE_TOPIC, "__remote_log_metadata"].contains(&name)
 }
@@ -81,8 +81,8 @@ pub(crate) fn check_topic_name(name: &str) -> Result<()> {
     Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }))
 }
 
-/// Fails for a topic name that is not usable on every operating system alongside the `existing` names, none of which
-/// equals `name`.
+/// Fails if the topic name cannot be used as a file name on every operating system. That includes a name that differs
+/// only in case from one of the `existing` topic names. `existing` must not contain `name` itself.
 ///
 /// Windows reserves its device names in every directory and with any extension.
 pub(super) fn check_portable_name<'a>(name: &str, mut existing: impl Iterator<Item = &'a str>) -> Result<()> {
@@ -94,7 +94,8 @@ pub(super) fn check_portable_name<'a>(name: &str, mut existing: impl Iterator<It
     } else if name.ends_with('.') {
         "Windows does not allow names that end with a dot"
     } else if !is_internal(name) && is_internal(&name.to_ascii_lowercase()) {
-        // Internal topics are created on demand, and would then use this topic's files.
+        // Reject the name even if that internal topic does not exist yet. On a case-insensitive file system, the
+        // internal topic would later use this topic's files.
         "the name differs only in case from the name of an internal topic, and Windows and macOS ignore case"
     } else if existing.any(|other| other.eq_ignore_ascii_case(name)) {
         "the name differs only in case from the name of an existing topic, and Windows and macOS ignore case"
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn non_portable_names_are_rejected() {
+    fn topic_names_unusable_on_windows_or_macos_are_rejected() {
         let check = |name: &str| check_portable_name(name, ["Orders", "a"].into_iter());
         for name in [
             "con",
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_directory_names_are_generated_and_recognized() {
+    fn directory_name_of_a_deleted_partition_is_recognized() {
         let unique = Uuid::from_u128(0x00112233_4455_6677_8899_aabbccddeeff);
         let name = deleted_dir_name(&TopicPartition::new("orders", 3), unique);
         assert_eq!(name, "orders-3.00112233445566778899aabbccddeeff-delete");

@@ -35,13 +35,14 @@ pub(crate) struct Topics {
     pub(super) unreadable_topics: HashMap<String, Error>,
     /// Held while a topic is created, altered or deleted, and during a backup. On-demand creation does not take it.
     pub(super) admin: Mutex<TopicAdminState>,
-    /// Held while a topic or a partition is created on demand, and while a topic is altered. It is separate from
-    /// `admin`, which can be held for a long time. If both are needed, `admin` is locked first.
+    /// Held while a topic or a partition is created on first use, and while a topic is altered. It is a separate lock
+    /// so that creation on first use need not wait for `admin`, which can be held for a long time. If both locks are
+    /// needed, `admin` is locked first.
     pub(super) on_demand_creation: Mutex<OnDemandCreationState>,
-    /// A counter of changes to the set of topics (`by_name`), incremented after each change. Reading a stale value is
-    /// equivalent to reading just before the change.
+    /// Counts topic creations, alterations and deletions. It is incremented after each update of `by_name`. A stale
+    /// value is harmless: it is the same as reading just before the update.
     topic_map_version: AtomicU64,
-    /// Waiters for the next change of the topic map.
+    /// The threads and tasks that are waiting for a topic to be created, altered or deleted.
     topic_change_waiters: Waiters,
 }
 
@@ -52,8 +53,9 @@ pub(super) struct TopicAdminState {
     pub(super) closed: bool,
     /// Deleted topics whose cleanup is unfinished, by name. Their names cannot be reused yet.
     pub(super) deletions: HashMap<String, PendingDeletion>,
-    /// For each topic name, the numbers of directories that may exist but are not its partitions. They were found at
-    /// open or left by a failed rollback. They are tracked here so that topic changes need not list the data directory.
+    /// For each topic name, the numbers `n` of the directories `<topic>-<n>` that may exist but are not partitions of
+    /// the topic. Such directories were found when the broker was opened, or were left by a failed attempt to add
+    /// partitions. Tracking them here saves topic changes from listing the data directory.
     pub(super) stray_partition_dirs: HashMap<String, BTreeSet<i32>>,
 }
 
@@ -62,7 +64,8 @@ pub(super) struct TopicAdminState {
 pub(super) struct OnDemandCreationState {
     /// Set at shutdown, after which no more partition directories can be created on demand.
     closed: bool,
-    /// The topics that are being created explicitly, or whose deletion has not finished. Their files belong to that operation.
+    /// The names of the topics that `Topics::create` is creating, or whose deletion has not finished. Creation on first
+    /// use must not touch the files of these topics.
     reserved_names: HashSet<String>,
 }
 
@@ -110,7 +113,8 @@ impl Topics {
         let TopicLoader { topics, unreadable: unreadable_topics, deletions, strays, mut report, .. } =
             TopicLoader::run(&layout, previous_exit)?;
         let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
-        // The clock file is not always synced, so corruption is only worth reporting after a clean shutdown.
+        // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
+        // clean shutdown.
         report.damaged_files.extend(damaged.filter(|_| previous_exit == LastShutdown::Close));
         let topics = Topics {
             clock_jump_detector,
@@ -172,14 +176,15 @@ impl Topics {
         self.topic_map_version.load(Ordering::Acquire)
     }
 
-    /// Returns the waiters for [`topic_map_version`](Topics::topic_map_version) to increase. Every change wakes all of them, regardless of
-    /// their targets.
+    /// Returns the list of threads and tasks that wait for a topic to be created, altered or deleted. Every such change
+    /// wakes all of them.
     pub(crate) fn topic_change_waiters(&self) -> &Waiters {
         &self.topic_change_waiters
     }
 
-    /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments the version
-    /// and wakes the waiters. Callers hold `admin` or `on_demand_creation`, so the wakers run under that lock.
+    /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments
+    /// `topic_map_version` and wakes `topic_change_waiters`. Callers hold the `admin` or `on_demand_creation` lock, so
+    /// the wakers run under that lock.
     pub(super) fn update_topic_map(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),
@@ -208,8 +213,8 @@ impl Topics {
                     removed.segments += some.segments;
                     removed.bytes += some.bytes;
                 }
-                // A partition that failed to open or was deleted has nothing to remove, and its error is reported
-                // elsewhere.
+                // Ignore the error of a partition that failed to open or was deleted. It has no segments to remove, and
+                // calls that use the partition return the error.
                 Err(_) if partition.log().is_err() => {}
                 Err(error) => outcome = outcome.and(Err(error)),
             }
@@ -217,15 +222,16 @@ impl Topics {
         (removed, outcome)
     }
 
-    /// Checks for a jump of the wall clock, and returns the time that retention and expiry must use as "now", which
-    /// excludes recent forward jumps. Also passes that time to the logs.
+    /// Returns the time that retention and expiry must use as "now". This is the wall clock, except after a recent
+    /// forward jump of that clock, when it is the time before the jump. The same time is also passed to all logs.
     pub(crate) fn current_time_for_retention(&self) -> Timestamp {
         let expiry_time = self.clock_jump_detector.check(&*self.layout.clock).expiry_time;
         self.layout.usage.set_retention_clock_limit(expiry_time);
         expiry_time
     }
 
-    /// Returns the wall time of a recent clock jump that restarts the retention of committed offsets, if there was one.
+    /// Returns the wall time of the latest forward clock jump from which the retention period of committed offsets
+    /// restarts. Returns `None` if there was no such jump within the last day of uptime.
     pub(crate) fn clock_jumped_at(&self) -> Option<Timestamp> {
         let state = self.clock_jump_detector.check(&*self.layout.clock);
         self.layout.usage.set_retention_clock_limit(state.expiry_time);
@@ -254,7 +260,8 @@ impl Topics {
         &self.layout.flusher
     }
 
-    /// Returns the method for syncing several files together, and the reason if it is not io_uring.
+    /// Returns the mechanism that is used to sync several files at once. If it is a fallback, also returns the error
+    /// that made io_uring unavailable.
     pub(crate) fn sync_method(&self) -> Option<(SyncMethod, Option<&std::io::Error>)> {
         self.layout.disk.sync_method()
     }
@@ -276,7 +283,8 @@ impl Topics {
         self.layout.open_files.handles.len()
     }
 
-    /// Checks that the data directory has not been replaced. If it has, all further writes fail with that reason.
+    /// Checks whether another directory has taken the place of the data directory at its path. If so, all further
+    /// writes fail with an error that says so.
     pub(crate) fn check_directory_not_replaced(&self) {
         let _ = self.layout.disk.check_ownership();
     }

@@ -47,7 +47,8 @@ pub(crate) trait Completion {
         self.wait_until(SystemClock.instant().checked_add(timeout))
     }
 
-    /// Registers the current task through `waiter`, replacing the registration of an earlier poll, and checks for the result.
+    /// Polls for the result from an async task. It registers `waiter` to wake the task of `context`, in place of any
+    /// registration from an earlier poll, and then checks whether the result is available.
     ///
     /// The caller must [unregister](Completion::unregister) `waiter` when it stops polling. [`CompletionFuture`] does that.
     fn poll_with(&self, waiter: &Arc<Waiter>, context: &Context<'_>) -> Poll<Self::Output> {
@@ -78,7 +79,8 @@ impl<C: Completion> Completion for Arc<C> {
 #[derive(Debug)]
 pub(crate) struct CompletionFuture<C: Completion> {
     completion: C,
-    /// Allocated when a poll first finds no result.
+    /// The waiter that wakes the polling task. It is allocated only when a poll finds that the result is not available
+    /// yet.
     waiter: Option<Arc<Waiter>>,
 }
 
@@ -150,14 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn result_that_arrives_just_before_registration_is_not_missed() {
+    fn result_arriving_just_before_waiter_registers_is_not_missed() {
         let racing = || Arc::new(Flag { is_set_by_register: true, ..Flag::default() });
         assert_eq!(racing().wait_until(None), Some(()));
         assert!(poll(&mut CompletionFuture::new(racing())).is_ready());
     }
 
+    /// Covers a blocking wait that times out, and a future that is dropped.
     #[test]
-    fn waiter_is_unregistered_after_timeout_and_after_its_future_is_dropped() {
+    fn abandoned_wait_unregisters_its_waiter() {
         let flag = Arc::<Flag>::default();
         assert_eq!(flag.wait_timeout(Duration::ZERO), None);
         assert_eq!(flag.waiters.count(), 0);

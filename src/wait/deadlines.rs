@@ -17,15 +17,16 @@ pub(crate) struct Deadlines {
 #[derive(Debug)]
 struct DeadlinesState {
     queue: DueQueue<Weak<DeadlineRegistration>>,
-    /// The queue length at which cancelled deadlines, whose tickets were dropped, are removed from the queue.
+    /// When `queue` reaches this length, the entries of cancelled deadlines are removed from it. A deadline is
+    /// cancelled by dropping its `DeadlineRegistration`.
     prune_at_len: usize,
 }
 
-/// A registered deadline. Dropping it cancels the wake-up, and the waiter can register another deadline.
+/// A handle to a deadline in `Deadlines`. Dropping the handle cancels the wake-up at that deadline.
 #[derive(Debug)]
 pub(crate) struct DeadlineRegistration(Arc<Waiter>);
 
-/// The smallest queue length at which cancelled deadlines are removed from the queue.
+/// The lower bound for `prune_at_len`, the queue length at which cancelled deadlines are removed from the queue.
 const PRUNE_THRESHOLD_MIN: usize = 64;
 
 impl Deadlines {
@@ -39,7 +40,7 @@ impl Deadlines {
         deadlines
     }
 
-    /// Wakes `waiter` at `at`, unless the returned ticket is dropped first.
+    /// Wakes `waiter` at the time `at`, unless the returned `DeadlineRegistration` is dropped first.
     #[must_use = "dropping the ticket cancels the deadline"]
     pub(crate) fn add(&self, at: Instant, waiter: &Arc<Waiter>) -> Arc<DeadlineRegistration> {
         let ticket = Arc::new(DeadlineRegistration(Arc::clone(waiter)));

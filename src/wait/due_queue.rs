@@ -1,8 +1,9 @@
 //! A priority queue of items ordered by their due time.
 //!
-//! The queue is a binary heap, so an entry cannot be rescheduled or removed. The [`Timer`](super::Timer), consumer
-//! groups and acquisition locks reschedule often, and use ordered sets instead. Retry delays and scheduled records are
-//! not `Instant`s, and their heaps are built in bulk from the log.
+//! The queue is a binary heap, so a single entry cannot be rescheduled or removed cheaply. Code that reschedules often,
+//! such as the [`Timer`](super::Timer), consumer groups and the record locks of share groups, uses ordered sets
+//! instead. Retry delays and scheduled records also have their own heaps, because their due times are not `Instant`s
+//! and they are loaded in bulk from the log.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;

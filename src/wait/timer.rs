@@ -26,7 +26,7 @@ struct TimerState {
     tasks: HashMap<TaskId, TimerEntry>,
     /// The scheduled tasks, earliest first. Each task has at most one entry.
     schedule_order: BTreeSet<(Instant, TaskId)>,
-    /// The number of registered tasks at which the entries of dropped tasks are removed.
+    /// When this many tasks are registered, the timer removes the entries of tasks that have been dropped.
     prune_at_task_count: usize,
     has_thread: bool,
     stopped: bool,
@@ -38,13 +38,16 @@ struct TimerEntry {
     due: Option<Instant>,
 }
 
-/// The address of a task. It is unique, because the timer's `Weak` keeps the allocation from being reused.
+/// Identifies a task by its memory address. No other task can get the same address, because the timer's `Weak`
+/// reference keeps the task's allocation alive.
 type TaskId = usize;
 
-/// The smallest number of registered tasks at which the entries of dropped tasks are removed.
+/// The lower bound for `prune_at_task_count`, the number of registered tasks at which the timer removes the entries of
+/// dropped tasks.
 const PRUNE_THRESHOLD_MIN: usize = 64;
 
-/// The delay before a task that panicked runs again. Such a task has not returned its next due time.
+/// The delay before a task that panicked runs again. A fixed delay is needed because the task did not return its next
+/// due time.
 const RETRY_AFTER_PANIC: Duration = Duration::from_secs(1);
 
 impl std::fmt::Debug for Timer {

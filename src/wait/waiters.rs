@@ -1,9 +1,10 @@
 //! Threads and tasks that wait for a counter, such as the end offset of a partition, to reach a target.
 //!
-//! No wake-up is lost under this protocol. The waiting side checks the counter, calls [`add`](Waiters::add), checks
-//! again, and waits. The other side advances the counter and then calls [`wake`](Waiters::wake). A fence on each side
-//! orders its store before its load, so at least one side sees the other's store. If no target has been reached, `wake`
-//! costs one fence and one load.
+//! The following protocol ensures that no wake-up is lost. A waiting thread checks the counter, calls
+//! [`add`](Waiters::add), checks the counter again, and waits. A thread that advances the counter calls
+//! [`wake`](Waiters::wake) afterwards. Both `add` and `wake` contain a memory fence. So either the waiting thread sees
+//! the new counter value, or `wake` sees the new waiter. If no waiter's target has been reached, `wake` costs one fence
+//! and one load.
 //!
 //! `tests/long/loom` model-checks this file.
 //!
@@ -21,11 +22,12 @@ use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
 pub(crate) struct Waiter {
     state: Mutex<WaiterState>,
     woken: Condvar,
-    /// How much further the counters that this waiter waits on must advance in total before it is woken.
-    /// [`Waiters::wake`] decrements it.
+    /// For a waiter that waits on several counters at once, such as the byte positions of several partitions: how much
+    /// further they must advance in total before the waiter is woken. [`Waiters::wake`] decrements it.
     remaining_progress: AtomicI64,
-    /// The number of list entries that refer to this waiter. The waiting thread increments it, and it is decremented
-    /// under a list's lock. A stale value is too large, which only costs a scan of the list.
+    /// The number of entries for this waiter in all `Waiters` lists. `Waiters::remove` skips locking the list if it
+    /// is 0. The waiting thread increments it, and it is decremented under a list's lock. A stale value can therefore
+    /// only be too large, which costs an unnecessary scan of the list.
     registrations: AtomicUsize,
 }
 
@@ -127,44 +129,50 @@ impl Waiter {
         drop(waker); // Application code, so it runs without the lock.
     }
 
-    /// Sets the total progress to wait for across several lists; see [`Waiters::add_with_cross_list_progress`].
+    /// Sets how far the counters of several `Waiters` lists must advance in total before this waiter is woken. See
+    /// [`Waiters::add_with_cross_list_progress`].
     pub(crate) fn set_progress_needed_to_wake(&self, count: i64) {
         self.remaining_progress.store(count, Ordering::Relaxed); // The registrations that follow publish this store.
     }
 
-    /// Subtracts `count` from the progress that is still needed. Returns `true` for the one call that exhausts it.
+    /// Subtracts `count` from `remaining_progress`. Returns `true` if this call brings it to zero or below, so that the
+    /// waiter must be woken. Only one call returns `true`.
     fn record_progress(&self, count: i64) -> bool {
         let remaining = self.remaining_progress.fetch_sub(count, Ordering::AcqRel);
         0 < remaining && remaining <= count
     }
 }
 
-/// The waiters for one increasing counter, such as the end of a partition as an offset or in bytes.
+/// A list of threads and tasks, each waiting for the same increasing value to reach its own target. The value is called
+/// the counter, and is for example the high watermark of a partition.
 #[derive(Debug)]
 pub(crate) struct Waiters {
-    /// The smallest target in `list`, so that `wake` needs no lock if no target was reached. Written under the lock of
-    /// `list`.
+    /// The smallest `wake_at_value` in `list`. `wake` reads it to avoid locking the list when no waiter is due. It is
+    /// only written while `list` is locked.
     lowest_target: AtomicI64,
-    /// Sorted by descending target, so that a wake-up pops from the end and never visits waiters with later targets.
+    /// The registered waiters, sorted by descending `wake_at_value`. `wake` pops the due ones from the end, and never
+    /// visits the others.
     list: Mutex<Vec<WaiterEntry>>,
 }
 
 /// One registration of a waiter in a list.
 #[derive(Debug)]
 struct WaiterEntry {
-    /// The counter value that triggers this entry.
+    /// The value that the list's counter, such as a partition's high watermark, must reach for `Waiters::wake` to
+    /// process this entry.
     wake_at_value: i64,
-    /// If set, reaching the target only adds to the waiter's total progress over several counters. Otherwise it wakes
-    /// the waiter directly.
+    /// If false, the waiter is woken when the counter reaches `wake_at_value`. If true, the waiter waits on several
+    /// lists. The advance of this list's counter is then subtracted from `Waiter::remaining_progress`, and the waiter
+    /// is woken only when that reaches zero.
     counts_progress_across_lists: bool,
     waiter: Arc<Waiter>,
 }
 
-/// The value of the smallest target while no waiter is registered.
+/// The value of `Waiters::lowest_target` while the list has no waiters.
 const EMPTY_LIST_TARGET: i64 = i64::MAX;
 
-/// The target of a waiter that only `wake_all` wakes. It differs from [`EMPTY_LIST_TARGET`] so that the list [is not
-/// idle](Waiters::are_both_empty).
+/// The `wake_at_value` of a waiter that only `wake_all` wakes. It is lower than [`EMPTY_LIST_TARGET`], so that a list
+/// with such a waiter does not look empty.
 const UNREACHABLE_TARGET: i64 = EMPTY_LIST_TARGET - 1;
 
 impl Default for Waiters {
@@ -174,7 +182,8 @@ impl Default for Waiters {
 }
 
 impl Waiters {
-    /// Registers `waiter` to be woken when the counter reaches `target`. The caller must check again before it waits.
+    /// Registers `waiter` to be woken when this list's counter reaches `target`. The caller must read the counter again
+    /// before it waits, because the counter may have reached `target` just before this call.
     pub(crate) fn add(&self, target: i64, waiter: &Arc<Waiter>) {
         self.push(WaiterEntry {
             wake_at_value: target,
@@ -183,11 +192,12 @@ impl Waiters {
         });
     }
 
-    /// Counts the counter's progress beyond `from` towards the total that `waiter` [expects](Waiter::set_progress_needed_to_wake). The
-    /// waiter is woken when the progress of all its lists reaches that total.
+    /// Registers a waiter that waits for the combined progress of several lists, such as a fetch that needs `min_bytes`
+    /// from several partitions. Any advance of this list's counter beyond `from` counts as progress. The waiter is
+    /// woken when the sum over all its lists reaches the amount given to `Waiter::set_progress_needed_to_wake`.
     ///
-    /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current counter value.
-    /// Otherwise progress from before the registration would not be counted.
+    /// Before it waits, the caller must call [`wake`](Waiters::wake) on each list with the current value of that list's
+    /// counter. Otherwise an advance from before the registration would not be counted.
     pub(crate) fn add_with_cross_list_progress(&self, from: i64, waiter: &Arc<Waiter>) {
         self.push(WaiterEntry {
             wake_at_value: from.saturating_add(1),
@@ -225,7 +235,8 @@ impl Waiters {
         }
     }
 
-    /// Wakes the waiters whose target is at most `reached`. Call it after advancing the counter, with no lock held.
+    /// Wakes the waiters whose target is at most `reached`, the new value of this list's counter (such as a high
+    /// watermark). Call it after storing that value, with no lock held.
     #[inline]
     pub(crate) fn wake(&self, reached: i64) {
         fence(Ordering::SeqCst);
@@ -234,8 +245,9 @@ impl Waiters {
         }
     }
 
-    /// Returns whether both lists are empty. Like [`wake`](Waiters::wake), it must be called after advancing the
-    /// counters.
+    /// Returns whether neither list has a waiter. To skip `wake` safely, call this after advancing the values that the
+    /// waiters wait for, such as the high watermark. Otherwise a waiter that registers in between would miss its
+    /// wake-up.
     #[inline]
     pub(crate) fn are_both_empty(lists: [&Waiters; 2]) -> bool {
         fence(Ordering::SeqCst);
@@ -286,7 +298,7 @@ impl Waiters {
         self.list.lock()
     }
 
-    /// Returns whether the list is sorted and `nearest` matches it.
+    /// Returns whether the list is sorted, and `lowest_target` equals the smallest `wake_at_value` in it.
     #[cfg(test)]
     pub(crate) fn is_sorted_and_consistent(&self) -> bool {
         let list = self.list.lock();

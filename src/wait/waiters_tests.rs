@@ -34,7 +34,7 @@ fn removed_waiter_is_not_woken() {
 }
 
 #[test]
-fn waiter_is_woken_once_when_combined_progress_of_two_counters_reaches_its_total() {
+fn progress_on_two_waiter_lists_adds_up_to_one_wakeup() {
     let (a, b) = (Waiters::default(), Waiters::default());
     let waiter = Arc::new(Waiter::default());
     waiter.set_progress_needed_to_wake(100);
@@ -68,7 +68,7 @@ fn waiter_without_target_is_woken_only_by_wake_all() {
 }
 
 #[test]
-fn interrupt_flag_of_waiter_is_cleared_when_it_is_read() {
+fn reading_a_waiters_interrupt_flag_clears_it() {
     let waiter = Waiter::default();
     waiter.interrupt();
     assert!(is_woken(&waiter) && waiter.take_interruption() && !waiter.take_interruption());
@@ -78,7 +78,7 @@ fn interrupt_flag_of_waiter_is_cleared_when_it_is_read() {
 
 /// Two threads alternate, and each round ends only when the wake-up arrives.
 #[test]
-fn no_wake_up_is_lost() {
+fn waiter_racing_with_wake_never_misses_a_wakeup() {
     const ROUNDS: i64 = 100_000;
     let (waiters, end) = (Waiters::default(), AtomicI64::new(0));
     let seen = AtomicI64::new(0);
@@ -134,7 +134,7 @@ fn waiters_with_equal_targets_are_woken_in_registration_order() {
 }
 
 #[test]
-fn waiter_list_stays_sorted_by_target_across_additions_and_removals() {
+fn waiter_list_stays_sorted_by_target_value() {
     let waiters = Waiters::default();
     let added: Vec<_> = (0..200_i64).map(|number| (number * 77 % 100, Arc::new(Waiter::default()))).collect();
     let cumulative = Arc::new(Waiter::default());

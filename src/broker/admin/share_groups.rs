@@ -14,8 +14,8 @@ use crate::types::{Offset, TopicPartition};
 impl Engine {
     /// Implements [`Broker::share_group`].
     pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
-        // Count the scheduled records that are due but undelivered before describing the topics. In the opposite order,
-        // a record delivered between the two steps would be in neither count.
+        // Count the overdue scheduled records first, and the group's backlog second. Delivery moves a record from the
+        // first count to the second, so the opposite order could miss a record that is delivered in between.
         let mut overdue = HashMap::new();
         let first = self.share_groups.describe(group)?;
         if self.topics.get(SCHEDULE_TOPIC).is_err() {

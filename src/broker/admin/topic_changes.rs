@@ -1,5 +1,5 @@
-//! Topic changes and their effects on groups, which get initial offsets for new partitions and lose their state for
-//! deleted topics.
+//! Creation, alteration and deletion of topics, together with the updates that groups need. Consumer groups get initial
+//! offsets for new partitions. Deleting a topic also deletes the state that groups store for it.
 
 use crate::broker::Engine;
 use crate::config::TopicConfig;
@@ -55,7 +55,7 @@ impl Engine {
         self.delete_topic_with_id(name, None)
     }
 
-    /// Deletes a topic. If `id` is given, a recreated topic with the same name and a different id is not deleted.
+    /// Deletes the topic `name`. If `id` is given and the topic has a different id, the call fails and deletes nothing.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_topic_is_mutable(name)?;
         let delete_topic_state = |topic: &str| {

@@ -326,7 +326,7 @@ mod tests {
 
     /// Defends D14.
     #[test]
-    fn first_offset_commit_succeeds_on_retry_after_any_disk_failure() {
+    fn first_offset_commit_can_be_retried_after_disk_failure() {
         let commit = |broker: &Broker| {
             let mut consumer = broker.consumer(ConsumerConfig::new().group_id("g"))?;
             consumer.commit_sync_offsets(&[(TopicPartition::new("t", 0), OffsetAndMetadata::new(0))])
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_changes_list_no_more_directory_entries_when_other_topics_exist() {
+    fn topic_changes_do_not_list_the_files_of_other_topics() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let listed_by = |change: &dyn Fn()| {
@@ -366,7 +366,7 @@ mod tests {
 
     /// A partition directory that appears after the open is neither written to, nor imported, nor deleted.
     #[test]
-    fn directories_added_while_broker_runs_are_not_modified() {
+    fn externally_added_partition_directory_is_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let put = |name: &str| {
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_handle_of_deleted_partition_cannot_write_to_recreated_topic() {
+    fn deleted_partition_cannot_write_to_a_recreated_topic() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         prepare(&broker);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_ack_waits_for_sync_after_topic_durability_changes_to_fsync() {
+    fn switching_topic_to_fsync_makes_pending_ack_wait_for_sync() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         let with = |durability| TopicConfig::new().durability(durability);

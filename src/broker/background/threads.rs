@@ -11,9 +11,9 @@
 //! - `thalweg-clean` runs the periodic tasks: it checks that the data directory has not been replaced, enforces
 //!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
-//! A panic fails the task that a thread was running, but not the thread. An affected partition rejects further appends.
-//! After a panic of the linger task, a batch stays open until the timer next fires for it, or until a caller waits for
-//! it.
+//! If a task panics, the task fails but its thread keeps running. A partition that the task was working on rejects
+//! further appends. If the task that writes lingering producer batches panics, an unwritten batch waits until the timer
+//! next fires for it, or until a caller waits for it.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -154,8 +154,8 @@ impl Drop for Threads {
         self.metrics_signal.stop();
         self.open_files.drop_queue.stop();
         for handle in self.handles.drain(..) {
-            // A thread must not join itself. This can run on a background thread if an application's waker holds the
-            // last reference to the broker.
+            // A thread must not join itself. `drop` can run on one of the background threads, if an application's waker
+            // holds the last reference to the broker.
             if handle.thread().id() != thread::current().id() {
                 let _ = handle.join(); // the loops catch panics, so the result is always `Ok`
             }
@@ -176,7 +176,7 @@ struct PeriodicTasks {
     shares: Arc<ShareGroups>,
     clock: Arc<dyn Clock>,
     schedule: RefCell<TaskSchedule>,
-    /// The time of the latest wall-clock jump, as of the previous check.
+    /// The time of the latest wall-clock jump, as seen by the previous call to `has_clock_jumped`.
     clock_jumped_at: Cell<Option<Timestamp>>,
 }
 
@@ -224,8 +224,9 @@ impl PeriodicTasks {
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
             self.panic_counter().catch("share state pruning", || self.shares.prune_superseded_state());
-            // If an append was rejected for lack of space, free the space of completed queue jobs. Producer batches,
-            // the server and the record scheduler only retry, and do not free space themselves.
+            // If the disk is full or an append was rejected for lack of space, delete the records of completed queue
+            // jobs. Some writers (producer batches, the server and the record scheduler) only retry a rejected append,
+            // and rely on this task to free the space.
             if self.topics.disk_usage().take_rejected_append_flag() || self.topics.disk_space_reserve().is_disk_full() {
                 self.panic_counter()
                     .catch("space reclamation", || _ = self.shares.delete_finished_records(SpaceReclaimUrgency::Full));
@@ -245,8 +246,9 @@ impl PeriodicTasks {
             let producer_expiration = self.schedule.borrow().producer_expiration;
             self.panic_counter().catch("producer expiration", || self.topics.expire_producers(producer_expiration));
         }
-        // Also run offset expiration right after a wall-clock jump, because it rewrites older offset commits with the
-        // new time. If the process exited before that rewrite, those commits would later expire too early.
+        // Also run `expire_offsets` right after the wall clock jumps, because that call rewrites existing offset
+        // commits with the new time. If the process exited without rewriting them, the commits would look older than
+        // they are and expire too early.
         if due.committed_offset_expiry || (due.directory_check && self.has_clock_jumped()) {
             let retention = self.schedule.borrow().offsets_retention;
             self.panic_counter().catch("offset expiration", || self.coordinator.expire_offsets(retention));
@@ -267,8 +269,8 @@ impl PeriodicTasks {
 /// Interval between checks for idle producers, as in Kafka.
 const PRODUCER_EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Interval between checks that the data directory has not been replaced. It bounds how long unsynced appends are still
-/// accepted after a replacement.
+/// Interval between checks that no other directory has replaced the data directory at its path. Appends that need no
+/// fsync can still succeed for up to this long after such a replacement.
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The due times and settings of the periodic tasks. Each task has its own interval.

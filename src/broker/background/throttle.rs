@@ -14,7 +14,7 @@ pub(in crate::broker) struct Throttle {
     window: Cell<Option<(Instant, u64)>>,
 }
 
-/// The shortest pause that is worth sleeping for.
+/// The shortest delay that the throttle asks its caller to sleep for.
 const MIN_THROTTLE_SLEEP: Duration = Duration::from_millis(20);
 
 impl Throttle {

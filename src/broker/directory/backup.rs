@@ -19,7 +19,8 @@ use crate::types::TopicPartition;
 /// Copies the records that are visible in `topics` to `target`, which becomes a cleanly closed data directory. The copy
 /// is built in a staging directory and renamed at the end, so a crash never leaves an incomplete copy at `target`.
 ///
-/// `guard` is dropped as soon as the files are copied, because the verification that follows reads all data.
+/// The caller's lock `guard` is dropped as soon as the files are copied, so that it is not held during the slow
+/// verification of the copy.
 pub(in crate::broker) fn copy_directory(
     directory: &DataDirectory,
     topics: &Topics,
@@ -57,7 +58,8 @@ pub(in crate::broker) fn has_backup_marker(directory: &DataDirectory) -> Result<
     }
 }
 
-/// Durably removes the backup marker, so that later opens do not abort open transactions.
+/// Durably removes the file `thalweg.backup`, which marks the directory as a backup. While that file exists, opening
+/// the directory aborts its open transactions.
 pub(in crate::broker) fn remove_backup_marker(directory: &DataDirectory) -> Result<()> {
     let (disk, mark) = (&directory.disk, directory.path.join(BACKUP_MARKER));
     let removed = disk.remove_file(&mark).and_then(|()| disk.sync_dir(&directory.path, SyncPoint::CleanMarkRemoved));
@@ -75,8 +77,9 @@ fn check_target_is_unused(directory: &DataDirectory, target: &Path) -> Result<()
     }
 }
 
-/// Checks that an existing `target` can be replaced by a rename, by replacing it with an empty directory. This reports
-/// the problem before any data is copied.
+/// Checks that a directory can be renamed onto `target`, which is impossible for a mount point. If `target` exists,
+/// this creates the empty directory `staging` and renames it to `target`. A backup thus fails before it copies any
+/// data.
 fn check_target_is_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<()> {
     if disk.entry(target).is_err() {
         return Ok(());
@@ -94,8 +97,8 @@ fn check_target_is_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -
     })
 }
 
-/// Renames a directory, with retries. On Windows the rename fails while a virus scanner reads a new file in the
-/// directory, and each attempt waits 85 ms.
+/// Renames a directory, and retries while the directory is busy. On Windows, a virus scanner that reads a new file in
+/// the directory makes the rename fail. Each failed attempt there takes 85 ms.
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     const ATTEMPTS: usize = 120;
     for _ in 1..ATTEMPTS {
@@ -143,8 +146,8 @@ fn build_backup_in_staging_dir(directory: &DataDirectory, topics: &Topics, stagi
     copy_file(disk, &directory.path.join(META_PROPERTIES), &meta)
         .and_then(|_| sync(disk, &meta))
         .map_err(|error| Error::io("copy", &meta, error))?;
-    // Copy the `wall-clock` file, if there is one. It records recent clock jumps, so a broker that opens the backup
-    // does not expire data early either.
+    // Copy the `wall-clock` file, if there is one. It records recent jumps of the system clock. Without it, a broker
+    // that opens the backup could expire data too early.
     let clocks = staging.join(WALL_CLOCK_FILE);
     copy_file(disk, &directory.path.join(WALL_CLOCK_FILE), &clocks)
         .and_then(|exists| if exists { sync(disk, &clocks) } else { Ok(()) })
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn offset_commit_with_failed_sync_is_not_applied_to_a_recreated_topic() {
+    fn recreated_topic_does_not_inherit_a_failed_offset_commit() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, faults) = open(dir.path());
         let mut consumer = prepare(&broker);
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_topic_deletion_blocks_backup() {
+    fn backup_fails_while_a_topic_deletion_is_unfinished() {
         let mut rejected = 0;
         for changes in 0..20 {
             let dir = tempfile::tempdir().unwrap();

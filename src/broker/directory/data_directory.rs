@@ -18,12 +18,12 @@ use crate::topic::{
 /// Entries that an uninitialized data directory may contain: files from an interrupted first open, and `lost+found`.
 const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 3] = [LOCK, TEMP_FILE_NAME, "lost+found"];
 
-/// An open data directory. The lock is held until it is dropped.
+/// An open data directory. It stays locked against other brokers until this value is dropped.
 #[derive(Debug)]
 pub(in crate::broker) struct DataDirectory {
     pub(in crate::broker) path: PathBuf,
     pub(in crate::broker) disk: Arc<dyn Disk>,
-    /// Whether this open initialized the directory.
+    /// Whether the data directory was new, so that `DataDirectory::open` initialized it.
     pub(in crate::broker) created: bool,
     /// Whether the directory is new or was last closed cleanly.
     pub(in crate::broker) clean: bool,
@@ -106,8 +106,8 @@ impl DataDirectory {
         write_atomically(&*self.disk, &path, text.as_bytes(), points).map_err(|error| Error::io("write", &path, error))
     }
 
-    /// Removes the clean-shutdown marker. Syncs the directory even if the marker is missing, because an earlier process
-    /// may have removed it and crashed before its own sync.
+    /// Removes the clean-shutdown marker file, and syncs the data directory. The sync is needed even if the file is
+    /// already missing: an earlier process may have removed it and crashed before making the removal durable.
     fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let path = self.path.join(CLEAN_SHUTDOWN);
         let removed = if self.clean { self.disk.remove_file(&path) } else { Ok(()) };
@@ -130,12 +130,13 @@ impl DataDirectory {
     }
 }
 
-/// Syncs the ancestors of `path`, nearest first, so that a crash cannot lose the directory along with acknowledged
-/// records. This open or an interrupted earlier one may have created any of them.
+/// Syncs the ancestor directories of `path`, nearest first. Any of them may have just been created, by this process or
+/// by an earlier one that was interrupted. Without the syncs, a crash could lose `path` and the acknowledged records in
+/// it.
 ///
-/// It stops at the first ancestor that cannot be synced, on the assumption that this process may not open it and
-/// therefore did not create it. A device error is always returned, and so is any error of the direct parent except a
-/// permission error.
+/// The function stops at the first ancestor that cannot be synced, and returns `Ok`. It assumes that this process may
+/// not open that ancestor, and therefore did not create it. Two kinds of error are returned instead: a full disk or
+/// `EIO` on any ancestor, and any error other than a permission error on the direct parent.
 pub(super) fn sync_parents(disk: &dyn Disk, path: &Path) -> Result<()> {
     for (distance, parent) in path.ancestors().skip(1).enumerate() {
         match disk.sync_dir(parent, SyncPoint::DataDirectory) {
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_with_removed_directory_can_be_deleted_and_recreated() {
+    fn topic_can_be_deleted_after_its_partition_directory_disappears() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         for _ in 0..2 {

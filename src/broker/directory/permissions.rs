@@ -11,9 +11,9 @@ use crate::segment::SegmentFile;
 use crate::sys::{Disk, FileOwner, TEMP_FILE_NAME, access, owner};
 use crate::topic::{METRICS_TEMP, PRODUCER_IDS_TEMP, parse_partition_dir, topic_name_from_file_name};
 
-/// Fails unless this user can write to the data directory, each partition directory, each active segment, and any
-/// leftover temporary files. `names` lists the data directory. Other files are replaced by rename, which needs only the
-/// permission of their directory.
+/// Fails unless the current user can write to the data directory, each partition directory, each active segment, and
+/// any leftover temporary files. `names` holds the names of the data directory's entries. Other files need no check:
+/// the broker replaces them with a rename, which only needs write permission on their directory.
 pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> Result<()> {
     check_write_access(path, true)?;
     for name in names {

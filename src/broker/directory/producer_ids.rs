@@ -42,17 +42,18 @@ const RANDOM_FIRST_ID_UPPER_BOUND: u128 = 1 << 62;
 pub(crate) struct ProducerIds {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// The disk space reserve, which lets the producer id file be written on a full disk. Freeing space may itself
-    /// require a producer to write a record.
+    /// Preallocated disk space that is released to write the `producer-ids` file on a full disk. A new producer must
+    /// get an id even then, because freeing space may require it to write a record.
     disk_space_reserve: Arc<DiskSpaceReserve>,
     state: Mutex<ProducerIdState>,
 }
 
 #[derive(Debug, Default)]
 struct ProducerIdState {
-    /// The unused ids of the block that the file has reserved.
+    /// The ids of the current block that are not allocated yet. The `producer-ids` file already records the whole block
+    /// as used.
     block: Range<i64>,
-    /// The start of the next block, or `None` until the file has been read.
+    /// The first id of the next block of producer ids, or `None` until the `producer-ids` file has been read.
     next_block_start: Option<i64>,
     /// Set at shutdown, after which another broker may own the directory.
     closed: bool,
@@ -107,7 +108,8 @@ impl ProducerIds {
         self.state.lock().closed = true;
     }
 
-    /// Reads the start of the next block. Returns `None` if the file is missing or corrupt.
+    /// Reads the first id of the next block from the `producer-ids` file. Returns `None` if the file is missing or
+    /// corrupt.
     fn load_next_block_start(&self) -> Result<Option<i64>> {
         match read_text(&*self.disk, &self.path) {
             Ok(text) => Ok(parse_id_file(&text)),
@@ -129,7 +131,8 @@ fn random_block_start() -> i64 {
     i64::try_from(Uuid::new_v4().as_u128() % RANDOM_FIRST_ID_UPPER_BOUND).unwrap_or(0) / IDS_PER_BLOCK * IDS_PER_BLOCK
 }
 
-/// Returns whether a whole block of non-negative ids can start at `next`.
+/// Returns whether `next` can be the first id of a block of producer ids, so that all ids of the block are valid
+/// non-negative `i64` values.
 fn is_valid_block_start(next: i64) -> bool {
     (0..=i64::MAX - IDS_PER_BLOCK).contains(&next)
 }
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_unique_across_blocks_and_restarts() {
+    fn producer_ids_are_unique_across_restarts() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         for count in [1, 2500, 3, 999, 1000, 1001] {
             allocate_unique(&ids(dir.path()), count, &mut seen); // not closed, as if the process were killed
@@ -174,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn producer_id_file_is_written_on_first_use_and_once_per_id_block() {
+    fn producer_id_file_is_written_once_per_block_of_ids() {
         let dir = tempfile::tempdir().unwrap();
         let ids = ids(dir.path());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_stay_unique_when_the_file_is_missing_or_corrupt() {
+    fn producer_ids_stay_unique_after_losing_the_id_file() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         let path = dir.path().join(PRODUCER_IDS);
         let corrupt: [fn(&Path); 5] = [
@@ -208,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn bit_flips_and_truncations_of_the_file_are_detected() {
+    fn corruption_of_the_producer_id_file_is_detected() {
         let text = format_id_file(4_711_000);
         assert_eq!(parse_id_file(&text), Some(4_711_000));
         for at in 0..text.len() {
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_write_allocates_no_id_and_is_retried() {
+    fn id_allocation_can_be_retried_after_a_failed_write() {
         let (dir, mut seen) = (tempfile::tempdir().unwrap(), HashSet::new());
         let disk = FaultyDisk::default();
         let faults = disk.faults();
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn allocation_fails_after_close() {
+    fn producer_id_allocation_fails_after_close() {
         let dir = tempfile::tempdir().unwrap();
         let ids = ids(dir.path());
         ids.next().unwrap();

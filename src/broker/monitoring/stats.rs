@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn reported_bytes_match_log_file_sizes_after_truncation_and_import() {
+    fn reported_size_matches_log_files_after_crash_recovery() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, _) = open(dir.path());
         broker.create_topic("t", 1, config().internal_segment_bytes(1 << 20)).unwrap();

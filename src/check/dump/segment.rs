@@ -1,4 +1,4 @@
-//! Dump of the batches and records in a segment, or in a quarantined part of one.
+//! Dump of the batches and records in a segment, or in a `.corrupt` file that holds bytes removed from a segment.
 
 use std::io::{self, Write};
 use std::ops::ControlFlow;

@@ -68,9 +68,9 @@ pub(in crate::check) fn is_segment_swap_or_delete_file(name: &str) -> bool {
     })
 }
 
-/// Returns whether the next open will complete an interrupted segment replacement, which is indicated by a `.swap`
-/// file. If there is also an unfinished `.cleaned` file, `.swap` files with the same or a higher base offset are
-/// ignored, because the open rolls them back.
+/// Returns whether a partition directory has a `.swap` file that the next open will put in place of existing segments.
+/// A `.cleaned` file marks an unfinished compaction. The next open discards `.swap` files at or above the base offset
+/// of a `.cleaned` file, so those do not count.
 pub(in crate::check) fn has_pending_segment_swap(entries: &[DiskEntry]) -> bool {
     let bases = |ending: &'static str| {
         let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_segment_swap_or_delete_file(name));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_swap_cleaned_and_deleted_segment_files_count_as_replacement_files() {
+    fn files_of_interrupted_segment_replacement_are_recognized_by_name() {
         for (name, expected) in [
             ("00000000000000000007.log.swap", true),
             ("00000000000000000007.txnindex.cleaned", true),

@@ -130,7 +130,7 @@ struct IndexFileCheck {
     mismatches: usize,
     /// The byte position of the first mismatching entry, and a description of the mismatch.
     first_mismatch: Option<(u64, String)>,
-    /// Number of entries whose offset is in the correct batch, but is not its last offset.
+    /// Number of index entries whose offset lies inside the right batch, but is not the last offset of that batch.
     mid_batch_entries: usize,
     /// The severity, byte position and description of the problem that stopped the parsing of the file.
     parse_error: Option<(Severity, Option<u64>, String)>,
@@ -165,8 +165,8 @@ impl IndexFileCheck {
         loaded
     }
 
-    /// Stores the entries up to the first one that `is_valid` rejects. `trailing_bytes` is the size of an incomplete
-    /// last entry.
+    /// Stores the leading index entries, up to the first one that `is_valid` rejects. `trailing_bytes` is the size of
+    /// an incomplete entry at the end of the index file.
     fn store_leading_valid_entries(
         &mut self,
         entries: Vec<RawIndexEntry>,

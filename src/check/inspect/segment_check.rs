@@ -32,9 +32,9 @@ pub(in crate::check) struct SegmentCheckContext<'a> {
 /// The result of checking one segment.
 #[derive(Debug)]
 pub(in crate::check) struct SegmentCheckResult {
-    /// The valid prefix of the segment, and the corruption that ended the scan, if any.
+    /// Where the valid batches at the start of the segment end, and the corruption that follows them, if any.
     pub(in crate::check) scan: ScanResult,
-    /// Number of records in the valid prefix, excluding batches that could not be decompressed.
+    /// Number of records in the batches before the first corruption, excluding batches that could not be decompressed.
     pub(in crate::check) records: u64,
     /// Problems in batches whose checksum is valid.
     pub(in crate::check) batch_findings: Vec<Finding>,
@@ -73,8 +73,8 @@ struct BatchCheck<'a> {
     findings: Vec<Finding>,
     /// The number of batches whose codec this build does not support, and the last such error.
     unsupported_codec_count_and_error: (u64, String),
-    /// The number of batches with an unexpected leader epoch, and the one finding to report for them: the most severe,
-    /// or the earliest among equally severe ones.
+    /// The number of batches with an unexpected leader epoch, and a single finding that represents them all. The
+    /// finding is that of the first batch with the highest severity.
     wrong_epoch_count_and_finding: (u64, Option<Finding>),
 }
 
@@ -109,8 +109,9 @@ impl<'a> BatchCheck<'a> {
         }
     }
 
-    /// Compares the batch's leader epoch, which the checksum does not cover, with the leader epoch file. An older epoch
-    /// is only a note, because the writer may still use it after a repair has incremented the epoch.
+    /// Compares the batch's leader epoch with the epoch that `leader-epoch-checkpoint` gives for its offset. The batch
+    /// checksum does not cover this field. A lower epoch than expected only gets `Severity::Note`, because a writer may
+    /// still use the old epoch after a repair has started a new one.
     fn check_leader_epoch(&mut self, file_pos: FilePos, batch: &Batch<'_>) {
         let Some(expected) = self.context.epochs.epoch_at(batch.base_offset()) else { return };
         let epoch = batch.leader_epoch();

@@ -40,8 +40,8 @@ impl<'a> CorruptBatchRepair<'a> {
     /// Plans the rewrite of the segment at `index`, and returns the position where the segment's batches end. Returns
     /// `None` if a rewrite cannot repair the segment.
     ///
-    /// If records are missing, as opposed to corrupt, the plan skips their offsets only if `accepts_loss` is set,
-    /// because the user may still be able to restore the missing file.
+    /// Batches may be missing entirely instead of corrupt, for example if a segment file was deleted. The rewrite gives
+    /// up their offsets only if `accepts_loss` is set, because the user may still be able to restore that file.
     pub(super) fn plan_segment_rewrite(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
         let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };
         let (len, classifier) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
@@ -72,7 +72,8 @@ impl<'a> CorruptBatchRepair<'a> {
         Ok(end)
     }
 
-    /// Reports the planned rewrites and, unless this is a dry run, performs them. Returns false if they are not safe.
+    /// Adds the planned segment rewrites to the report and, unless this is a dry run, performs them. Returns false, and
+    /// rewrites nothing, if lost transaction markers cannot be restored safely.
     pub(super) fn execute(&mut self, context: &mut RepairContext<'_>) -> Result<bool> {
         if self.planned_rewrites.is_empty() {
             return Ok(true);
@@ -118,8 +119,8 @@ impl<'a> CorruptBatchRepair<'a> {
         Ok(true)
     }
 
-    /// Returns the records that are lost in `hole`, an unreadable range of a segment. Offsets below the log start and
-    /// restored transaction markers do not count.
+    /// Returns the records that are lost with the unreadable segment range `hole`. The count excludes offsets below the
+    /// log start, and transaction markers that are restored with their known outcome.
     fn lost_records(&self, hole: &UnreadableSegmentRange) -> Option<LostRecords> {
         let log_start = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_start);
         let offsets = hole.offsets.start.max(log_start)..hole.offsets.end;

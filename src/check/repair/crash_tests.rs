@@ -79,14 +79,15 @@ fn first_failing_power_cut(disk: &SimulatedDisk, survivals: &[Survival], stride:
 }
 
 #[test]
-fn power_cut_at_any_step_loses_only_the_damaged_batches() {
+fn power_cut_during_repair_loses_no_intact_batch() {
     let is_long = std::env::var_os("THALWEG_LONG").is_some();
     let survivals = if is_long { Survival::ALL } else { &[Survival::Entries, Survival::Some] };
     assert_eq!(first_failing_power_cut(&SimulatedDisk::new(), survivals, search_size(7, 1)), None);
 }
 
+/// A negative control: it shows that the power cut test detects a missing sync.
 #[test]
-fn negative_control_power_cut_test_fails_when_a_repair_sync_is_disabled() {
+fn repair_without_its_syncs_fails_the_power_cut_test() {
     for point in [SyncPoint::Repair, SyncPoint::SideFile] {
         let disk = SimulatedDisk::new();
         disk.switch_off(point);
@@ -95,7 +96,7 @@ fn negative_control_power_cut_test_fails_when_a_repair_sync_is_disabled() {
 }
 
 #[test]
-fn full_disk_at_any_step_leaves_a_repairable_log() {
+fn full_disk_during_repair_leaves_a_repairable_log() {
     const ENOSPC: i32 = 28;
     for operations in (0..).step_by(search_size(3, 1)) {
         let dir = tempfile::tempdir().unwrap();
@@ -115,7 +116,7 @@ fn full_disk_at_any_step_leaves_a_repairable_log() {
 /// A crash can leave a corrupt header below the recovery point, without the index entries that would let a read skip
 /// it.
 #[test]
-fn record_appended_after_recovery_from_a_corrupt_batch_header_is_readable() {
+fn new_records_are_readable_despite_an_earlier_corrupt_header() {
     let dir = tempfile::tempdir().unwrap();
     let send = |count| {
         let broker = Broker::open(dir.path()).unwrap();

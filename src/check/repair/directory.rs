@@ -236,7 +236,8 @@ pub(super) struct RepairContext<'a> {
     pub(super) directory: &'a LockedDirectory,
     pub(super) options: &'a RepairOptions,
     report: RepairReport,
-    /// Whether the first step has started, so that the clean-shutdown marker is already removed.
+    /// Whether the repair has started to change the directory. If so, it has already removed the clean-shutdown marker
+    /// file.
     has_begun_first_step: bool,
 }
 
@@ -258,7 +259,7 @@ impl RepairContext<'_> {
         Ok(!self.options.dry_run)
     }
 
-    /// Adds the records that the current step loses to the report.
+    /// Adds `lost`, the records that the current repair step removes from the log, to the report.
     pub(super) fn record_loss(&mut self, lost: Option<LostRecords>) {
         self.report.lost.extend(lost);
     }
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_truncation_is_completed_by_the_next_run() {
+    fn interrupted_truncation_is_completed_by_the_next_repair() {
         for offset in [3, 8, 0].into_iter().take(search_size(1, 3)) {
             let options = RepairOptions::new().truncate_to(TopicPartition::new("t", 0), offset);
             assert_repair_resumes(undo_corruption, &options, &[offset]);
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_log_reset_is_completed_by_the_next_run() {
+    fn interrupted_reset_to_empty_log_is_completed_by_next_repair() {
         let starts_at = |dir: &Path, log_start| {
             let dir = dir.join("t-0");
             let old = Checkpoint::load(&RealDisk::default(), &dir).unwrap().0.unwrap();

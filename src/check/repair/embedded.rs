@@ -57,20 +57,21 @@ pub(super) fn end_of_record_containing_batch(
     Ok(None)
 }
 
-/// A cursor over the fields of a candidate record. Keys and values are skipped instead of read, because a bogus length
-/// can be very large.
+/// A cursor over bytes of a file that may be the fields of a record. It skips keys and values without reading them,
+/// because bytes that are not a record can decode to a very large length.
 struct RecordFieldCursor<'a> {
     file: &'a dyn DiskFile,
     position: u64,
     end: u64,
     embedded_batch_range: &'a Range<u64>,
-    /// Whether one of the skipped fields (key, value or header) fully contains the byte range `batch`, so that the
-    /// apparent batch is only record content.
+    /// Whether a key, value or header of this record contains all of `embedded_batch_range`. If so, those bytes only
+    /// look like a batch, and are really record content.
     field_contains_embedded_batch: bool,
 }
 
 impl RecordFieldCursor<'_> {
-    /// Returns whether the fields after the attributes end exactly at the end of the record.
+    /// Skips the record's fields, starting after its attributes byte. Returns whether they end exactly where the
+    /// record's length says that the record ends.
     fn fields_match_length(&mut self) -> io::Result<bool> {
         let has_deltas =
             self.read_varint()?.is_some() && self.read_varint()?.is_some_and(|offset_delta| 0 <= offset_delta);

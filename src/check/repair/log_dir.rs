@@ -16,15 +16,17 @@ pub(super) struct LogDir<'a> {
 }
 
 impl LogDir<'_> {
-    /// Truncates the log at `end`, which lies in the segment with base offset `base` and `len` bytes. Quarantines
-    /// `later_segments`, each given as its base offset and file length.
+    /// Truncates the log at `end`, which lies in the segment with base offset `base` and `len` bytes. `later_segments`
+    /// holds the base offset and file length of each following segment. All removed data is kept in `.corrupt` files.
     ///
-    /// The steps are, in order: save the removed bytes, increment the leader epoch, quarantine the later segments from
-    /// last to first, replace the segment, and write the checkpoint.
+    /// The steps are, in order: save the bytes after `end`, increment the leader epoch, move the later segments to
+    /// `.corrupt` files from last to first, replace the segment with a shortened copy, and write the checkpoint.
     ///
-    /// Running the same repair again completes an interrupted one. Until the segment is replaced, it finds the same
-    /// truncation point. After that, the log already ends there, and the new leader epoch shows that a repair truncated
-    /// it, even below the recovery point. An open in between sees either the old log or a shorter one, and rejects
+    /// If this is interrupted, running the same repair again completes it. Before the segment is replaced, the second
+    /// run finds the same truncation point. Afterwards, the new leader epoch tells the second run that the log was
+    /// truncated on purpose, even if it ends below its recovery point.
+    ///
+    /// A broker that opens the directory between the two runs sees either the old log or a shorter one. It rejects
     /// appends if the log ends below its recovery point.
     pub(super) fn truncate(
         self,
@@ -53,9 +55,10 @@ impl LogDir<'_> {
 
     /// Replaces the log with an empty one that starts at `offset`.
     ///
-    /// The leader epoch and the checkpoint are written first, so that [`is_interrupted_reset`](LogDir::is_interrupted_reset) can
-    /// distinguish an interrupted reset from a loss of segments. If a crash leaves some old segments, the same repair
-    /// finds the same problem again. An open then either fails or sees the old records from `offset` onward.
+    /// The leader epoch and the checkpoint are written before the old segments are removed. This lets
+    /// `is_interrupted_reset` tell an interrupted call from an accidental loss of segments. If a crash leaves some old
+    /// segments, running the repair again finds the same problem. A broker that opens the log before then either fails,
+    /// or sees the old records from `offset` onward.
     pub(super) fn replace_with_empty_log(self, offset: Offset, segments: &[(Offset, u64)]) -> io::Result<()> {
         self.increment_leader_epoch(offset)?;
         empty_checkpoint(offset).store(self.disk, self.dir)?;

@@ -44,7 +44,8 @@ pub(super) struct RestoredMarker {
     pub(super) producer: ProducerIdAndEpoch,
     kind: ControlType,
     timestamp: Timestamp,
-    /// Set if the transaction's real outcome is unknown and the repair aborts it. Holds the transaction's first offset.
+    /// The first offset of the transaction, if the repair aborts it because its real outcome is unknown. `None` if the
+    /// outcome is known.
     pub(super) unknown_outcome_first_offset: Option<Offset>,
 }
 
@@ -136,11 +137,11 @@ struct TransactionReplay {
     aborted_indexes_by_segment: BTreeMap<Offset, AbortedTransactionIndex>,
 }
 
-/// Determines the transaction markers to restore in each hole (unreadable range) of `repairs`, and stores them in that
-/// hole. `segments` holds the base offset and length of every segment of the log.
+/// Decides which transaction markers to restore in each unreadable segment range of `repairs`, and stores them in that
+/// range's `transaction_markers`. `segments` holds the base offset and length of every segment of the log.
 ///
-/// Returns `None` on success. If a hole has too few offsets for the markers that it needs, returns the first offset of
-/// that hole. Such a log cannot be repaired safely.
+/// Returns `None` on success. Each marker needs an offset of its own. If a range has too few offsets for its markers,
+/// the log cannot be repaired safely, and the function returns the first offset of that range.
 pub(super) fn restore_transaction_markers(
     log: LogDir<'_>,
     segments: &[(Offset, u64)],
@@ -168,7 +169,8 @@ pub(super) fn restore_transaction_markers(
             for marker in &markers {
                 let ended = replay.ongoing_by_producer_id.remove(&marker.producer.id);
                 let Some(open) = ended.filter(|_| marker.kind == ControlType::Abort) else { continue };
-                // Kafka's consumers learn of an abort only from the index, so the abort must be listed there.
+                // Add the aborted transaction to the segment's `.txnindex`, because Kafka's consumers learn of aborts
+                // only from that index.
                 let known = || replay.aborted_indexes_by_segment.get(&repair.base).cloned().unwrap_or_default();
                 let AbortedTransactionIndex(entries) = repair.new_aborted_txn_index.get_or_insert_with(known);
                 if let Err(index) = entries.binary_search_by_key(&marker.offset, |entry| entry.last_offset) {
@@ -247,8 +249,9 @@ impl TransactionReplay {
         {
             return Ok(Some(vec![marker]));
         }
-        // Restore every abort marker that the `.txnindex` lists in this unreadable range, even if all records of the
-        // transaction are lost too. Kafka's consumers skip a listed producer's records until they see its abort marker.
+        // Restore every abort marker that a `.txnindex` places in this unreadable range, even if the transaction's
+        // records are lost too. When the index lists an aborted transaction, Kafka's consumers skip that producer's
+        // records until they reach the abort marker.
         let listed = self.aborted_transactions().filter(|entry| hole.offsets.contains(&entry.last_offset));
         let mut markers: BTreeMap<_, _> = listed
             .map(|entry| (entry.last_offset, self.abort_marker_for_producer(entry.producer_id, entry.last_offset)))
@@ -279,7 +282,8 @@ impl TransactionReplay {
         self.aborted_indexes_by_segment.values().flat_map(|index| &index.0)
     }
 
-    /// Returns an abort marker with the producer's latest epoch and timestamp.
+    /// Returns an abort marker at `offset` for the producer `id`. Its epoch and timestamp are those of the producer's
+    /// last replayed batch.
     fn abort_marker_for_producer(&self, id: i64, offset: Offset) -> RestoredMarker {
         let latest = self.batches.iter().take(self.replayed_batch_count).rev().find(|batch| batch.producer.id == id);
         let producer = latest.map_or(ProducerIdAndEpoch { id, epoch: 0 }, |batch| batch.producer);
@@ -287,8 +291,9 @@ impl TransactionReplay {
         RestoredMarker { offset, producer, kind: ControlType::Abort, timestamp, unknown_outcome_first_offset: None }
     }
 
-    /// Reconstructs a corrupt marker by encoding the possible markers of all open transactions. Returns the first one
-    /// whose checksum or checksummed bytes equal those in `bytes`.
+    /// Works out which transaction marker the corrupt `bytes` used to be. It encodes candidate commit and abort markers
+    /// for every open transaction. It returns the first candidate that matches `bytes` either in the checksum field or
+    /// in all the bytes that the checksum covers.
     fn recover_marker(
         &self,
         offset: Offset,
@@ -345,7 +350,8 @@ impl TransactionReplay {
     }
 }
 
-/// Returns whether a hole that starts with the unvalidated `header` can contain a transaction marker.
+/// Returns whether the unreadable range `hole` could have contained a transaction marker. `header` is the start of that
+/// range, read as a batch header without validation.
 fn may_contain_transaction_marker(hole: &UnreadableSegmentRange, header: &BatchHeader) -> bool {
     let (len, offsets) = (hole.bytes.len(), hole.offsets.end - hole.offsets.start);
     if offsets == 0 || (1..MARKER_LEN).contains(&len) {

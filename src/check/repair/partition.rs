@@ -29,12 +29,13 @@ pub(super) struct PartitionRepair<'r, 'a> {
     segments: Vec<(Offset, u64)>,
 }
 
-/// The result of scanning a log: where its valid prefix ends, and why.
+/// The result of scanning a log from its start: where its intact batches end, and the corruption that follows them, if
+/// any.
 struct LogScan {
-    /// The index in `segments` of the segment in which the valid prefix ends.
+    /// The index, in `PartitionRepair::segments`, of the segment in which the scan ended.
     last_segment: usize,
     end: SegmentEnd,
-    /// The kind and a description of the corruption that ends the valid prefix, if any.
+    /// The kind and a description of the corruption that stopped the scan, if any.
     damage: Option<(DamageKind, String)>,
 }
 
@@ -117,8 +118,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         &*self.context.directory.disk
     }
 
-    /// Repairs a log that has no segments. If the log has no checkpoint either and the topic file does not list the
-    /// partition, nothing was lost, and the next open creates the log.
+    /// Repairs a log that has no segment files, by resetting it to an empty log if the options allow that. Does nothing
+    /// if the log has no checkpoint and the topic file does not list the partition, because no records were lost then.
     fn repair_log_without_segments(&mut self) -> Result<()> {
         let (offset, reason) = match self.checkpoint {
             Some(Checkpoint { log_start, log_end, .. }) => {
@@ -147,9 +148,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         file.is_some_and(|file| file.state == TopicState::Live && file.has_partition_directory(self.name.partition()))
     }
 
-    /// Scans the segments up to the first one that is corrupt or followed by a gap, and removes invalid index files. A
-    /// segment that `batches` can repair counts as intact. Returns `None`, and reports the problem, if a segment cannot
-    /// be read.
+    /// Scans the segments in order, and removes invalid index files. The scan stops at the first segment that is
+    /// corrupt or followed by an offset gap. If `batches` is given and can plan a rewrite of that segment, the scan
+    /// continues instead. If a segment cannot be read, this adds the problem to the report and returns `None`.
     fn scan_log(&mut self, mut batches: Option<&mut CorruptBatchRepair<'_>>) -> Result<Option<LogScan>> {
         let mut log_scan: Option<LogScan> = None;
         for (index, (base, len)) in self.segments.clone().into_iter().enumerate() {
@@ -170,7 +171,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             };
             let next = self.segments.get(index + 1).map(|(next, _)| *next);
             let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
-            // It does not matter here whether intact batches follow the corruption.
+            // The last argument tells `classify` whether intact batches follow the corruption. The repair does not need
+            // that distinction here, so it passes `false` without searching.
             let Ok(found) = self.damage_classifier().classify(
                 checked.scan.damage,
                 end.offset,
@@ -224,8 +226,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             {
                 true
             }
-            // A torn write at the end of the log needs no repair, because recovery truncates it. But if intact batches
-            // follow, the cause is a corrupt length field instead of a torn write.
+            // The corruption looks like a torn write at the end of the log, which recovery truncates without a repair.
+            // But if intact batches follow it, the real cause is a corrupt length field, and the segment must be
+            // rewritten.
             Some(_) => {
                 let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
                 let range = checked.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
@@ -235,7 +238,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if is_damaged { batches.plan_segment_rewrite(index, self.context.options.accept_loss) } else { Ok(None) }
     }
 
-    /// Returns the records that a truncation at `end` removes, estimating the log end from the checkpoint and the scan.
+    /// Returns the records that are lost if the log is truncated at offset `end`. The current end of the log is
+    /// estimated from the checkpoint and from `log_scan`.
     fn records_lost_from(&self, end: Offset, log_scan: &LogScan) -> Option<LostRecords> {
         let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(log_scan.end.offset);
         let (base, len) = self.segments.last().copied().unwrap_or_default();
@@ -243,15 +247,15 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             || self.checkpoint.is_some_and(|known| {
                 (known.active_segment_base_offset, u64::from(known.active_segment_size)) == (base, len)
             });
-        // Where the checkpoint does not give the log end, assume at most one record per byte.
+        // If the log end is unknown, use an upper bound: the last segment holds at most one record per byte.
         let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
         let count = u64::try_from(log_end - end).ok().filter(|count| *count > 0)?;
         let is_exact = is_known && self.damage_classifier().offset_gaps_allowed_below() <= end;
         Some(LostRecords { partition: self.name.clone(), offsets: end..log_end, count, is_exact })
     }
 
-    /// Checks one segment. Unless this is a dry run, it first drops the cached pages, because after a failed sync they
-    /// may differ from the device.
+    /// Checks the batches and indexes of one segment. Unless this is a dry run, it first syncs the file and evicts it
+    /// from the page cache. After an earlier failed fsync, cached pages can differ from the data on disk.
     fn scan_segment(&self, base: Offset, len: FilePos) -> io::Result<SegmentCheckResult> {
         let disk = self.disk();
         let path = segment_path(&self.dir, base, SegmentFile::Log);
@@ -292,8 +296,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(())
     }
 
-    /// Decides how to repair the log. Returns `None` if the options do not allow the necessary repair. A requested
-    /// truncation takes precedence, and also removes any corruption after it.
+    /// Decides how to repair the log. Returns `None` if the options do not allow the necessary repair. If the user
+    /// requested a truncation (`RepairOptions::truncate_to`), that truncation is the plan, since it also removes any
+    /// later corruption.
     fn plan(&mut self, log_scan: &LogScan) -> Result<Option<RepairPlan>> {
         if let Some(cut) = self.plan_requested_truncation(log_scan)? {
             return Ok(self.check_plan_against_checkpoint(log_scan, cut, true));
@@ -333,7 +338,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         None
     }
 
-    /// Returns whether an interrupted earlier run has already truncated the log as this run requests.
+    /// Returns whether an earlier, interrupted repair has already performed the truncation that the options request.
     fn is_already_truncated_as_requested(&self, log_scan: &LogScan) -> Result<bool> {
         let end = log_scan.end.offset;
         if log_scan.damage.is_some() || self.requested_truncation_offset().is_none_or(|offset| offset < end) {
@@ -366,8 +371,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(Some(RepairPlan::Truncate { segment, end, reason }))
     }
 
-    /// Returns the start of the batch that contains `offset`, which must lie in the valid prefix of the segment at
-    /// index `segment`.
+    /// Returns the start of the batch that contains `offset`. That batch must be in the segment at index `segment`,
+    /// before any corruption.
     fn start_of_batch_containing(&self, segment: usize, offset: Offset) -> io::Result<SegmentEnd> {
         let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
         let file = self.disk().open(&segment_path(&self.dir, base, SegmentFile::Log), OpenMode::Read)?;
@@ -386,8 +391,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         Ok(end)
     }
 
-    /// Checks the log's first segment and planned end against its checkpoint, and returns the plan to execute, or
-    /// `None` if the options do not accept the loss. `truncated` is whether the log ends at a requested truncation.
+    /// Checks whether records that the checkpoint expects would be missing from the start or end of the log after
+    /// `plan`. Returns the plan to execute, or `None` if records are missing and the options do not accept their loss.
+    /// `truncated` is true if the log ends where the user asked to truncate it.
     fn check_plan_against_checkpoint(
         &mut self,
         log_scan: &LogScan,
@@ -457,8 +463,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     /// Returns the checkpoint for a log that ends at `end`, in the segment at index `segment`.
     ///
-    /// A log without a checkpoint was imported, so it may have offset gaps anywhere. As when such a log is opened, gaps
-    /// are then allowed up to its current end.
+    /// If the log had no checkpoint, it counts as imported, and compaction may have left offset gaps anywhere in it.
+    /// The new checkpoint then allows gaps up to `end`, as a broker does when it opens an imported log.
     fn new_checkpoint(&self, segment: usize, end: SegmentEnd) -> Checkpoint {
         let first_base = self.segments.first().map_or(0, |(base, _)| *base);
         let log_start = self.checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));

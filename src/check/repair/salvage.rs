@@ -5,8 +5,8 @@
 //! - A record can contain a batch. [`SegmentSalvage::find_adjacent_valid_batches`] separates the segment's own batches from embedded ones.
 //! - No checksum covers the base offset. [`SegmentSalvage::remove_conflicting_offset_ranges`] drops batches whose offsets contradict their neighbours'.
 //!
-//! A batch that remains in doubt is dropped. Its bytes are kept in a `.corrupt` file, whereas the delivery of a wrong
-//! record could not be undone.
+//! If it is unclear whether a batch is genuine, the repair drops it. That is the safer mistake: the dropped bytes are
+//! kept in a `.corrupt` file, but a wrong record that was delivered cannot be taken back.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,8 @@ use crate::segment::{ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage,
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
 
-/// The search for intact batches in one corrupt segment, with the evidence that other files provide.
+/// The search for intact batches in one corrupt segment. It also uses the segment's offset index and its known end
+/// offset to confirm the batches that it finds.
 pub(super) struct SegmentSalvage<'a> {
     pub(super) file: &'a dyn DiskFile,
     pub(super) base: Offset,
@@ -62,8 +63,8 @@ impl SegmentSalvage<'_> {
     pub(super) fn find_batches_to_keep(&self) -> io::Result<Vec<ConsecutiveBatches>> {
         let mut kept: Vec<AdjacentValidBatches> = Vec::new();
         let chains = self.find_adjacent_valid_batches()?;
-        // Iterate backwards, so that each chain of adjacent batches is checked against the nearest later chain that was
-        // accepted.
+        // Each `chain` is a sequence of adjacent valid batches. Go from the end of the file to its start, because the
+        // decision to keep a chain depends on the next kept chain after it.
         for chain in chains.into_iter().rev() {
             if chain.is_known_not_inside_record || self.precedes_damaged_batch(&chain, kept.last())? {
                 kept.push(chain);
@@ -90,16 +91,17 @@ impl SegmentSalvage<'_> {
             if let Some(first) = chain.consecutive_ranges.first_mut() {
                 first.are_offsets_corroborated |= framed.is_some();
             }
-            // If the damaged range starts with a batch header, search for records only after that header. Its checksum
-            // and timestamps could be mistaken for the start of a record.
+            // Search the damaged bytes for a record that encloses the batch just found. If they start with a batch
+            // header, skip that header, because its checksum and timestamps could be mistaken for the start of a
+            // record.
             let is_header =
                 chains.last().is_some_and(|last| last.is_known_not_inside_record && last.bytes.end == damage);
             let records = if is_header { damage.saturating_add(HEADER_LEN as FilePos) } else { damage };
             let size = FilePos::try_from(self.header_at(start)?.size()).unwrap_or(FilePos::MAX);
             let enclosing =
                 end_of_record_containing_batch(self.file, records, start..start.saturating_add(size), self.len)?;
-            // Resume one byte before the end of the enclosing record: the next search starts at `damage + 1`, and a
-            // batch can start exactly where the record ends.
+            // If the batch lies inside a record, continue the search at the end of that record, where a real batch can
+            // start. The next search skips the byte at `damage`, so set `damage` to the record's last byte.
             damage = enclosing.map_or(chain.bytes.end, |end| end - 1).max(start + 1);
             if enclosing.is_none() {
                 chains.push(chain);
@@ -108,8 +110,8 @@ impl SegmentSalvage<'_> {
         Ok(chains)
     }
 
-    /// Returns the position of the batch that follows the damaged batch at `file_pos`, provided that the damaged
-    /// header's length points to a batch whose base offset continues the damaged header's offsets.
+    /// Returns the position of the batch after the damaged batch at `file_pos`, using the length in the damaged batch's
+    /// header. Returns `None` unless a valid batch starts there and continues the offsets in that header.
     fn position_after_damaged_batch(&self, file_pos: FilePos) -> io::Result<Option<FilePos>> {
         let header = self.header_at(file_pos)?;
         let Some(end) = batch_end_from_unvalidated_header(file_pos, &header).filter(|end| end.file_pos < self.len)
@@ -135,8 +137,8 @@ impl SegmentSalvage<'_> {
         };
         let mut decompressor = Decompressor::default();
         loop {
-            // A scan stops at a batch whose offsets go backwards, so start each new scan at the base offset in the next
-            // batch's own header.
+            // `scan_until` stops at a batch whose offsets are lower than expected. To read past such a batch, start
+            // another scan that expects the base offset in that batch's own header.
             let from = self.header_at(chain.bytes.end)?.base_offset();
             let offsets = ExpectedOffsets {
                 segment_base_offset: from,
@@ -169,14 +171,16 @@ impl SegmentSalvage<'_> {
         }
     }
 
-    /// Returns whether a batch is the first or the last one of the segment, by both its file position and its offsets.
+    /// Returns whether the batch from `start` to `end` is the first or the last batch of the segment. Both its file
+    /// position and its offset must match the segment's start or end.
     fn is_first_or_last_batch(&self, start: SegmentEnd, end: SegmentEnd) -> bool {
         start == SegmentEnd { offset: self.base, file_pos: 0 }
             || (end.file_pos == self.len && Some(end.offset) == self.known_end_offset)
     }
 
-    /// Returns whether the bytes after `chain` look like a damaged batch of the segment. If so, `chain` belongs to the
-    /// segment itself and is not embedded in a record.
+    /// Returns whether the bytes after the valid batches in `chain` look like a damaged batch. If they do, `chain` is
+    /// taken to be real batches of the segment, and not bytes inside a record's value. `next` is the next sequence of
+    /// valid batches that is kept.
     fn precedes_damaged_batch(
         &self,
         chain: &AdjacentValidBatches,
@@ -193,8 +197,8 @@ impl SegmentSalvage<'_> {
         let (file_pos, next_pos) = (chain.bytes.end, next.map_or(self.len, |next| next.bytes.start));
         let header = self.header_at(file_pos)?;
         let header_end = file_pos.saturating_add(HEADER_LEN as FilePos);
-        // Also treat the header as zeroed if only the first bytes of its 8-byte base offset are non-zero, because a
-        // zeroed range can start in the middle of that field.
+        // Check whether the header was overwritten with zeros. Allow non-zero bytes at the start of its first field,
+        // the 8-byte base offset, because the zeros can begin in the middle of that field.
         let is_zeroed = header_end <= self.len && nonzero_data_end(self.file, file_pos, header_end)? < file_pos + 8;
         let is_framed =
             header.size() >= HEADER_LEN && u64::from(file_pos) + header.size() as u64 == u64::from(next_pos);
@@ -209,8 +213,8 @@ impl SegmentSalvage<'_> {
         self.base <= run.start.offset && run.end.offset <= limit && (run.are_offsets_corroborated || !starts_late)
     }
 
-    /// Drops sequences of batches whose offsets contradict those of other sequences, until the offsets of the remaining
-    /// ones increase with their file position.
+    /// Returns `runs` without the sequences of batches whose offsets conflict with a neighbouring sequence, for example
+    /// by overlapping it. In the result, offsets increase with file position.
     fn remove_conflicting_offset_ranges(&self, runs: &[ConsecutiveBatches]) -> Vec<ConsecutiveBatches> {
         let mut kept: Vec<ConsecutiveBatches> = Vec::new();
         'runs: for (index, run) in runs.iter().enumerate() {
@@ -238,7 +242,8 @@ impl SegmentSalvage<'_> {
         kept
     }
 
-    /// Returns whether the offsets of two runs contradict each other, so that one of them must be wrong.
+    /// Returns whether two sequences of batches cannot both have correct offsets. That is the case if `second` starts
+    /// below the end of `first`, or if an unexplained offset gap separates them.
     fn have_conflicting_offsets(&self, first: &ConsecutiveBatches, second: &ConsecutiveBatches) -> bool {
         let skips_offsets = first.end.file_pos == second.start.file_pos
             && first.end.offset < second.start.offset
@@ -247,7 +252,8 @@ impl SegmentSalvage<'_> {
             || (skips_offsets && !(first.are_offsets_corroborated && second.are_offsets_corroborated))
     }
 
-    /// Returns an upper estimate for the end of the offsets in the unreadable bytes from `start` to the end of the file.
+    /// Estimates the offset after the last record in the unreadable bytes from `start` to the end of the file. The
+    /// estimate errs on the high side.
     pub(super) fn estimate_end_offset(&self, mut start: SegmentEnd) -> io::Result<Offset> {
         let data_end = nonzero_data_end(self.file, start.file_pos, self.len)?;
         while start.file_pos < data_end {
@@ -275,8 +281,8 @@ impl SegmentSalvage<'_> {
     }
 }
 
-/// Maximum size in bytes of a sequence of batches that could be embedded in a record's value. It is the default of
-/// `max.message.bytes`, rounded up.
+/// The largest sequence of batches, in bytes, that the repair suspects of being part of a record's value. A longer
+/// sequence is taken to be real batches of the segment. The value is the default of `max.message.bytes`, rounded up.
 const MAX_BATCH_BYTES_INSIDE_RECORD: usize = 2 << 20;
 
 /// Returns the end of the batch according to the unvalidated header at `file_pos`.

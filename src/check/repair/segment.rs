@@ -1,12 +1,13 @@
 //! The rewrite of a segment without its unreadable batches.
 //!
-//! Each damaged range is replaced by a batch without records that spans the lost offsets, as compaction leaves them in Kafka.
-//! The offsets of the log therefore stay consecutive: no reader needs to know about the repair, a gap remains a sign of damage,
-//! and the end of the log does not move back even if its last batch is lost.
+//! Each damaged range is replaced by an empty batch that spans the lost offsets, like the empty batches that Kafka's
+//! compaction leaves. The offsets of the log therefore stay consecutive. Readers need no special handling, an offset
+//! gap still indicates damage, and the log end offset stays the same even if the last batch is lost.
 //!
-//! The rename of the new segment is the only step that changes the log's batches. A crash before it leaves the damage,
-//! possibly with a `.txnindex` that already lists the restored aborts. A crash after it leaves indexes and a checkpoint
-//! with outdated positions, which are validated before they are used.
+//! The new segment is written to a temporary file and then renamed. Only that rename changes the log's batches. After a
+//! crash before the rename, the segment is still damaged, but its `.txnindex` may already list the restored abort
+//! markers. After a crash following the rename, the indexes and the checkpoint may hold file positions of the old
+//! segment. Those positions are validated before they are used.
 
 use std::io;
 use std::ops::Range;
@@ -33,7 +34,7 @@ pub(super) struct UnreadableSegmentRange {
     /// Whether every offset in the lost range is known to have held a record, so that the number of lost records is
     /// exact instead of an upper bound.
     pub(super) every_offset_had_record: bool,
-    /// The transaction markers to write into the hole, sorted by offset.
+    /// The transaction markers that the repair writes in place of this unreadable range, sorted by offset.
     pub(super) transaction_markers: Vec<RestoredMarker>,
 }
 
@@ -44,15 +45,16 @@ pub(super) struct SegmentRepair {
     pub(super) len: FilePos,
     /// The unreadable ranges, sorted by file position.
     pub(super) unreadable_ranges: Vec<UnreadableSegmentRange>,
-    /// The end, in the old file, of the last batch that the rewrite copies or replaces. Recovery deals with any bytes
-    /// after that position at the next open.
+    /// The end, in the old file, of the last intact batch or unreadable range. Any bytes after it, such as a torn
+    /// write, are copied unchanged and left to recovery at the next open.
     pub(super) end: SegmentEnd,
     /// The new index of aborted transactions, if it changes.
     pub(super) new_aborted_txn_index: Option<AbortedTransactionIndex>,
 }
 
 impl SegmentRepair {
-    /// Plans the rewrite of the segment in `salvage`. Returns `None` if the lost offsets do not fit into one segment.
+    /// Plans the rewrite of the segment in `salvage`. Returns `None` if it has no unreadable range, or if it would span
+    /// more offsets than one segment can hold.
     pub(super) fn plan(salvage: &SegmentSalvage<'_>, classifier: DamageClassifier) -> io::Result<Option<Self>> {
         let SegmentSalvage { base, len, .. } = *salvage;
         let mut repair = SegmentRepair {
@@ -80,7 +82,8 @@ impl SegmentRepair {
             };
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
             let is_corrupt = tail.batch_count > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
-            // An incomplete write past the recovery point is not damage.
+            // Treat the end of the file as unreadable only if it is corrupt, or if the checkpoint expects more records.
+            // Otherwise it is a torn write, which recovery truncates.
             if is_corrupt || repair.end.offset < classifier.checkpointed_end_offset() {
                 let offset = salvage.estimate_end_offset(repair.end)?.max(classifier.checkpointed_end_offset());
                 repair.add_unreadable_range(
@@ -110,9 +113,10 @@ impl SegmentRepair {
         }
     }
 
-    /// Replaces the segment, and returns the end of its batches in the new file. Durable when it returns.
+    /// Durably replaces the segment file with the repaired one, and returns the end of the batches in the new file.
     ///
-    /// It needs free space for a copy of the segment. After an error, the segment is either the old or the new one.
+    /// This needs free disk space for a copy of the segment. After an error, the log has either the old or the new
+    /// file.
     pub(super) fn apply(&self, log: LogDir<'_>) -> io::Result<SegmentEnd> {
         let (path, temp_path) =
             (segment_path(log.dir, self.base, SegmentFile::Log), log.dir.join(SEGMENT_COPY_TEMP_FILE_NAME));
@@ -131,8 +135,8 @@ impl SegmentRepair {
         let end = prepare().and_then(|end| log.disk.rename(&temp_path, &path).map(|()| end)).inspect_err(|_| {
             let _ = log.disk.remove_file(&temp_path); // frees its space, since the disk may be full
         })?;
-        // Remove the indexes only after the rename is durable, because a repeated repair of the old file needs them as
-        // evidence.
+        // Make the rename durable before removing the indexes. If a crash brought the old segment back, the next repair
+        // would need its offset index to identify the intact batches.
         log.disk.sync_dir(log.dir, SyncPoint::RepairName)?;
         log.remove_indexes(self.base)?;
         Ok(end)
@@ -155,7 +159,8 @@ impl SegmentRepair {
 }
 
 impl UnreadableSegmentRange {
-    /// Returns the batches that replace the hole: its markers, and empty batches for all other offsets.
+    /// Encodes the batches that replace this unreadable range: the restored transaction markers, and empty batches that
+    /// cover all other offsets.
     fn encode_replacement_batches(&self, epochs: &LeaderEpochs) -> io::Result<Vec<u8>> {
         let (mut bytes, mut next) = (Vec::with_capacity(HEADER_LEN), self.offsets.start);
         let fields = |base_offset| BatchFields {

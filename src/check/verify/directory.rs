@@ -204,8 +204,9 @@ impl DirectoryCheck<'_> {
         file
     }
 
-    /// Compares the partition numbers in `existing`, which have a directory, with the topic file. Removes from
-    /// `existing` the directories left by an interrupted partition creation.
+    /// Checks that the topic's partition directories match the partitions in its topic file. `existing` holds the
+    /// partition numbers of the directories. Those that an interrupted partition creation left behind are removed from
+    /// `existing`.
     fn check_partition_numbers(&mut self, topic: &str, file: &TopicFile, existing: &mut Vec<i32>) {
         for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
             if existing.binary_search(&number).is_err() {

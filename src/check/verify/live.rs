@@ -69,7 +69,7 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
             Ok(segments) => segments,
         };
         let mut found = Verification::default();
-        // Compaction may have left gaps in the offsets.
+        // Read from the checkpoint the offset below which compaction may have left gaps. Such gaps are not errors.
         let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
         let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
         let mut tentative = Vec::new();
@@ -78,8 +78,8 @@ fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification
             verify_sealed_segment(disk, dir, segment.0, segment.1, next.0, gaps_below, &mut found);
             tentative.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
         }
-        // Sealing trims a segment's preallocated tail and compaction replaces segments, so keep only findings for
-        // segments that are unchanged.
+        // A running broker may have changed a segment during the check, by trimming its preallocated space or by
+        // compacting it. List the segments again, and discard the findings for those that changed.
         let now = list_segments(disk, dir).unwrap_or_default();
         let count = tentative.len();
         let is_unchanged =

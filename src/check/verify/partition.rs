@@ -52,8 +52,8 @@ struct PartitionCheck<'a> {
     verification: &'a mut Verification,
     checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
-    /// Whether the next open will complete a segment replacement. Until then, the segments cannot be checked for
-    /// consecutive offsets.
+    /// Whether a `.swap` file is waiting to replace some segments at the next open. Until it has, offset gaps between
+    /// segments are not reported.
     has_pending_segment_swap: bool,
 }
 
@@ -212,8 +212,8 @@ impl PartitionCheck<'_> {
         }
     }
 
-    /// Reports files that are marked as obsolete although no segment holds their records, and returns their names.
-    /// Opening the log does not delete such files.
+    /// Reports `.deleted`, `.cleaned` or `.swap` files that look obsolete but hold the only copy of some records, and
+    /// returns their names. Opening the log does not delete such files.
     fn report_files_with_records_in_no_segment(&mut self, entries: &[DiskEntry]) -> Vec<String> {
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
         if self.checkpoint.is_none() || !files.iter().any(|name| is_segment_swap_or_delete_file(name)) {
@@ -234,8 +234,9 @@ impl PartitionCheck<'_> {
         names
     }
 
-    /// Checks a file that the next open renames or removes, and returns the severity, position and text of its finding.
-    /// A `.swap` segment is scanned, because the open also scans it before using it.
+    /// Checks a `.swap`, `.cleaned` or `.deleted` file that an interrupted segment replacement or deletion left behind.
+    /// Returns the severity, byte position and message to report. A `.swap` segment that the next open will use is also
+    /// scanned for corruption.
     fn check_segment_swap_or_delete_file(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
         let what =
             "this file was left by an interrupted segment replacement or deletion, which the next open completes";
@@ -337,8 +338,8 @@ impl PartitionCheck<'_> {
         DamageClassifier(self.checkpoint)
     }
 
-    /// Reports corruption or an offset gap at the end of a segment's valid batches. Returns whether the segment is
-    /// intact and contiguous with the next one, and the severity otherwise.
+    /// Reports any corruption or offset gap that follows the valid batches of a segment. Returns `true` if there is
+    /// none. Otherwise returns `false` and the severity of the problem.
     ///
     /// The severity is a warning if the next open truncates the log there, and an error if not. Recovery can only
     /// truncate a segment that it scans (`is_scanned_by_recovery`).

@@ -12,7 +12,7 @@ pub(crate) struct CleanerSignal {
     changed: Condvar,
 }
 
-/// The reason why a throttling pause ended.
+/// The reason why `CleanerSignal::throttle_until`, the sleep that limits the rate of compaction I/O, returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ThrottleSleepOutcome {
     Elapsed,
@@ -27,7 +27,7 @@ struct CleanerSignalState {
     stopped: bool,
     /// Whether a compacted log has sealed a segment since the last call to [`CleanerSignal::take_segment_sealed_flag`].
     segment_sealed: bool,
-    /// Whether the current pause, or the next one, should end immediately.
+    /// Whether the current or next call to `throttle_until` should return immediately.
     interrupted: bool,
 }
 
@@ -56,8 +56,8 @@ impl CleanerSignal {
         !state.stopped
     }
 
-    /// Pauses until `deadline`, or not at all if it is `None`. Only an [interrupt](CleanerSignal::interrupt) or shutdown ends
-    /// the pause early.
+    /// Sleeps until `deadline` to limit the rate of compaction I/O, or returns immediately if `deadline` is `None`.
+    /// Only `interrupt` or `stop` ends the sleep early.
     pub(crate) fn throttle_until(&self, deadline: Option<Instant>) -> ThrottleSleepOutcome {
         let mut state = self.state.lock();
         if let Some(deadline) = deadline {
@@ -70,7 +70,7 @@ impl CleanerSignal {
         }
     }
 
-    /// Ends the current or next pause, so that a cancelled compaction stops promptly.
+    /// Makes the current or next call to `throttle_until` return, so that a cancelled compaction stops promptly.
     pub(in crate::topic) fn interrupt(&self) {
         self.state.lock().interrupted = true;
         self.changed.notify_all();

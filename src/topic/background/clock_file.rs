@@ -12,9 +12,9 @@
 //! crc32=b1e3e9f2
 //! ```
 //!
-//! Each [jump in probation](super::clock_jump) has a `jump` line with the fields of [`ClockJump`]. `jumped-ms` and
-//! `believed-ms` repeat the latest jump for earlier releases, which write only those keys. A missing file means that no
-//! jump is known.
+//! Each `jump` line holds the fields of one [`ClockJump`] whose new time is not trusted yet. `jumped-ms` and
+//! `believed-ms` repeat the latest jump in the format of earlier releases, which have no `jump` lines. A missing file
+//! means that no jump is known.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,8 +42,8 @@ impl ClockHistoryFile {
         ClockHistoryFile { dir: dir.to_owned(), disk: Arc::clone(disk), boot: boot_id }
     }
 
-    /// Loads the previous process's state, adjusted to `now` after a reboot. Returns `None` if the file cannot be read,
-    /// and `Some(Err(_))` if it is corrupt.
+    /// Loads the clock history that the previous process stored. If the machine has rebooted since, the stored uptimes
+    /// are recomputed from `now`. Returns `None` if the file cannot be read, and `Some(Err(_))` if it is corrupt.
     pub(in crate::topic) fn load(&self, now: ClockReading) -> Option<Result<ClockHistory, DamagedFile>> {
         let path = self.dir.join(WALL_CLOCK_FILE);
         let text = read_text(&*self.disk, &path).ok()?;

@@ -1,16 +1,19 @@
 //! Detection of wall clock jumps, so that a wrong clock expires nothing early.
 //!
-//! As in Kafka, an age is the wall clock minus a timestamp, so setting the clock forward would suddenly make all data
-//! old. The broker therefore compares the wall clock with the uptime. Each jump is in *probation* for a day of uptime.
-//! Ages are measured at the [expiry time](ClockCheckResult::expiry_time), which stays at the wall time before the jumps that
-//! are still in probation. This covers records, tombstones, committed offsets, idle producers and transactional ids,
-//! but not deletion by size or by request.
+//! As in Kafka, the age of data is the current time minus its timestamp. Setting the wall clock forward would therefore
+//! make all data look old at once. The broker detects such a jump by comparing the wall clock with the uptime.
 //!
-//! A later jump does not extend the probation of an earlier one. On a virtual machine that is paused every night, the
-//! expiry time therefore follows the wall clock with a bounded lag.
+//! For a day of uptime after a jump, the new time is not trusted (the jump is in *probation*). During that day, ages
+//! are computed from the time just before the jump, see `ClockCheckResult::expiry_time`. This applies to the expiry of
+//! records, tombstones, committed offsets, idle producers and transactional ids. It does not apply to deletion by size
+//! or on request.
 //!
-//! A [file](super::clock_file) passes the state to the next process, which also detects a jump that happened while no
-//! broker was open. After a reboot, elapsed time and a forward jump are indistinguishable, so the clock is trusted.
+//! Each jump becomes trusted after its own day, even if more jumps follow. So data still expires, with a bounded delay,
+//! on a virtual machine that is suspended every night.
+//!
+//! The detector's state is stored in a [file](super::clock_file), so the next process also detects a jump that happened
+//! while no broker was open. A reboot resets the uptime, so a jump across a reboot cannot be detected, and the new time
+//! is trusted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -32,20 +35,22 @@ pub(in crate::topic) struct ClockJumpDetector {
 #[derive(Clone, Debug)]
 pub(in crate::topic) struct ClockHistory {
     pub(in crate::topic) last: ClockReading,
-    /// The clock jumps that are not trusted yet because they happened less than a day of uptime ago, oldest first.
+    /// The jumps of the wall clock within the last day of uptime, oldest first. Retention and expiry do not trust the
+    /// new time of these jumps yet.
     pub(in crate::topic) jumps: Vec<ClockJump>,
-    /// The wall time right after the latest forward jump, even if that jump is old enough to be trusted.
+    /// The wall time right after the latest forward jump of the clock, however long ago that was. It is used to
+    /// recognize recurring jumps.
     pub(in crate::topic) last_forward: Option<Timestamp>,
 }
 
-/// The result of one comparison of the clocks.
+/// The result of checking the wall clock for jumps: the times that retention and expiry must use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) struct ClockCheckResult {
     /// The current time as used by retention and expiry to compute ages. It excludes recent forward jumps of the clock,
     /// and is never later than the wall clock.
     pub(in crate::topic) expiry_time: Timestamp,
-    /// The wall time of the latest clock jump that is not trusted yet and that [restarts the retention period of
-    /// committed offsets](ClockJump::restarts_offset_retention).
+    /// The wall time from which the retention period of committed offsets restarts because of a clock jump. It is
+    /// `None` unless a jump within the last day of uptime has `ClockJump::restarts_offset_retention` set.
     pub(in crate::topic) offset_retention_restart: Option<Timestamp>,
 }
 
@@ -63,10 +68,11 @@ pub(in crate::topic) struct ClockJump {
     pub(in crate::topic) before: Timestamp,
     /// The wall time at which the jump was detected.
     pub(in crate::topic) at: Timestamp,
-    /// The uptime from which the wall time after this jump is trusted for retention and expiry.
+    /// The uptime at which retention and expiry start to use the new wall time, one day after the jump.
     pub(in crate::topic) trusted_at: Duration,
-    /// Whether this jump restarts the retention period of committed offsets. A forward jump does, unless it looks like
-    /// a regular suspension of the machine. If every suspension restarted the period, offsets would never expire.
+    /// Whether this jump restarts the retention period of committed offsets. This is true for a forward jump, unless
+    /// the jump looks like a recurring suspend and resume of the machine. If every resume restarted the period,
+    /// committed offsets would never expire.
     pub(in crate::topic) restarts_offset_retention: bool,
 }
 
@@ -81,7 +87,8 @@ impl ClockHistory {
         ClockHistory { last: now, jumps: Vec::new(), last_forward: None }
     }
 
-    /// Compares the clocks with the previous reading. Returns whether the wall clock has jumped.
+    /// Records the clock reading `now`. Returns whether the wall clock has jumped, that is, whether it has advanced by
+    /// a different amount than the uptime since the previous reading.
     fn update(&mut self, now: ClockReading) -> bool {
         let last = std::mem::replace(&mut self.last, now);
         let in_probation = self.jumps.len();
@@ -134,8 +141,8 @@ impl ClockHistory {
         }
     }
 
-    /// Adapts the history to a new boot, in which uptime has restarted. Recomputes the uptime at which each clock jump
-    /// becomes trusted, from the wall time that has passed since that jump.
+    /// Converts the stored clock history after a reboot, which resets the uptime. Each jump's `trusted_at` is an
+    /// uptime, so it is recomputed from the wall time that has passed since the jump.
     pub(super) fn rebase_uptimes_after_reboot(self, now: ClockReading) -> Self {
         let remaining = |jump: ClockJump| {
             let elapsed = Duration::from_millis(u64::try_from(now.wall.saturating_sub(jump.at)).unwrap_or(0));
@@ -151,8 +158,8 @@ impl ClockHistory {
 }
 
 impl ClockJumpDetector {
-    /// Resumes detection from the state stored in the data directory `dir`. Also returns a report if the state file is
-    /// corrupt.
+    /// Creates the detector from the `wall-clock` file in the data directory `dir`, if there is one. Also returns a
+    /// report if that file is corrupt.
     pub(in crate::topic) fn open(dir: &Path, disk: &Arc<dyn Disk>, clock: &dyn Clock) -> (Self, Option<DamagedFile>) {
         let (now, file) = (ClockReading::read(clock), ClockHistoryFile::new(dir, disk, clock.boot_id()));
         let (mut history, damaged) = match file.load(now) {
@@ -164,8 +171,9 @@ impl ClockJumpDetector {
         (ClockJumpDetector { history: Mutex::new(history), file }, damaged)
     }
 
-    /// Compares the clocks. A jump is written to the state file and synced before this returns. A failure to do so is
-    /// only logged.
+    /// Checks whether the wall clock has jumped, and returns the times that retention and expiry must use. A new jump
+    /// is written to the `wall-clock` file and synced before this returns. If that write fails, the error is only
+    /// logged.
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockCheckResult {
         let mut history = self.history.lock();
         if history.update(ClockReading::read(clock)) {
@@ -175,7 +183,7 @@ impl ClockJumpDetector {
     }
 }
 
-/// How long a new wall time must persist, in uptime, before it is trusted.
+/// How much uptime must pass after a jump of the wall clock before retention and expiry use the new time.
 const UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED: Duration = Duration::from_secs(24 * 3600);
 
 /// The largest step in milliseconds that counts as a routine time correction instead of a jump. Retention does not need
@@ -190,8 +198,8 @@ const MAX_MACHINE_SUSPEND_MS: i64 = 7 * 24 * 3_600_000;
 /// milliseconds apart: 30 days.
 const MAX_GAP_BETWEEN_RECURRING_JUMPS_MS: u64 = 30 * 24 * 3_600_000;
 
-/// Maximum number of recent, not yet trusted clock jumps that are tracked separately. A further jump is merged with the
-/// newest one, which delays expiry by at most another day.
+/// Maximum length of `ClockHistory::jumps`, the list of clock jumps within the last day. If the list is full, a new
+/// jump is merged with the last entry. That delays the expiry of data by at most another day.
 const MAX_TRACKED_CLOCK_JUMPS: usize = 16;
 
 #[cfg(test)]
@@ -246,7 +254,7 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     #[test]
-    fn new_wall_time_is_trusted_one_day_of_uptime_after_a_clock_jump() {
+    fn new_time_is_trusted_one_day_after_a_clock_jump() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.advance(100 * 24 * HOUR);
@@ -263,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn each_clock_jump_is_detected_but_a_one_minute_correction_is_ignored() {
+    fn only_clock_changes_over_one_minute_count_as_jumps() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         let watch = watch(dir.path(), &clock);
         clock.0.lock().0 += 60_000;
@@ -275,8 +283,9 @@ mod tests {
         }
     }
 
+    /// The time that retention uses may lag behind the wall clock, but by at most two days of uptime.
     #[test]
-    fn retention_clock_stays_one_to_two_days_behind_when_machine_is_suspended_regularly() {
+    fn regular_machine_suspension_delays_retention_at_most_two_days() {
         for (awake, asleep) in [(16 * HOUR, 8 * HOUR), (HOUR / 2, HOUR / 10), (30 * HOUR, 60 * HOUR)] {
             let mut now = ClockReading { wall: 0, uptime: Duration::ZERO };
             let (mut tracked, mut history) = (ClockHistory::new(now), vec![now]);
@@ -307,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_jump_stored_in_older_file_format_pauses_all_time_based_expiry() {
+    fn clock_jump_is_loaded_from_the_older_file_format() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         clock.0.lock().0 = 5000;
         let body = "version=1\nboot=one\nwall-ms=5000\nuptime-ms=0\njumped-ms=5000\nbelieved-ms=86400000\n";
@@ -344,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn jump_state_survives_a_process_restart() {
+    fn detected_clock_jump_survives_a_process_restart() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None);
         clock.advance(30 * 24 * HOUR);
@@ -361,8 +370,9 @@ mod tests {
         assert_eq!(watch(dir.path(), &clock).jumped_at(&clock), None, "a corrupt file should be ignored");
     }
 
+    /// Also checks that a clock change during the reboot itself does not count as a jump.
     #[test]
-    fn expiry_pause_after_clock_jump_survives_reboot_but_reboot_alone_starts_none() {
+    fn detected_clock_jump_survives_a_reboot() {
         for boot in ["two", ""] {
             let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
             watch(dir.path(), &clock);
@@ -388,8 +398,9 @@ mod tests {
         );
     }
 
+    /// The clock jumps forward, and is then set back while the machine is off.
     #[test]
-    fn expiry_pause_after_clock_jump_ends_even_if_clock_is_set_back_during_reboot() {
+    fn clock_jump_with_future_timestamp_is_eventually_trusted() {
         let (clock, dir) = (TestClock::default(), tempfile::tempdir().unwrap());
         clock.advance(1000 * 24 * HOUR);
         let ahead = 900 * 24 * HOUR as i64;
@@ -439,7 +450,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "simulation")]
-    fn detected_jump_survives_a_power_cut() {
+    fn detected_clock_jump_survives_a_power_cut() {
         use crate::sys::SyncPoint;
 
         assert!(jump_survives_power_cut(None, false) && jump_survives_power_cut(None, true));

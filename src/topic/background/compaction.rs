@@ -105,7 +105,7 @@ impl CompactionManager {
         }
     }
 
-    /// Compacts one partition and records the outcome. The caller must hold `running`.
+    /// Compacts one partition and records the outcome in the statistics. The caller must hold `compaction_lock`.
     fn run(&self, partition: &Partition, clock: &dyn Clock, throttle: &CleanerThrottle<'_>) -> Result<CleanerStats> {
         self.current_compaction_io_bytes.store(0, Ordering::Relaxed);
         self.state.lock().partition_being_compacted = Some(partition.name().clone());
@@ -122,8 +122,9 @@ impl CompactionManager {
         });
         // An error caused by a concurrent deletion of the topic is not a failure.
         let cleaned = if partition.check_exists().is_err() { Ok(CleanerStats::default()) } else { cleaned };
-        // After a failure, report the larger of the dirty byte counts from before and after the attempt. The earlier
-        // count may miss the most recently rolled segment, and the later one is unavailable if the log has failed.
+        // After a failure, report how many bytes still need compaction. Use the larger of the counts from before and
+        // after the attempt. The count from before may miss a segment that was just rolled, and the count from after is
+        // unavailable if the log has failed.
         let dirty_bytes = if cleaned.is_err() { before.max(read_dirty_bytes()).unwrap_or(0) } else { 0 };
         self.record_outcome(partition.name(), dirty_bytes, &cleaned, clock.instant());
         cleaned
@@ -164,8 +165,8 @@ impl CompactionManager {
         self.state.lock().failed.retain(|partition, _| partition.topic() != topic);
     }
 
-    /// Discards the recorded failures of all partitions except `partitions`, which are those that are still configured
-    /// for compaction.
+    /// Forgets the compaction failures of partitions that are no longer configured for compaction. `partitions` lists
+    /// those that still are.
     fn retain_failures_only_for(&self, partitions: &[Arc<Partition>]) {
         let is_compacted = |name: &TopicPartition| partitions.iter().any(|partition| partition.name() == name);
         self.state.lock().failed.retain(|name, _| is_compacted(name));
@@ -250,8 +251,8 @@ impl Topics {
             let running = self.compaction.compaction_lock.lock();
             *total += self.compact(partition, &|_| true)?;
             drop(running);
-            // Segments sealed in the meantime are left for the next call. Retention may also have removed the remaining
-            // range.
+            // Stop when no dirty data is left below `end`, because it was compacted or because retention deleted it.
+            // Segments that were sealed during this call lie above `end`, and are left for a later compaction.
             let remaining = self
                 .cleanable_range(partition)?
                 .filter(|next| next.first_dirty_offset < end.min(next.first_uncleanable_offset));

@@ -1,8 +1,8 @@
 //! Freeing space when `store.max.bytes` or the disk is exhausted, by removing completed queue jobs or evicting the
 //! oldest segments.
 //!
-//! The limit includes active segments. Eviction may remove the same segments as retention, but it takes the oldest
-//! across all topics.
+//! `store.max.bytes` counts active segments too. Eviction may delete the same segments that retention may, but it picks
+//! the oldest ones across all topics.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -22,8 +22,8 @@ impl Topics {
         &self.layout.usage
     }
 
-    /// Returns the disk space reserve: preallocated files that are released so that space can still be freed on a full
-    /// disk.
+    /// Returns the disk space reserve, a set of preallocated files. On a full disk, the broker releases them to make
+    /// room for the writes that deleting data requires.
     pub(crate) fn disk_space_reserve(&self) -> &DiskSpaceReserve {
         &self.layout.disk_space_reserve
     }
@@ -50,8 +50,8 @@ impl Topics {
         }
     }
 
-    /// Shrinks the part of the disk space reserve that is set aside for job queues to the size that the largest queue
-    /// still needs.
+    /// Shrinks the disk space that is preallocated for rewriting the segments of job queues on a full disk. It keeps as
+    /// much as the most demanding queue partition needs.
     pub(crate) fn shrink_disk_reserve_for_queues(&self) {
         let needed = self
             .job_queue_partitions()
@@ -62,9 +62,9 @@ impl Topics {
         self.layout.disk_space_reserve.shrink_queue_disk_workspace(needed.unwrap_or(0));
     }
 
-    /// Evicts the oldest segments until `bytes_needed` more bytes fit, with some headroom. Segments that cannot be removed are
-    /// skipped. Calls are serialized, and a call that had to wait usually finds enough space. The caller must hold no
-    /// lock.
+    /// Deletes the oldest segments until `bytes_needed` more bytes, plus some headroom, fit within the store's size
+    /// limit. Segments that cannot be removed are skipped. Only one eviction runs at a time, so a call that waited for
+    /// another one usually has nothing left to do. The caller must hold no lock.
     ///
     /// # Errors
     ///
@@ -105,8 +105,8 @@ impl Topics {
 struct Eviction<'a> {
     usage: &'a DiskUsage,
     partitions: Vec<Arc<Partition>>,
-    /// Indexes into `partitions` of those whose log start or high watermark may have moved, so that their waiters need
-    /// waking.
+    /// Indexes into `partitions` of the partitions whose waiters must be woken after the eviction, because their log
+    /// start or high watermark may have moved.
     partition_indexes_to_wake: BTreeSet<usize>,
     /// The first error from removing or syncing a segment.
     first_error: Option<Error>,
@@ -117,8 +117,9 @@ impl<'a> Eviction<'a> {
         Eviction { usage, partitions, partition_indexes_to_wake: BTreeSet::new(), first_error: None }
     }
 
-    /// Evicts until `bytes_needed` bytes fit: first sealed segments, then those that become evictable after a sync, and active
-    /// segments only as a last resort.
+    /// Deletes segments until `bytes_needed` more bytes fit within the store's size limit. It first deletes sealed
+    /// segments. If that is not enough, it syncs pending records, which makes more segments deletable. Active segments
+    /// are deleted only as a last resort.
     fn run(&mut self, bytes_needed: u64) {
         let bytes_to_keep = self.usage.eviction_target_bytes(bytes_needed);
         self.drop_segments(false, bytes_to_keep);
@@ -144,7 +145,8 @@ impl<'a> Eviction<'a> {
             let Some(partition) = partitions.get(index) else { return };
             partition_indexes_to_wake.insert(index);
             match partition.remove_oldest(oldest) {
-                // Do not requeue the partition, because its new active segment is the newest of all.
+                // Do not put the partition back into `by_age`. Its only segment is now a new active segment, which is
+                // newer than all others.
                 Ok(_) if evict_active_segments => {}
                 Ok(_) => by_age.extend(oldest_of(index)),
                 Err(error) => _ = first_error.get_or_insert(error),

@@ -31,8 +31,8 @@ pub(crate) struct FlushRequest {
     pub(in crate::topic) urgency: FlushUrgency,
 }
 
-/// The urgency of a flush request. A partition has at most one pending request of each kind, except that a change of
-/// its settings allows a second delayed one.
+/// Whether a flush request is immediate or delayed. A partition has at most one pending request of each kind. The
+/// exception is a change of the topic's settings, after which a second delayed request can be queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::topic) enum FlushUrgency {
     /// Flush as soon as possible.
@@ -98,13 +98,14 @@ impl Flusher {
         due
     }
 
-    /// Syncs the partitions of these requests together, and then does the follow-up work of each, such as sealing.
+    /// Syncs the partitions in `due` together. Then calls `end_flush` on each, which seals rolled segments and wakes
+    /// waiters.
     pub(crate) fn flush(&self, due: &[FlushRequest]) {
         let begin = |due: &FlushRequest| Some((Arc::clone(&due.partition), due.partition.begin_flush(due.urgency)?));
         let targets: Vec<_> = due.iter().filter_map(begin).collect();
         let synced = self.sync_thread.panics.catch("a sync", || self.sync_thread.sync_to(&targets));
-        // If the combined sync panicked, the logs that it was syncing are already marked as failed. Continue with all
-        // partitions, because `end_flush` checks each log's own state.
+        // If `sync_to` panicked, the logs that it was syncing are already marked as failed. Still call `end_flush` for
+        // every partition, because it checks whether its own log has failed.
         let synced = synced.unwrap_or_else(|| targets.iter().map(|(partition, _)| partition.log().map(drop)).collect());
         for ((partition, _), synced) in targets.iter().zip(synced) {
             if self.sync_thread.panics.catch("the completion of a flush", || partition.end_flush(synced)).is_none() {

@@ -58,8 +58,8 @@ impl SyncThread {
         self.state.lock().is_running = true;
     }
 
-    /// Runs the thread: selects the method for combined syncs, then serves requests until [`stop`](SyncThread::stop).
-    /// Requests accepted before the stop are still served.
+    /// The main loop of the sync thread. It first selects how to sync several files at once, such as with io_uring. It
+    /// then syncs the requested partitions until `stop` is called and no accepted request is left.
     pub(crate) fn run(&self, disk: &dyn Disk) {
         self.panics.catch("the selection of a sync method", || {
             if let Some((method, Some(error))) = disk.sync_method() {
@@ -77,8 +77,8 @@ impl SyncThread {
             }
             let due = std::mem::take(&mut state.partitions_to_sync);
             drop(state);
-            // Wake waiters on another thread. A woken task could run inline and wait for a sync that only this thread
-            // will perform.
+            // Let the flush thread wake the partitions' waiters. If this thread woke them, a woken task could run here
+            // and block on a sync that only this thread performs, which would deadlock.
             for due in due.chunks(self.max_partitions_per_sync) {
                 self.sync_partitions_together(
                     due,
@@ -102,7 +102,8 @@ impl SyncThread {
         self.sync_to_with_callback(targets, Partition::handle_sync_result)
     }
 
-    /// Like [`sync_to`](SyncThread::sync_to), but calls `after` instead of the default handler after each sync.
+    /// Like [`sync_to`](SyncThread::sync_to), but passes the result of each sync to `after` instead of
+    /// `Partition::handle_sync_result`.
     pub(crate) fn sync_to_with_callback(
         &self,
         targets: &[(Arc<Partition>, Offset)],
@@ -121,9 +122,12 @@ impl SyncThread {
         targets.iter().map(|(partition, target)| partition.sync_to_with_callback(*target, &after)).collect()
     }
 
-    /// Syncs together all partitions for which `try_lead` acquires sync leadership. Calls `on_done` for each only after
-    /// all leaderships are released, because a woken task may wait for any of these partitions. A panic fails the logs
-    /// involved.
+    /// Syncs several partitions together. Only one thread, the sync leader, may sync a log at a time, so a partition is
+    /// skipped if `try_lead` cannot make this thread its leader.
+    ///
+    /// `on_done` is called for each partition that was not skipped, but only after this thread has stopped leading all
+    /// of them. A task that `on_done` wakes may wait for another sync of any of these partitions. A panic marks the
+    /// affected logs as failed.
     fn sync_partitions_together(
         &self,
         partitions: &[Arc<Partition>],

@@ -26,15 +26,17 @@ impl Topics {
     /// copied last, because each exists before the records that refer to it. Transaction state is also copied last, so
     /// that it covers the producer epochs in the logs.
     ///
-    /// Scheduled records are copied before their destination topics. A record that is delivered in between is then in
-    /// both copies, whereas the opposite order would lose it. The delivery progress is a committed offset, so it is
-    /// copied before them. Later progress could mark an hour as complete while the copy still has undelivered records
-    /// in it, which would then be skipped. With earlier progress, records delivered during the backup are delivered
-    /// again.
+    /// Scheduled records are copied before their destination topics. A record that is delivered between the two copies
+    /// is then in both, whereas the opposite order would lose it.
     ///
-    /// Topic creation, alteration and deletion block during the copy. Otherwise it could combine the committed offsets
-    /// of a deleted topic with the records of its recreated successor. On-demand creation of topics and partitions does
-    /// not block.
+    /// The scheduler stores its delivery progress as a committed offset, so that progress is copied before the
+    /// scheduled records. If it were copied after them, it could mark an hour as delivered while the backup still holds
+    /// undelivered records for that hour, and those would be skipped. With this order, records that were delivered
+    /// during the backup are delivered again instead.
+    ///
+    /// Topic creation, alteration and deletion block during the copy. Otherwise the backup could combine the committed
+    /// offsets of a deleted topic with the records of a new topic of the same name. On-demand creation of topics and
+    /// partitions does not block.
     ///
     /// # Errors
     ///
@@ -63,8 +65,8 @@ impl Topics {
             _ => 2,
         };
         for phase in 0..4 {
-            // List the topics again in each phase: the broker may have created one, such as a dead-letter topic that
-            // the copied state refers to.
+            // List the topics again in each phase, because the broker can create topics during the backup. For example,
+            // the share group state copied in an earlier phase may refer to a new dead-letter topic.
             for topic in self.all().iter().filter(|topic| copy_phase(topic) == phase) {
                 self.copy_topic(topic, target, &mut report)?;
             }

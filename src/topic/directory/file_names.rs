@@ -10,11 +10,11 @@ pub(crate) const LOCK: &str = ".lock";
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
 /// The file that records which producer ids have been allocated.
 pub(crate) const PRODUCER_IDS: &str = "producer-ids";
-/// The temporary file for replacing [`PRODUCER_IDS`]. [`TEMP_FILE_NAME`] cannot be used, because while the broker is running
-/// only the holder of the topic admin lock may write it.
+/// The temporary file for replacing [`PRODUCER_IDS`]. It is separate from the general temporary file
+/// [`TEMP_FILE_NAME`], which a running broker may only write while it holds the `Topics::admin` lock.
 pub(crate) const PRODUCER_IDS_TEMP: &str = "producer-ids.tmp";
-/// The temporary file for replacing the topic file of a topic with on-demand partitions, which is done without the
-/// topic admin lock.
+/// The temporary file for replacing a topic file when a topic or partition is created on first use. Such a creation
+/// does not hold the `Topics::admin` lock, so it cannot use the general temporary file.
 pub(crate) const ON_DEMAND_TOPIC_TEMP: &str = "offsets-topic.tmp";
 /// The file that stores the state of clock jump detection.
 pub(crate) const WALL_CLOCK_FILE: &str = "wall-clock";
@@ -24,15 +24,17 @@ pub(crate) const WALL_CLOCK_TEMP: &str = "wall-clock.tmp";
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// The temporary file for replacing [`METRICS`].
 pub(crate) const METRICS_TEMP: &str = "thalweg.prom.tmp";
-/// The marker in a backup with transactions. The first open aborts the open transactions and then removes it.
+/// The file that marks a directory as a backup that may contain open transactions. The first broker that opens the
+/// backup aborts those transactions, and then removes this file.
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
 /// The clean-shutdown marker, which exists from a clean close until the next open.
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
-/// The extension of topic files. A topic exists if and only if its topic file says so.
+/// The extension of topic files, which store a topic's id, partition count and settings. The topic file decides whether
+/// a topic exists.
 pub(crate) const TOPIC_FILE_EXTENSION: &str = ".topic";
 
-/// The redundant copy of the topic file, in the topic's first partition directory. It cannot be next to the original,
-/// whose name may be too long for a suffix.
+/// The name of the redundant copy of a topic file. The copy is stored in the topic's first partition directory, because
+/// adding a suffix to a long topic name could exceed the file name limit.
 pub(crate) const TOPIC_FILE_REDUNDANT_COPY: &str = "thalweg-topic.copy";
 
 /// Returns the topic name if `name` is the name of a topic file.

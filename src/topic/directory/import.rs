@@ -59,8 +59,8 @@ impl DirectoryLayout {
         }))
     }
 
-    /// Frees the name of one of Kafka's internal topics by renaming its directories with Kafka's `-stray` suffix. No
-    /// data is deleted.
+    /// Renames the partition directories of a Kafka broker's internal topic `name`, so that thalweg can create its own
+    /// topic with that name. The directories get Kafka's `-stray` suffix, and no data is deleted.
     pub(in crate::topic) fn rename_kafka_internal_logs(&self, name: &str) -> Result<()> {
         let io_error = |error| Error::io("rename Kafka's internal logs in", &self.dir, error);
         let entries = self.disk.list(&self.dir).map_err(io_error)?;
@@ -72,26 +72,28 @@ impl DirectoryLayout {
         self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(io_error)
     }
 
-    /// Returns whether the `existing` partition directories of a topic without a topic file are the empty remains of an
-    /// interrupted [on-demand](crate::topic::internal) creation.
+    /// Returns whether the partition directories of a topic that has no topic file are empty leftovers of an
+    /// interrupted creation on first use. `existing` holds their partition numbers.
     pub(super) fn is_interrupted_topic_creation(&self, name: &str, existing: &[i32]) -> bool {
         let dirs = || existing.iter().map(|number| self.partition_dir(&TopicPartition::new(name, *number)));
         let lacking = |file| dirs().filter(|dir| self.disk.entry(&dir.join(file)).is_err()).count();
         let matches_creation = if is_partition_created_before_topic_file(name) {
-            // At most one directory may lack its checkpoint: the one whose creation was interrupted. Earlier attempts
-            // that failed only when writing the topic file left complete directories. Directories written by Kafka have
-            // no checkpoint.
+            // Tell these leftovers from Kafka's directories, none of which has a thalweg checkpoint file. In an
+            // interrupted creation, only the directory that was being created can lack that file. Any others come from
+            // earlier attempts that completed the directory but failed to write the topic file.
             lacking(CHECKPOINT_FILE) <= 1
         } else {
-            // Earlier releases also created the partition of a dead-letter topic before its topic file. If that
-            // creation had finished, the partition would contain the redundant copy of the topic file.
+            // Earlier releases created the partition of a dead-letter topic before its topic file, so they can also
+            // leave such a directory. A missing redundant copy of the topic file shows that the creation did not
+            // finish.
             name.starts_with("dlq.") && existing == [0] && lacking(TOPIC_FILE_REDUNDANT_COPY) == 1
         };
         matches_creation && dirs().all(|dir| self.is_partially_created_partition_dir(&dir, None).unwrap_or(false))
     }
 }
 
-/// Returns whether the first partition of this topic is created before the topic's file.
+/// Returns whether `name` is one of the internal topics that are created by making a partition directory first and
+/// writing the topic file second. Other topics are created in the opposite order.
 pub(in crate::topic) fn is_partition_created_before_topic_file(name: &str) -> bool {
     [OFFSETS_TOPIC, SHARE_STATE_TOPIC, SCHEDULE_TOPIC, TRANSACTION_STATE_TOPIC].contains(&name)
 }

@@ -76,8 +76,9 @@ impl DirectoryLayout {
         Err(Error::storage(format!("the settings of topic {name} cannot be read: {reason}")).at_file(&path))
     }
 
-    /// Detects a topic file that was replaced from outside the broker. Returns the topic file's redundant copy if both
-    /// that copy and `partition.metadata` have a different topic id than `file`.
+    /// Detects a topic file that was overwritten with the file of another topic. In that case, the redundant copy of
+    /// the topic file and `partition.metadata` agree on a topic id that differs from the id in `file`. Returns the
+    /// redundant copy if so.
     pub(super) fn topic_file_copy_with_conflicting_id(&self, name: &str, file: &TopicFile) -> Option<TopicFile> {
         let path = topic_file_copy_path(&self.dir, name, file)?;
         let copy = TopicFile::from_text(&self.read_text(&path).ok()?).ok().filter(|copy| copy.id != file.id)?;
@@ -85,8 +86,9 @@ impl DirectoryLayout {
         (id_in_partition_metadata(&metadata) == Some(copy.id)).then_some(copy)
     }
 
-    /// Updates the redundant copy of a topic file. It is not synced, because the original is already durable. A topic
-    /// that is being created gets no copy, since it has no data to lose. Returns a report if the old copy was corrupt.
+    /// Writes `file` to the redundant copy of the topic file. The copy is not synced, because the original is already
+    /// durable. A topic that is still being created gets no copy, since it has no data to lose. Returns a report if the
+    /// previous copy was corrupt.
     pub(super) fn update_topic_file_copy(&self, name: &str, file: &TopicFile) -> Option<DamagedFile> {
         let (path, text) = (topic_file_copy_path(&self.dir, name, file)?, file.to_text());
         let found = self.read_text(&path).ok();
@@ -112,8 +114,8 @@ impl DirectoryLayout {
         self.write_topic_file_via_temp(TEMP_FILE_NAME, name, file)
     }
 
-    /// Like [`write_topic_file`](DirectoryLayout::write_topic_file), but with a separate temporary file, so that
-    /// [materializing a partition](crate::topic::Topics::create_partition) can run concurrently with changes of other topics.
+    /// Like [`write_topic_file`](DirectoryLayout::write_topic_file), but uses a different temporary file. This lets a
+    /// partition be created on first use while another thread changes other topics.
     pub(in crate::topic) fn write_on_demand_topic_file(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file_via_temp(ON_DEMAND_TOPIC_TEMP, name, file)
     }
@@ -194,17 +196,17 @@ impl DirectoryLayout {
             let epochs = write(LEADER_EPOCH_FILE, "0\n1\n0 0\n".to_owned())?;
             let synced = self.disk.sync_together(&[&*metadata, &*epochs], SyncPoint::PartitionFile);
             synced.into_iter().collect::<io::Result<()>>()?;
-            // Write the checkpoint last, because a checkpoint without a segment means that segments were lost. This
-            // also syncs the directory.
+            // Write the checkpoint last: if a crash left a checkpoint but no segment, recovery would report lost
+            // segments. Storing the checkpoint also syncs the partition directory.
             Checkpoint::empty().store(&*self.disk, &dir)
         };
         create_files().map_err(|error| Error::io("create the partition", &dir, error).in_partition(name))?;
         Ok(Log::open(self.log_context(name, &file.config), LastShutdown::Close)?.0)
     }
 
-    /// Returns the existing directories of the partitions `numbers` of topic `name`, which must be leftovers of an
-    /// interrupted creation. If `id` is given, they must belong to that topic id. Fails for any other existing entry,
-    /// and changes nothing.
+    /// Returns the directories that an interrupted creation has left for the partitions `numbers` of topic `name`.
+    /// Fails if anything else exists at one of those paths, or if `id` is given and a directory has a different topic
+    /// id. Changes nothing on disk.
     pub(in crate::topic) fn find_partially_created_partition_dirs(
         &self,
         name: &str,
@@ -241,9 +243,8 @@ impl DirectoryLayout {
         Ok(found.filter(|entry| entry.is_dir).map(|_| dir))
     }
 
-    /// Returns whether a directory contains only files that an interrupted
-    /// [`create_partition`](DirectoryLayout::create_partition) can leave. If `id` is given, it must not have a different
-    /// topic id.
+    /// Returns whether `dir` contains only files that an interrupted partition creation can leave. If `id` is given,
+    /// the result is false for a directory whose `partition.metadata` has a different topic id.
     pub(in crate::topic) fn is_partially_created_partition_dir(
         &self,
         dir: &Path,
@@ -259,10 +260,12 @@ impl DirectoryLayout {
 
     /// Rolls back a failed topic creation. `file` is the topic file with state `creating`.
     ///
-    /// The topic file is removed last, because directories without one would be imported as a topic. If a step fails,
-    /// the next attempt or the next open completes the rollback. The exception is a failure of the first step, which
-    /// rewrites the topic file: if the failed creation had already stored it as live, the next open finds the complete
-    /// topic.
+    /// The steps are: rewrite the topic file with state `creating`, remove the partition directories, and remove the
+    /// topic file. The topic file goes last, because directories without one would be imported as a topic.
+    ///
+    /// If a step fails, the next creation attempt or the next open completes the rollback. There is one exception. If
+    /// the failed creation had already stored a live topic file and the first step fails, the next open finds the
+    /// complete topic.
     pub(in crate::topic) fn roll_back_creation(&self, name: &str, file: &TopicFile) -> Result<()> {
         self.write_topic_file(name, file)?;
         self.remove_dirs(&self.find_partially_created_partition_dirs(name, 0..file.partitions, None)?)?;
@@ -277,11 +280,12 @@ impl DirectoryLayout {
         self.remove_dirs(&self.find_partially_created_partition_dirs(name, file.partitions..count, Some(file.id))?)
     }
 
-    /// Durably renames the partition directories of a deleted topic, so that its name can be reused. `strays` are the
-    /// numbers of further directories that may exist. They are included if they are leftovers of adding partitions.
+    /// Durably renames the partition directories of a deleted topic, so that the topic name can be reused. `strays`
+    /// holds partition numbers beyond the topic's partition count that may also have a directory. Such a directory is
+    /// renamed only if an interrupted attempt to add partitions left it.
     ///
-    /// Returns each directory's old name and its new path, or `None` if it was removed instead. Directories that an
-    /// earlier call renamed are omitted.
+    /// Returns the old name and the new path of each directory. The path is `None` if the directory could not be
+    /// renamed and was removed instead. Directories that an earlier call renamed are omitted.
     pub(in crate::topic) fn rename_deleted_partitions(
         &self,
         name: &str,
@@ -297,9 +301,9 @@ impl DirectoryLayout {
                 let partition = TopicPartition::new(name, number);
                 let to = self.dir.join(deleted_dir_name(&partition, Uuid::new_v4()));
                 let to = match self.disk_space_reserve.retry_io_releasing_space(|| self.disk.rename(&from, &to)) {
-                    // overlayfs cannot rename a directory of a lower layer, such as a container image, and Windows
-                    // cannot rename one with an open file. Remove it in place instead. A crash during the removal
-                    // leaves the topic file, so the next open resumes the deletion.
+                    // The directory cannot be renamed, so remove it instead. This happens on overlayfs for a directory
+                    // from a container image, and on Windows for a directory with an open file. If the removal is
+                    // interrupted by a crash, the topic file still exists, so the next open resumes the deletion.
                     Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                         self.remove_dirs(&[from])?;
                         None
@@ -389,8 +393,8 @@ impl DirectoryLayout {
     }
 }
 
-/// Returns whether a directory contains only files that an interrupted partition creation can leave. If `id` is given,
-/// it must not have a different topic id.
+/// Returns whether `dir` contains only files that an interrupted partition creation can leave. If `id` is given, the
+/// result is false for a directory whose `partition.metadata` has a different topic id.
 pub(crate) fn is_partially_created_partition_dir(disk: &dyn Disk, dir: &Path, id: Option<Uuid>) -> io::Result<bool> {
     if !disk.list(dir)?.iter().all(is_written_by_partition_creation) {
         return Ok(false);

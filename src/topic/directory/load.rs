@@ -30,8 +30,8 @@ pub(in crate::topic) struct TopicLoader<'a> {
     pub(in crate::topic) topics: TopicMap,
     pub(in crate::topic) unreadable: HashMap<String, Error>,
     pub(in crate::topic) deletions: HashMap<String, PendingDeletion>,
-    /// For each topic name, the numbers of directories that have that name but are not its partitions. See
-    /// [`TopicAdminState`](crate::topic::topics::TopicAdminState).
+    /// For each topic name, the numbers `n` of the directories `<topic>-<n>` that exist but are not partitions of a
+    /// live topic.
     pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
@@ -108,7 +108,8 @@ impl<'a> TopicLoader<'a> {
         }
     }
 
-    /// Returns whether a directory with the name of a deleted partition holds the only copy of a live partition.
+    /// Returns whether the directory `name`, which is named like a deleted partition, holds the only copy of a
+    /// partition of an existing topic. Such a directory must not be removed.
     fn holds_only_copy_of_live_partition(&self, name: &str, entries: &[DiskEntry]) -> bool {
         let Some((prefix, number)) = parse_deleted_partition_dir(name) else { return false };
         let dir = self.layout.dir.join(name);
@@ -116,7 +117,8 @@ impl<'a> TopicLoader<'a> {
             return false;
         }
         let id = self.topic_id_in(&dir);
-        // A long topic name is truncated in the name of the directory.
+        // The directory name may contain only a prefix of a long topic name, so consider every topic that starts with
+        // `prefix`.
         let topics = entries.iter().filter_map(|entry| topic_name_from_file_name(&entry.name));
         topics.filter(|topic| topic.starts_with(prefix)).any(|topic| {
             let is_live = match self.layout.read_topic_file(topic) {
@@ -132,7 +134,8 @@ impl<'a> TopicLoader<'a> {
         id_in_partition_metadata(&self.layout.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
     }
 
-    /// Fails if completing the deletion in `file` would remove the records of a different topic with the same name.
+    /// Checks that it is safe to finish deleting the topic that `file` describes. Fails if one of its partition
+    /// directories holds a log with a different topic id, because the deletion would destroy that log.
     fn check_deletion_affects_no_other_topic(&self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<()> {
         for number in existing.iter().filter(|number| **number < file.partitions) {
             let dir = self.layout.partition_dir(&TopicPartition::new(name, *number));
@@ -149,8 +152,8 @@ impl<'a> TopicLoader<'a> {
         Ok(())
     }
 
-    /// Reads a topic file, and repairs either it or its redundant copy from the other. The copy may be lost in a power
-    /// cut, or outdated because older releases do not update it.
+    /// Reads a topic file. If the file is corrupt, it is restored from its redundant copy. Otherwise the copy is
+    /// brought up to date, since a power cut can lose it and older releases do not update it.
     fn read_and_repair_topic_file(&mut self, name: &str) -> Result<TopicFile> {
         let (mut file, mut damaged) = self.layout.read_topic_file(name)?;
         if damaged.is_none()
@@ -190,8 +193,8 @@ impl<'a> TopicLoader<'a> {
             TopicState::Creating => {
                 let numbers = existing.iter().filter(|number| **number < file.partitions);
                 let names = numbers.map(|number| TopicPartition::new(name, *number).to_string());
-                // The topic name can be reused even if the rollback fails, because a later creation replaces the files
-                // that remain.
+                // Roll back the interrupted topic creation. Even if the rollback fails, the topic name stays available,
+                // because creating the topic again replaces the leftover files.
                 match self.layout.roll_back_creation(name, &file) {
                     Ok(()) => self.report.removed.extend(names),
                     Err(error) => self.report.failed.push(error),
@@ -225,9 +228,10 @@ impl<'a> TopicLoader<'a> {
         Topic::new(name, file.id, file.config.clone(), partitions)
     }
 
-    /// Checks the directory of an on-demand partition that the topic file does not list as created. Returns `true` if
-    /// it contains a log that was copied in from outside, which is then used. Removes the files of an interrupted
-    /// creation. Any other content is left in place, and makes creating the partition fail later.
+    /// Handles a directory that exists for a partition which, according to the topic file, has no directory yet.
+    /// Returns `true` if it contains a log that was copied in from outside, which the partition then uses. A directory
+    /// left by an interrupted creation is removed. Any other directory is left in place, and makes creating the
+    /// partition fail later.
     fn has_externally_added_log(&mut self, partition: &TopicPartition) -> bool {
         let dir = self.layout.partition_dir(partition);
         if self.layout.is_partially_created_partition_dir(&dir, None).unwrap_or(false) {
@@ -249,8 +253,9 @@ impl<'a> TopicLoader<'a> {
         let path = self.layout.partition_dir(partition).join(PARTITION_METADATA_FILE);
         let Ok(text) = self.layout.read_text(&path) else { return };
         if id_in_partition_metadata(&text) != Some(id) {
-            // Update the topic id in the log's checkpoint first. Once `partition.metadata` has the new id, a checkpoint
-            // with the old id would appear to belong to another partition.
+            // The log's checkpoint also stores the topic id, so update the checkpoint first. If `partition.metadata`
+            // had the new id while the checkpoint had the old one, the checkpoint would appear to belong to another
+            // partition.
             let (disk, dir) = (&*self.layout.disk, self.layout.partition_dir(partition));
             if Checkpoint::rewrite_with_topic_id(disk, &dir, &encode_topic_id(id)).is_ok() {
                 let _ = write_redundant_copy(disk, &path, partition_metadata(id).as_bytes()); // on failure, the next open retries
@@ -307,8 +312,8 @@ impl<'a> TopicLoader<'a> {
         }
     }
 
-    /// Returns whether a log has lost both its segments and its checkpoint, so that opening it would not detect the
-    /// loss. Returns false on I/O errors, which opening the log reports.
+    /// Returns whether a partition directory has neither segments nor a checkpoint. Opening such a log would not notice
+    /// that its records are lost. Returns false after an I/O error, because opening the log reports that error.
     fn has_lost_segments_and_checkpoint(&self, partition: &TopicPartition) -> bool {
         let has_checkpoint = || {
             let loaded = Checkpoint::load(&*self.layout.disk, &self.layout.partition_dir(partition));
@@ -332,13 +337,17 @@ impl<'a> TopicLoader<'a> {
         Ok(names.iter().any(is_segment))
     }
 
-    /// Handles partition directories without a topic file. It removes the empty remains of an interrupted on-demand
-    /// creation, imports directories that contain logs, and ignores the rest. `Topics::create` cannot have left them,
-    /// because it writes the topic file before the first directory, and a rollback removes that file last.
+    /// Handles the partition directories of a topic that has no topic file. Empty directories left by an interrupted
+    /// creation on first use are removed. Directories that contain logs are imported as a topic, and the rest are
+    /// ignored.
+    ///
+    /// `Topics::create` never leaves directories without a topic file: it writes that file first, and its rollback
+    /// removes the file last.
     fn open_without_topic_file(&mut self, name: &str, existing: &[i32]) -> Result<Option<Topic>> {
         if self.layout.is_interrupted_topic_creation(name, existing) {
             for partition in existing.iter().map(|number| TopicPartition::new(name, *number)) {
-                // A directory that cannot be removed is not imported either. The next creation replaces it.
+                // If this empty leftover directory cannot be removed, report it as ignored. Creating the topic later
+                // replaces it.
                 let is_removed = self.layout.disk.remove_dir(&self.layout.partition_dir(&partition)).is_ok();
                 let names = if is_removed { &mut self.report.removed } else { &mut self.report.ignored };
                 names.push(partition.to_string());
@@ -356,8 +365,8 @@ impl<'a> TopicLoader<'a> {
     fn import_topic(&mut self, name: &str, file: &TopicFile, existing: &[i32]) -> Result<Topic> {
         let topic = self.open_topic(name, file, existing, TopicOrigin::Imported);
         for number in existing {
-            // Abort the import if an empty partition could not be initialized. Once the topic file is written, a
-            // partition without segments would be reported as data loss.
+            // Fail the import if a partition directory has no segment and its log failed to open. If the topic file
+            // were written anyway, the next open would report that partition's records as lost.
             let partition = TopicPartition::new(name, *number);
             if !self.has_segment(&partition)? {
                 topic.partition(*number)?.log()?;

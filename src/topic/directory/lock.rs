@@ -8,8 +8,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory};
 
-/// A handle to a data directory, and its lock once taken. It refers to the same directory until it is dropped, even if
-/// the path is later changed.
+/// An open handle to a data directory, through which the directory can be locked. The handle keeps referring to the
+/// same directory even if that directory is renamed or another one takes its path.
 #[derive(Debug)]
 pub(crate) struct DataDirectoryLock(Arc<PinnedDirectory>);
 
@@ -17,7 +17,8 @@ impl DataDirectoryLock {
     /// Opens the directory at `path`, and makes `disk` resolve paths inside it through this handle. Changes nothing on
     /// disk.
     pub(crate) fn open(path: &Path, disk: &dyn Disk) -> Result<Self> {
-        // `meta.properties` serves as a second lock file, because every data directory has it and it is never replaced.
+        // Lock `meta.properties` in addition to `.lock`. It is suitable because every data directory has it and it is
+        // never replaced.
         let held = PinnedDirectory::open(path, LockFiles { lock: LOCK, marker: META_PROPERTIES });
         let held = Arc::new(held.map_err(|error| Error::io("open the data directory", path, error))?);
         disk.pin_directory(&held);

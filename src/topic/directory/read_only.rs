@@ -102,7 +102,9 @@ impl DirectoryLayout {
             .collect())
     }
 
-    /// Looks up a live topic by its topic file, or else by its partition directories, whose numbers `existing` returns.
+    /// Looks up a topic by reading its topic file. If there is no such file, the topic is inferred from its partition
+    /// directories, whose numbers `existing` returns. Returns `None` if the topic does not exist, or is being created
+    /// or deleted.
     fn look_up_topic(
         &self,
         name: &str,
@@ -124,8 +126,9 @@ impl DirectoryLayout {
             return Ok(None);
         }
         let file = self.infer_topic_file(name, &existing);
-        // Read the topic file again. A concurrent creation writes it before the directories, so if it is still missing,
-        // they were imported.
+        // Look for the topic file again, in case another process has just created the topic. That process writes the
+        // topic file before the directories. So if the file is still missing, the directories were copied in from
+        // outside.
         match (by_file()?, file) {
             (Some(file), _) => Ok(live(file)),
             (None, Err(error)) if error.is_not_found() => Ok(None), // deleted concurrently

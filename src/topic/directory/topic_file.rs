@@ -36,7 +36,8 @@ pub(crate) struct TopicFile {
     pub(crate) state: TopicState,
     pub(crate) id: Uuid,
     pub(crate) partitions: i32,
-    /// The partitions that have a directory, or `None` if all do. An unlisted partition has never had a record.
+    /// The numbers of the partitions whose directory has been created, or `None` if that is all of them. A partition
+    /// without a directory has never held a record.
     pub(crate) partitions_with_directory: Option<BTreeSet<i32>>,
     pub(crate) config: TopicConfig,
 }
@@ -146,7 +147,8 @@ impl TopicFile {
         })
     }
 
-    /// Returns the version of a file that has a valid checksum but an unsupported version. Such a file is not corrupt.
+    /// Returns the format version of a topic file that has a valid checksum, but a version that this release does not
+    /// support. Returns `None` for a supported or corrupt file.
     pub(crate) fn unsupported_version(text: &str) -> Option<&str> {
         let mut lines = verify_and_strip_checksum(text).ok()?.lines();
         lines.find_map(|line| line.strip_prefix("version=")).filter(|version| *version != "1")
@@ -223,8 +225,9 @@ mod tests {
         }
     }
 
+    /// Also checks that a list with an invalid partition number is rejected.
     #[test]
-    fn list_of_created_partitions_round_trips_and_invalid_numbers_are_rejected() {
+    fn topic_file_round_trips_the_list_of_created_partitions() {
         let mut file = TopicFile { partitions_with_directory: Some(BTreeSet::new()), ..sample() };
         for number in [3, 0, 3, 2] {
             assert!(!file.has_partition_directory(1));
@@ -245,8 +248,9 @@ mod tests {
         );
     }
 
+    /// Covers a partition count that is out of range, and an unknown format version.
     #[test]
-    fn invalid_partition_count_and_unknown_version_are_rejected() {
+    fn topic_file_with_invalid_values_is_rejected() {
         let with_sum = |body: &str| format!("{body}crc32={:08x}\n", crc32fast::hash(body.as_bytes()));
         let text = sample().to_text();
         let body = text.rsplit_once("crc32=").unwrap().0;
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn bit_flips_and_truncations_are_detected() {
+    fn corruption_of_the_topic_file_is_detected() {
         let text = sample().to_text();
         for len in 0..text.len() {
             TopicFile::from_text(&text[..len]).unwrap_err();

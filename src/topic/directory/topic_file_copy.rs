@@ -19,8 +19,9 @@ pub(crate) fn topic_file_copy_path(directory: &Path, topic: &str, file: &TopicFi
     Some(copy_path_in_partition(directory, topic, first))
 }
 
-/// Reads the redundant copy, for use when the topic file is unreadable. Older releases add partitions without updating
-/// the copy, so partitions of this topic that contain records are added to the result.
+/// Reads the redundant copy of a topic file, for use when the original is unreadable. The copy can be outdated, because
+/// older releases add partitions without updating it. The result therefore also includes any other partition directory
+/// that has this topic's id and contains data.
 pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &str) -> Option<TopicFile> {
     let names = disk.names(directory).ok()?;
     let found = names.iter().filter_map(|name| parse_partition_dir(name));
@@ -45,9 +46,11 @@ pub(crate) fn read_topic_file_copy(disk: &dyn Disk, directory: &Path, topic: &st
     Some(file)
 }
 
-/// Infers the partition count and the materialized partitions of a topic without a topic file, from its `existing`
-/// directories. An internal topic can have more partitions than directories. Its exact count matters, because groups
-/// are assigned to partitions by it.
+/// Infers the partition count of a topic that has no topic file. `existing` holds the numbers of its partition
+/// directories. Also returns the partitions that have a directory, or `None` if all are expected to.
+///
+/// An internal topic creates directories on first use, so it can have more partitions than directories. Its count must
+/// be exact, because it determines which partition stores each group.
 pub(crate) fn infer_partition_count(
     disk: &dyn Disk,
     directory: &Path,

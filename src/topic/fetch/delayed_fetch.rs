@@ -38,9 +38,10 @@ impl FetchLimits {
 /// The rules follow Kafka's `ReplicaManager.readFromLog`.
 #[derive(Debug)]
 pub(crate) struct FetchAttempt {
-    /// The remaining budget in bytes.
+    /// How many more bytes this fetch may return, across all its partitions.
     remaining_budget_bytes: usize,
-    /// Whether the next batch is returned even if it exceeds the budget. This holds until the pass has returned data.
+    /// Whether the next batch is returned even if it exceeds the fetch's size limits. This is true until some partition
+    /// has returned data, so that an oversized batch cannot block a consumer.
     allow_oversized_first_batch: bool,
     /// Bytes still needed to reach `min_bytes`.
     bytes_short_of_min: usize,
@@ -59,7 +60,7 @@ impl FetchAttempt {
         }
     }
 
-    /// Reads one partition, and charges the result to the budget.
+    /// Reads one partition, and subtracts the bytes read from the number of bytes that this fetch may still return.
     #[inline]
     pub(crate) fn read(&mut self, partition: &Partition, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
         self.read_with_partition_limit(options.max_partition_bytes, partition, offset, options.isolation_level)
@@ -113,11 +114,12 @@ pub(crate) struct DelayedFetch<P: Borrow<Partition>> {
 }
 
 impl<P: Borrow<Partition>> DelayedFetch<P> {
-    /// Registers `waiter` to be woken when `missing_bytes` more bytes are visible after the results in `found`, or when a
-    /// partition fails, closes, or deletes the fetch offset.
+    /// Registers `waiter` with each partition in `found`, which also holds the result of the read just made from that
+    /// partition. The waiter is woken when `missing_bytes` more bytes are readable in total. It is also woken when a
+    /// partition fails or closes, or when its log start moves past the fetch offset.
     ///
-    /// The conditions are checked again after registering, and the waiter is woken immediately if one already holds. No
-    /// event between the caller's read and the registration is missed.
+    /// These conditions are checked again after registering, so an event between the caller's read and this call also
+    /// wakes the waiter.
     pub(crate) fn new<'a>(
         waiter: &Arc<Waiter>,
         found: impl IntoIterator<Item = (P, Option<&'a Fetched>)>,
@@ -130,15 +132,16 @@ impl<P: Borrow<Partition>> DelayedFetch<P> {
         for wait in &waits {
             let waiters = wait.partition.borrow().fetch_waiters();
             match wait.new_bytes_start_position {
-                // Wake on any progress, because a small transaction marker can make any amount of data readable.
+                // The read stopped at an open transaction, so wake on the next byte. Even a small commit or abort
+                // marker can make a large amount of data readable.
                 Some(from) if wait.is_blocked_by_transaction => waiters.add(from.saturating_add(1), waiter),
                 Some(from) if is_single_partition => waiters.add(from.saturating_add(missing_bytes), waiter),
                 Some(from) => waiters.add_with_cross_list_progress(from, waiter),
                 None => waiters.add_without_target(waiter),
             }
         }
-        // Bytes may have arrived between the read and the registration. Report them to the waiter as an append would,
-        // so that they add up with later appends to other partitions toward `missing_bytes`.
+        // Records may have been appended between the caller's read and the registration above. Notify each partition's
+        // waiting fetches of its current end, so that those bytes also count toward `missing_bytes`.
         waits.iter().for_each(PartitionWait::notify_fetches_of_readable_end);
         if waits.iter().any(PartitionWait::must_complete) {
             waiter.wake();
@@ -165,8 +168,9 @@ impl<P: Borrow<Partition>> Drop for DelayedFetch<P> {
 struct PartitionWait<P> {
     partition: P,
     offset: Offset,
-    /// The byte position in the log after the data already read. Bytes beyond it count toward `min_bytes`. It is `None`
-    /// if the fetch would not return new data from this partition.
+    /// The byte position of the partition's high watermark when the fetch read it. Bytes that become visible beyond
+    /// this position count toward `min_bytes`. It is `None` if new data in this partition would not enlarge the fetch
+    /// result.
     new_bytes_start_position: Option<i64>,
     /// Whether the read stopped at an open transaction.
     is_blocked_by_transaction: bool,
@@ -188,7 +192,8 @@ impl<P: Borrow<Partition>> PartitionWait<P> {
         PartitionWait { partition, offset: found.offset(), new_bytes_start_position, is_blocked_by_transaction }
     }
 
-    /// Reports the partition's current visible end to its waiting fetches, as an append does.
+    /// Passes the byte position of the partition's high watermark to its waiting fetches, which wakes those that now
+    /// have enough data.
     fn notify_fetches_of_readable_end(&self) {
         let partition = self.partition.borrow();
         if let Some(log) = partition.opened_log().filter(|_| self.new_bytes_start_position.is_some()) {
@@ -296,8 +301,9 @@ impl Partition {
         }
     }
 
-    /// Returns the latest time at which a waiting fetch must read again. That is `deadline`, or earlier for a log that
-    /// another process writes, which has to be polled.
+    /// Returns the time at which a waiting fetch must read the partition again, even if nothing wakes it. That is
+    /// normally `deadline`. If another process writes the log, no wake-ups arrive, so the result is at most
+    /// `POLL_INTERVAL` from now.
     pub(crate) fn next_poll_time(&self, deadline: Option<Instant>) -> Option<Instant> {
         match self.opened_log() {
             Some(log) if log.is_written_by_other_process() => {
@@ -340,8 +346,9 @@ mod tests {
         partition.wake_waiters();
     }
 
+    /// The bytes are appended after the fetch has read its partitions, and before it registers its waiter.
     #[test]
-    fn bytes_appended_between_read_and_wait_count_toward_min_bytes() {
+    fn bytes_appended_just_before_fetch_waits_count_toward_min_bytes() {
         let (_dir, _broker, partitions) = partitions();
         let pass = partitions.each_ref().map(|partition| partition.fetch(0, &FetchOptions::new()).unwrap());
         append(&partitions[0]);
@@ -357,8 +364,9 @@ mod tests {
         drop(parked);
     }
 
+    /// The partition that fails has already returned `max_partition_bytes`, so the fetch is not waiting for its data.
     #[test]
-    fn waiting_fetch_is_woken_when_a_partition_fails_after_filling_max_partition_bytes() {
+    fn failure_of_any_partition_wakes_a_waiting_fetch() {
         let (_dir, _broker, partitions) = partitions();
         let [full, empty] = &partitions;
         append(full);

@@ -53,7 +53,7 @@ fn poll(future: &mut FetchFuture) -> Poll<crate::error::Result<crate::log::Fetch
 
 /// The removal of the files fails after the log start has durably moved and the segments have left the log.
 #[test]
-fn waiting_fetch_is_woken_when_log_start_passes_it_even_if_file_removal_fails() {
+fn retention_wakes_waiting_fetch_even_if_file_removal_fails() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_remove_error.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
@@ -64,7 +64,7 @@ fn waiting_fetch_is_woken_when_log_start_passes_it_even_if_file_removal_fails() 
 
 /// A failed checkpoint write fails the log, so no more records can arrive.
 #[test]
-fn waiting_fetch_is_woken_when_a_retention_error_marks_the_log_failed() {
+fn log_failure_during_retention_wakes_a_waiting_fetch() {
     let (_dir, _broker, faults, partition, mut future) = pending_fetch(256);
     *faults.next_rename_error.lock() = Some(io::ErrorKind::Other);
     partition.enforce_retention(true).unwrap_err();
@@ -73,7 +73,7 @@ fn waiting_fetch_is_woken_when_a_retention_error_marks_the_log_failed() {
 }
 
 #[test]
-fn waiting_fetch_is_woken_when_a_checkpoint_error_marks_the_log_failed() {
+fn log_failure_during_checkpoint_wakes_a_waiting_fetch() {
     let (_dir, broker, faults, partition, mut future) = pending_fetch(1 << 30);
     for _ in 0..40 {
         append(&partition, 1_000_000);

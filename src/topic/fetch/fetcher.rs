@@ -196,8 +196,9 @@ impl Fetcher {
         DelayedFetch::new(&self.waiter, found, missing)
     }
 
-    /// Starts read-ahead, moves the partitions that returned records or an error to the end of the order, and returns
-    /// `results`.
+    /// Finishes a fetch and returns `results` unchanged. It starts read-ahead for the partitions. For fairness, it
+    /// moves the partitions that returned records or an error to the end of the list, so that the next fetch reads them
+    /// last.
     fn finish_fetch(&mut self, results: Vec<Result<Fetched>>) -> Vec<Result<Fetched>> {
         for (entry, result) in self.partitions.iter_mut().zip(&results) {
             if let Ok(fetched) = result {
@@ -233,8 +234,8 @@ impl Future for FetcherFuture<'_> {
             if wait.is_pending(context, &first) {
                 return Poll::Pending;
             }
-            // Consume the wake-up even if the wait also ended for another reason, so that it does not interrupt the
-            // next fetch.
+            // Always clear the interruption flag that `Waker::wake` sets, even if the wait also ended for another
+            // reason. Otherwise the flag would interrupt the next fetch.
             let is_woken = has_waited && fetcher.waiter.take_interruption();
             let is_expired = is_woken || wait.is_expired(&first) || fetcher.options.max_wait.is_zero();
             let (mut results, missing) = fetcher.read_all();
@@ -242,8 +243,8 @@ impl Future for FetcherFuture<'_> {
                 return Poll::Ready(fetcher.finish_fetch(results));
             };
             let parked = fetcher.register_delayed_fetch(&results, missing);
-            // An async wait relies on every partition notifying it of appends. A partition of a read-only broker sends
-            // no notifications, so the wait fails if there is one.
+            // An async fetch can only wait if its partitions notify it of appends, and partitions of a read-only broker
+            // do not. If the fetcher has such a partition, pass that one to `park`, which then returns an error.
             let read_only_index = fetcher
                 .partitions
                 .iter()
@@ -261,7 +262,7 @@ impl Future for FetcherFuture<'_> {
 }
 
 impl Drop for FetcherFuture<'_> {
-    /// Drops the task's waker, because the fetcher outlives this future.
+    /// Clears the async task's waker from the fetcher, which outlives this future and would otherwise keep the waker.
     fn drop(&mut self) {
         self.fetcher.waiter.clear_waker();
     }

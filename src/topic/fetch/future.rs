@@ -29,20 +29,21 @@ pub struct FetchFuture {
 pub(in crate::topic) struct AsyncFetchWait {
     /// The deadline, set when the first wait starts. The inner `None` means no deadline.
     deadline: Option<Option<Instant>>,
-    /// The registration with the partitions, while the fetch is waiting.
+    /// While the fetch is waiting, its entry in the waiter lists of its partitions. New data wakes the task through it.
     parked: Option<DelayedFetch<Arc<Partition>>>,
     /// The registration that wakes the task at the deadline, while the fetch is waiting.
     ticket: Option<Arc<DeadlineRegistration>>,
 }
 
 impl AsyncFetchWait {
-    /// Returns whether the fetch is registered. This stays true after a wake-up, until the next poll.
+    /// Returns whether the fetch has started to wait for more data. This stays true after the task is woken, until the
+    /// future is polled again.
     pub(super) fn is_parked(&self) -> bool {
         self.parked.is_some()
     }
 
-    /// Returns whether the fetch must keep waiting, in which case the task of `context` is woken later. Otherwise,
-    /// drops the registrations so that the caller can read again.
+    /// Returns `true` if the fetch must keep waiting, and arranges for the task of `context` to be woken later.
+    /// Otherwise ends the wait, by unregistering from the partitions and the timer, so that the caller can read again.
     pub(super) fn is_pending(&mut self, context: &Context<'_>, partition: &Partition) -> bool {
         let Some(parked) = &self.parked else { return false };
         let is_woken = parked.waiter().poll(context.waker());

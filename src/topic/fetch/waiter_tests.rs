@@ -90,7 +90,7 @@ fn fetch_with_enough_data_never_registers_a_waiter() {
 }
 
 #[test]
-fn waiting_fetch_is_registered_with_all_its_partitions_until_it_finishes() {
+fn waiting_fetch_registers_with_each_of_its_partitions() {
     let (_dir, _broker, partitions) = with_partitions(3);
     let mut fetcher = Fetcher::new(wait_forever());
     for partition in &partitions {
@@ -118,7 +118,7 @@ type PartitionEvent = fn(&Arc<Partition>);
 
 /// The check after registration must detect an event that happened after the read.
 #[test]
-fn append_or_close_between_read_and_wait_wakes_the_fetch_immediately() {
+fn partition_change_just_before_fetch_waits_is_not_missed() {
     let (_dir, _broker, partitions) = with_partitions(2);
     let limits = partitions[0].fetch_limits();
     let now = Some(partitions[0].clock().instant());
@@ -140,7 +140,7 @@ fn append_or_close_between_read_and_wait_wakes_the_fetch_immediately() {
 
 /// If one read fails while a fetch starts to wait, the fetch must either fail or wait only for the missing bytes.
 #[test]
-fn read_error_while_fetch_starts_waiting_does_not_extend_the_wait() {
+fn read_error_does_not_make_a_fetch_wait_longer() {
     use crate::broker::BackgroundMode;
     use crate::clock::SystemClock;
     use crate::config::BrokerConfig;

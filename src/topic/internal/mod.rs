@@ -29,7 +29,8 @@ pub(crate) struct InternalTopic {
 enum TopicLayout {
     /// One partition, which is created together with the topic.
     Single,
-    /// Each partition is created when it is first written. The count applies only if the topic does not exist yet.
+    /// The topic has `partitions` partitions, and each gets its directory when it is first written. If the topic
+    /// already exists, it keeps its own partition count.
     OnDemand { partitions: i32 },
 }
 
@@ -58,8 +59,9 @@ impl InternalTopic {
         }
     }
 
-    /// Returns the topic for the replay at open, or `None` if it does not exist or is corrupt. Corruption does not prevent the
-    /// broker from opening; it is reported to each caller that needs the topic.
+    /// Returns the topic so that a starting broker can replay its records, or `None` if the topic does not exist or is
+    /// corrupt. A corrupt topic does not prevent the broker from opening. Later calls that need the topic return the
+    /// error.
     ///
     /// # Errors
     ///
@@ -77,7 +79,7 @@ impl InternalTopic {
             (Some(topic), _) => topic,
             (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(number))?,
             (None, TopicLayout::Single) => match self.topics.create(self.name, 1, self.config.clone()) {
-                // Another thread created it first.
+                // Another thread has just created the topic, so use that one.
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
                     self.topics.get(self.name)?
                 }
@@ -115,8 +117,8 @@ impl InternalTopic {
         self.apply_given_config(&self.config);
     }
 
-    /// Gives an existing topic `config`. A failure is only logged: the topic works with any configuration, so a full disk must not
-    /// prevent the broker from opening.
+    /// Changes the settings of the internal topic to `config`, if the topic exists. A failure is only logged, because
+    /// the topic also works with its old settings and a full disk must not prevent the broker from opening.
     pub(crate) fn apply_given_config(&self, config: &TopicConfig) {
         if let Ok(Some(topic)) = self.get_if_exists()
             && *topic.config() != *config

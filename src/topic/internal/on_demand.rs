@@ -27,10 +27,13 @@ impl Topics {
     /// Returns the topic `name`. If it does not exist, durably creates it with `partitions` partitions, of which only
     /// `first` gets a directory.
     ///
-    /// The first consumer waits for this call. To save a write, the topics in [`is_partition_created_before_topic_file`] get their
-    /// topic file only after the partition. A crash in between leaves an empty directory, which the next open
-    /// recognizes by the topic's name. A directory with any other name could be an imported log, so other topics first
-    /// write a topic file with the state `creating`, as [`create`](Topics::create) does.
+    /// This call delays the first consumer, so it saves a write for the topics in
+    /// [`is_partition_created_before_topic_file`]. For those, it creates the partition directory first and writes the
+    /// topic file only once. A crash in between leaves an empty directory, which the next open recognizes by its topic
+    /// name and removes.
+    ///
+    /// For any other topic, a directory without a topic file could be a log to import. Those topics therefore first get
+    /// a topic file with the state `creating`, as in [`create`](Topics::create).
     pub(crate) fn get_or_create_on_demand(
         &self,
         name: &str,
@@ -80,7 +83,7 @@ impl Topics {
     ///
     /// # Errors
     ///
-    /// A disk error, or an error if foreign files occupy the directory's path.
+    /// A disk error, or an error if unrelated files already exist at the path of the partition directory.
     pub(crate) fn create_partition(&self, partition: &Partition) -> Result<()> {
         if partition.has_directory() {
             return Ok(());
@@ -110,8 +113,9 @@ impl Topics {
         }
         let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
         let create_partition = || self.layout.create_on_demand_partition_files(partition.name(), &file);
-        // On a full disk, a topic with broker state may use half of the disk space reserve. The other half is needed
-        // for operations that free space. Topics with application records may not use the reserve.
+        // If the disk is full, a topic that stores broker state may use up to half of the broker's preallocated disk
+        // space reserve. The other half is kept for operations that free space. Topics with application records may not
+        // use the reserve.
         let created = if stores_broker_state(name) {
             self.layout.disk_space_reserve.retry_releasing_up_to_half(create_partition, is_full)
         } else {
@@ -128,8 +132,9 @@ impl Topics {
         Ok(())
     }
 
-    /// Converts a `Storage` error from creating a partition into an `Io` error. `Storage` means that the log stays
-    /// failed until it is reopened, whereas here the next attempt creates a new log.
+    /// Converts a `Storage` error from creating a partition into an `Io` error. A `Storage` error would tell the caller
+    /// that the partition is unusable until the broker is reopened. Here the caller can simply retry, because the next
+    /// attempt creates a new log.
     fn retriable_creation_error(&self, partition: &Partition, error: Error) -> Error {
         if !matches!(error.kind(), ErrorKind::Storage { .. }) {
             return error;
@@ -153,7 +158,7 @@ mod tests {
 
     /// The explicit creation would otherwise truncate a segment to which a dead letter was already appended.
     #[test]
-    fn on_demand_creation_fails_during_explicit_creation_of_the_same_topic() {
+    fn on_demand_creation_does_not_duplicate_a_topic_being_created() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
         let faults = disk.faults();
         let broker = Broker::open_with_disk_and_clock(dir.path(), Arc::new(disk), Arc::new(SystemClock)).unwrap();
@@ -179,7 +184,7 @@ mod tests {
 
     /// The deletion would otherwise remove the topic file of the new topic.
     #[test]
-    fn on_demand_creation_fails_until_deletion_of_the_same_topic_finishes() {
+    fn on_demand_creation_fails_while_the_topic_is_being_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let topics = &broker.engine().topics;

@@ -8,7 +8,8 @@ use crate::types::Offset;
 
 /// State that [`replay`] rebuilds from the records of a partition.
 pub(crate) trait Replay {
-    /// Applies the next record. An error is the reason why the record is malformed, and counts as corruption at its offset.
+    /// Applies the next record to the state. For a malformed record, returns the reason as an error, which the replay
+    /// treats as corruption at the record's offset.
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String>;
 
     /// Fetches the next batches. If one of them is corrupt, none of them is applied.
@@ -27,8 +28,9 @@ pub(crate) trait Replay {
 
 /// Applies the records from `next_offset` up to the high watermark to `state`, and advances `next_offset` past them.
 ///
-/// Another thread or process may append to the partition or delete from it meanwhile. If the log start offset overtakes the
-/// replay, the high watermark is read again, because the records that replace the deleted ones can lie beyond the former one.
+/// Another thread or process may append or delete records meanwhile. If records are deleted before they are replayed,
+/// the replay continues at the new log start. It then also reads the high watermark again, because newer records that
+/// supersede the deleted ones may have been appended.
 pub(crate) fn replay(partition: &Partition, next_offset: &mut Offset, state: &mut impl Replay) -> Result<()> {
     *next_offset = (*next_offset).max(partition.log_start()?);
     let mut end = partition.high_watermark()?;
@@ -113,8 +115,9 @@ mod tests {
         (broker, partition)
     }
 
+    /// Records are deleted before the replay reads them, so it must continue up to the new high watermark.
     #[test]
-    fn replay_continues_to_new_high_watermark_when_unread_records_are_deleted() {
+    fn replay_reads_newer_records_after_a_concurrent_deletion() {
         let dir = tempfile::tempdir().unwrap();
         let (broker, partition) = partition_with_three_records(dir.path());
         let on_record = |offset| {
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_record_stops_replay_unless_corruption_handler_skips_it() {
+    fn corruption_handler_decides_whether_replay_skips_a_malformed_record() {
         let dir = tempfile::tempdir().unwrap();
         let (_broker, partition) = partition_with_three_records(dir.path());
         for (skips_corruption, events) in [(false, "0 corrupt"), (true, "0 corrupt 2")] {

@@ -15,21 +15,23 @@ pub(super) struct FlushState {
     immediate_flush_pending: AtomicBool,
     /// Like `immediate_flush_pending`, for a delayed flush.
     delayed_flush_pending: AtomicBool,
-    /// The end offset that a delayed flush in `fsync` mode must sync, unless another thread does so first. It is set
-    /// before that flush is queued.
+    /// The end offset of the records that the pending delayed flush was scheduled for, in `fsync` mode. If another
+    /// thread syncs those records first, that flush skips its fsync. The value is set before the flush is queued.
     delayed_sync_end_offset: AtomicI64,
-    /// The highest end offset of any append that requested more than `Durability::Os`. It only grows.
+    /// The highest end offset of any append that asked for a stronger durability than `Durability::Os`, and so needs an
+    /// fsync. The value never decreases.
     requested_sync_end: AtomicI64,
     /// Whether a segment was rolled and is not sealed yet.
     segment_seal_pending: AtomicBool,
-    /// Producer batches that are still accepting records and whose callers are waiting. The thread that runs the next
-    /// sync writes them just before it.
+    /// Unwritten producer batches whose senders are waiting for an fsync. The batches keep accepting records until the
+    /// thread that runs the next fsync writes them to the log, just before that fsync.
     batches_to_write: Mutex<Vec<Weak<dyn UnwrittenProducerBatches>>>,
-    /// Batches that the syncing thread has written. That thread notifies their waiters after it has released its sync
-    /// leadership.
+    /// Producer batches that were written to the log for an fsync, and whose waiters have not been notified yet. They
+    /// are notified only after the writing thread has finished its turn as the log's sync leader.
     written_batches_to_notify: Mutex<Vec<Arc<dyn UnwrittenProducerBatches>>>,
-    /// Whether `written_batches_to_notify` has entries. This flag is written under the lock of `written_batches_to_notify`. Reading a stale value is
-    /// equivalent to having read the flag slightly earlier.
+    /// Whether `written_batches_to_notify` is non-empty, so that readers can check without locking it. The flag is only
+    /// written while that list is locked. A stale value is harmless: it is the same as reading the flag slightly
+    /// earlier.
     has_batches_to_notify: AtomicBool,
 }
 
@@ -55,7 +57,8 @@ impl FlushState {
         }
     }
 
-    /// Marks a flush of this kind as pending. Returns true if none was, in which case the caller must queue it.
+    /// Marks an immediate or delayed flush as pending. Returns true if no such flush was pending before. The caller
+    /// must then queue a request with the `Flusher`.
     #[inline]
     pub(super) fn try_mark_flush_pending(&self, flush: FlushUrgency) -> bool {
         !self.pending_flag(flush).swap(true, Ordering::AcqRel)
@@ -71,24 +74,27 @@ impl FlushState {
         is_new
     }
 
-    /// Clears the pending request when its flush starts, so that later appends request another.
+    /// Clears the flag that marks an immediate or delayed flush as pending. This is called when that flush starts, so
+    /// that later appends request a new one.
     pub(super) fn clear_pending_flush(&self, flush: FlushUrgency) {
-        // This must be a swap and not a store. It acquires from every append that found the flag already set, so the
-        // flush sees the offsets that those appends published.
+        // An append that finds the flag already set relies on this flush to sync its records. Use a swap instead of a
+        // store: its acquire ordering ensures that the flush sees the log end offset of every such append.
         self.pending_flag(flush).swap(false, Ordering::AcqRel);
     }
 
-    /// Lets the next append request a delayed flush even if one is already queued, after the flush interval has changed.
+    /// Lets the next append request a delayed flush even if one is already queued. This is needed after the topic's
+    /// flush interval changes, because the queued flush still has the old deadline.
     pub(super) fn reset_delayed_request(&self) {
         self.delayed_flush_pending.store(false, Ordering::Release);
     }
 
-    /// Returns the end offset of the latest successful [`try_mark_delayed_sync_pending`](FlushState::try_mark_delayed_sync_pending).
+    /// Returns the end offset of the records that the most recently scheduled delayed sync is meant to cover.
     pub(super) fn delayed_sync_end_offset(&self) -> Offset {
         self.delayed_sync_end_offset.load(Ordering::Acquire)
     }
 
-    /// Records that an append which ends at `end` requested a sync, regardless of the topic's durability.
+    /// Records that an append needs the log to be synced up to offset `end`, even if the topic's own durability
+    /// requires no fsync.
     #[inline]
     pub(super) fn raise_requested_sync_end(&self, end: Offset) {
         self.requested_sync_end.fetch_max(end, Ordering::AcqRel);
@@ -120,8 +126,8 @@ impl FlushState {
         }
     }
 
-    /// Writes the queued batches, and remembers those with waiters for
-    /// [`notify_written_batches`](FlushState::notify_written_batches).
+    /// Writes the queued producer batches to the log. Batches that have waiters are kept in a list, so that
+    /// `notify_written_batches` can wake those waiters later.
     #[inline]
     pub(super) fn write_queued_batches(&self) {
         let queued = std::mem::take(&mut *self.batches_to_write.lock());

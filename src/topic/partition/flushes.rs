@@ -9,8 +9,8 @@ use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
 impl Partition {
-    /// Queues a background flush that is due in `after`. If one with the same urgency is already pending, it keeps its
-    /// own deadline, even a later one, and nothing is queued.
+    /// Queues a background flush that is due after the delay `after`. Does nothing if a flush with the same urgency is
+    /// already pending, even if that flush is due later.
     pub(super) fn request_flush(self: &Arc<Self>, flush: FlushUrgency, after: Duration) {
         if self.flush_state.try_mark_flush_pending(flush) {
             self.flusher.request(self, flush, self.clock.instant() + after);
@@ -34,16 +34,17 @@ impl Partition {
         }
     }
 
-    /// Like [`handle_sync_result`](Partition::handle_sync_result), but leaves waking the waiters to the flush thread, for callers that
-    /// must not run application code.
+    /// Asks the flush thread to wake this partition's waiters after a sync, and to retry if `outcome` is an error.
+    /// Waking can run application code, so this is for callers that must not wake the waiters themselves.
     pub(in crate::topic) fn wake_waiters_on_flush_thread(self: &Arc<Self>, outcome: Result<()>) {
         if outcome.is_err() || !self.has_no_waiters() || self.flush_state.has_batches_to_notify() {
             self.request_flush(FlushUrgency::Now, Duration::ZERO);
         }
     }
 
-    /// Starts a background flush, and returns the offset up to which the flusher must sync, or `None` if it has nothing
-    /// to do now. The flush also covers appends that found this request already pending.
+    /// Starts a background flush, and returns the offset up to which the flush thread must sync the log. Returns `None`
+    /// if the log failed to open or the flush was postponed. The flush also covers appends made since it was requested,
+    /// because they did not request one of their own.
     pub(in crate::topic) fn begin_flush(self: &Arc<Self>, flush: FlushUrgency) -> Option<Offset> {
         self.flush_state.clear_pending_flush(flush);
         let log = self.log.as_ref().ok()?;
@@ -53,8 +54,9 @@ impl Partition {
         }
         Some(match (log.config().get_durability(), flush) {
             (Durability::Os, _) => self.flush_state.requested_sync_end(),
-            // Another thread has already synced the records that this flush was scheduled for. Newer records get a full
-            // delay of their own, during which their producers may sync them.
+            // Another thread has already synced the records that this delayed flush was scheduled for, so skip the
+            // fsync. `end_flush` schedules a new delayed flush for any newer records, which gives their producers time
+            // to sync them first.
             (Durability::Fsync, FlushUrgency::Later)
                 if self.flush_state.delayed_sync_end_offset() <= log.durable_offset() =>
             {
@@ -83,8 +85,8 @@ impl Partition {
                 && log.durable_offset() < log.log_end()
             {
                 match synced {
-                    // Schedule a sync for records appended during this flush. Their appends saw a flush request
-                    // pending, so they did not schedule one.
+                    // Some records are still unsynced, so schedule another sync. Their appends may not have scheduled
+                    // one, because this flush was still pending at the time.
                     Ok(()) => self.schedule_delayed_sync(log.log_end()),
                     Err(_) => self.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY),
                 }

@@ -54,7 +54,8 @@ pub struct Partition {
     log: std::result::Result<Log, Error>,
     /// Waiters for the high watermark to reach an offset.
     waiters: Waiters,
-    /// Waiting fetches, whose targets are byte positions of the high watermark.
+    /// The fetches that are waiting for more data. Each waits for the high watermark to reach a position in bytes, not
+    /// an offset.
     fetch_waiters: Waiters,
     /// The read progress of group consumers, for detecting records that are deleted unread.
     consumer_positions: ConsumerReadPositions,
@@ -62,17 +63,19 @@ pub struct Partition {
     flusher: Arc<Flusher>,
     clock: Arc<dyn Clock>,
     flush_state: FlushState,
-    /// Whether the partition's directory exists. The flag is set once, after the topic file lists the partition. Until
-    /// then, the log is empty and gets no appends. A thread that reads a stale `false` only takes a lock and checks
-    /// again.
+    /// Whether the partition's directory has been created. A partition that is created on first use has none at first,
+    /// and its log is empty and gets no appends until then. The flag is set once, after the topic file lists the
+    /// partition. A stale `false` is harmless, because `Topics::create_partition` checks again under a lock.
     has_directory: AtomicBool,
-    /// The value of the broker's topic change counter (`Topics::topic_map_version`) when this partition became visible to
-    /// clients. It is 0 if the partition existed at open, and [`u64::MAX`] until the partition is visible.
+    /// The value of `Topics::topic_map_version`, which counts topic changes, when this partition became visible to
+    /// clients. It is 0 if the partition existed when the broker was opened, and [`u64::MAX`] while the partition is
+    /// not visible yet.
     added_in_topic_map_version: AtomicU64,
-    /// Whether the topic was deleted. It is set once, before the directory is removed. If it is still unset after a
-    /// read, the data came from this partition's files, and not from a recreated topic.
+    /// Whether the topic was deleted. The flag is set once, before the partition directory is removed. Reads check it
+    /// afterwards: if it is still false, they cannot have read the files of a new topic with the same name.
     deleted: AtomicBool,
-    /// The process whose background threads serve this partition, or `None` for a read-only partition.
+    /// Identifies the process that opened the broker, so that calls from a forked child process can be rejected. It is
+    /// `None` for a read-only partition.
     fork_guard: Option<ForkGuard>,
     /// Whether the broker was closed, so that no more records can arrive. It is set once, before the waiters are woken.
     closed: AtomicBool,
@@ -124,7 +127,8 @@ impl Partition {
         self.has_directory.store(true, Ordering::Release);
     }
 
-    /// Marks a newly created partition as not yet published in the topic map.
+    /// Marks a newly created partition as not yet visible to clients. It becomes visible when its topic is updated in
+    /// the broker's map of topics.
     pub(super) fn mark_not_yet_in_topic_map(&self) {
         self.added_in_topic_map_version.store(u64::MAX, Ordering::Release);
     }
@@ -136,8 +140,9 @@ impl Partition {
             self.added_in_topic_map_version.compare_exchange(u64::MAX, version, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// Returns the value of the broker's topic change counter (`Topics::topic_map_version`) when this partition became visible. A
-    /// client that has seen a lower value existed before the partition did.
+    /// Returns the value of `Topics::topic_map_version`, which counts topic changes, when this partition became visible
+    /// to clients. A client compares it with a value that it read earlier, to tell whether the partition was created
+    /// since then.
     pub(crate) fn added_in_topic_map_version(&self) -> u64 {
         self.added_in_topic_map_version.load(Ordering::Acquire)
     }
@@ -194,7 +199,8 @@ impl Partition {
         self.fork_guard.map_or(Ok(()), |fork_guard| fork_guard.check().map_err(Error::illegal_state))
     }
 
-    /// Returns the log if it was opened, even after the topic is deleted, so that its waiters can still be woken.
+    /// Returns the log, or `None` if it failed to open. Unlike `log`, this also works after the topic is deleted, so
+    /// that the partition's waiters can still be woken.
     pub(super) fn opened_log(&self) -> Option<&Log> {
         self.log.as_ref().ok()
     }
@@ -204,8 +210,9 @@ impl Partition {
         if self.deleted.load(Ordering::Acquire) { Err(self.unknown_partition_error()) } else { Ok(()) }
     }
 
-    /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. In that case, an error in
-    /// `outcome` is only a side effect, and data in it may come from a recreated topic.
+    /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. After a deletion, `outcome`
+    /// cannot be trusted: an error may be caused by the deletion, and data may come from a new topic with the same
+    /// name.
     fn fail_if_topic_deleted<T>(&self, outcome: Result<T>) -> Result<T> {
         self.check_exists().and(outcome)
     }
@@ -222,12 +229,14 @@ impl Partition {
         &self.waiters
     }
 
-    /// Returns the waiting fetches, whose targets are byte positions of the high watermark.
+    /// Returns the fetches that are waiting for more data. Each waits for the high watermark to reach a position in
+    /// bytes, not an offset.
     pub(super) fn fetch_waiters(&self) -> &Waiters {
         &self.fetch_waiters
     }
 
-    /// Wakes all waiters, regardless of their targets. Their tasks may run inline, so the caller must hold no lock.
+    /// Wakes all of the partition's waiters, even those whose offset has not been reached. Woken tasks may run on this
+    /// thread, so the caller must hold no lock.
     pub(crate) fn wake_all(&self) {
         self.flush_state.notify_written_batches();
         self.waiters.wake_all();
@@ -247,14 +256,16 @@ impl Partition {
         self.after_append(log, log.append(batch, self.clock.now()), requested, synced_by_caller)
     }
 
-    /// Appends a copy of a record that some topic has already accepted, so `max.message.bytes` does not apply. The
-    /// caller must wake the waiters, and must sync the copy before it marks the original record as processed.
+    /// Appends a copy of a record that is already stored in another topic, such as a dead letter, without enforcing
+    /// `max.message.bytes`. The caller must call `wake_waiters`. It must also sync the copy before it marks the
+    /// original record as processed.
     pub(crate) fn append_ignoring_max_message_bytes(self: &Arc<Self>, batch: &mut [u8]) -> Result<AppendInfo> {
         let log = self.log()?;
         self.after_append(log, log.append_copy_of_stored_records(batch, self.clock.now()), Durability::Os, true)
     }
 
-    /// Schedules the sync and the sealing that an append requires, and returns its result.
+    /// Schedules the background work that an append requires: a sync, and the sealing of a rolled segment. Returns the
+    /// append's result, `appended`.
     #[inline]
     fn after_append(
         self: &Arc<Self>,
@@ -295,7 +306,8 @@ impl Partition {
         } else if durability == Durability::Fsync && !synced_by_caller {
             match config.get_durability() {
                 Durability::Fsync => self.schedule_delayed_sync(appended.end_offset),
-                // A pending delayed flush may be a whole flush interval away, so flush now.
+                // This append needs an fsync although the topic does not. Request an immediate flush, because a delayed
+                // flush that is already pending may not be due until the topic's flush interval ends.
                 Durability::Os | Durability::Interval => self.request_flush(FlushUrgency::Now, Duration::ZERO),
             }
         }
@@ -309,7 +321,8 @@ impl Partition {
         self.log.as_ref().ok()?.try_append_mapped(batch, now)
     }
 
-    /// Wakes the waiters whose targets are now visible. Their tasks may run inline, so the caller must hold no lock.
+    /// Wakes the waiters whose offset or byte position the high watermark has reached. Woken tasks may run on this
+    /// thread, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {
         let Ok(log) = &self.log else { return };
         self.flush_state.notify_written_batches();
@@ -324,8 +337,8 @@ impl Partition {
         self.fetch_waiters.wake(end.byte_position);
     }
 
-    /// Returns whether an append has no waiters or pending notifications to serve. Call it after advancing the high
-    /// watermark.
+    /// Returns whether calling `wake_waiters` after an append would do nothing, because nothing is waiting on this
+    /// partition or on its written producer batches. Call this only after advancing the high watermark.
     #[inline]
     pub(crate) fn has_nothing_to_notify(&self) -> bool {
         !self.flush_state.has_batches_to_notify() && self.has_no_waiters()
@@ -337,8 +350,8 @@ impl Partition {
         Waiters::are_both_empty([&self.waiters, &self.fetch_waiters])
     }
 
-    /// Applies new settings, and schedules a background sync if they require one for existing records. The caller must
-    /// wake the waiters after releasing its locks.
+    /// Applies new topic settings to the log. If they require syncs and the log has unsynced records, this schedules a
+    /// background sync. The caller must call `wake_waiters` after releasing its locks.
     pub(super) fn alter_config(self: &Arc<Self>, config: &Arc<TopicConfig>) {
         let Ok(log) = &self.log else { return };
         log.alter_config(config);
@@ -348,9 +361,9 @@ impl Partition {
         }
     }
 
-    /// Marks the partition as deleted, so that all further calls fail. When this returns, running operations on its
-    /// directory have ended, and no new ones start. The caller must remove it from the flusher, and wake the waiters
-    /// after releasing its locks.
+    /// Marks the partition as deleted, so that all further calls fail. When this returns, no operation is using the
+    /// partition directory, and none will start. The caller must drop the partition's requests from the `Flusher`, and
+    /// must wake the partition's waiters after releasing its locks.
     pub(super) fn delete(&self) {
         self.deleted.store(true, Ordering::Release);
         self.cancel_compaction();
@@ -359,7 +372,8 @@ impl Partition {
         }
     }
 
-    /// Cancels a running compaction, even during a throttling pause, and prevents new ones.
+    /// Cancels a running compaction of this partition, even if it is sleeping to limit its I/O rate, and prevents new
+    /// compactions.
     fn cancel_compaction(&self) {
         if let Ok(log) = &self.log {
             log.request_cleaner_stop();
@@ -391,8 +405,9 @@ impl Partition {
 /// The delay before the flush thread retries an operation that failed temporarily, such as on a full disk.
 const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The delay in `fsync` mode before the flush thread syncs records that no caller waits for yet. It lets a caller send
-/// many records and then sync them together, since syncing a mebibyte takes little longer than syncing one record.
+/// How long the flush thread waits, in `fsync` mode, before it syncs records that no caller is waiting for. The delay
+/// lets a producer send many records and then sync them all at once. That is cheaper, because syncing a mebibyte takes
+/// little longer than syncing one record.
 const BACKGROUND_SYNC_DELAY: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
@@ -482,8 +497,9 @@ mod tests {
         partition.append(builder.finish(Compression::None, None).unwrap(), Durability::Os, true).unwrap();
     }
 
+    /// The waker runs its task inline, so it would deadlock if the sync thread itself called it.
     #[test]
-    fn inline_waker_can_wait_for_next_sync_without_deadlocking_sync_thread() {
+    fn waker_that_waits_for_another_sync_does_not_deadlock() {
         use crate::clock::SystemClock;
         use crate::sys::FaultyDisk;
         use std::thread;

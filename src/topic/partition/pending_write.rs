@@ -15,10 +15,11 @@ pub(crate) struct PendingWrite {
     requirement: CompletionCondition,
 }
 
-/// The condition that completes a [`PendingWrite`]. Both include the topic's own durability.
+/// The condition that completes a [`PendingWrite`]. With either variant, the records must also meet the topic's own
+/// durability setting.
 #[derive(Clone, Copy, Debug)]
 enum CompletionCondition {
-    /// The log is synced as far as any append below `end_offset` has requested. See [`Partition::is_acknowledgeable`].
+    /// The records are as durable as the appends that wrote them requested. See [`Partition::is_acknowledgeable`].
     Acknowledgeable,
     /// The records have reached at least this durability.
     Durability(Durability),
@@ -44,7 +45,8 @@ impl PendingWrite {
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end_offset) }
     }
 
-    /// Like [`wait`](PendingWrite::wait), for a caller that holds a lock. The background thread wakes the partition's waiters.
+    /// Like [`wait`](PendingWrite::wait), but safe to call while holding a lock. Woken tasks might need that lock, so
+    /// the flush thread wakes the partition's waiters instead of the calling thread.
     pub(crate) fn wait_under_lock(&self) -> Result<()> {
         if self.is_complete()? {
             Ok(())
@@ -53,9 +55,8 @@ impl PendingWrite {
         }
     }
 
-    /// Asks the flush thread to sync now if the topic, or the durability given to
-    /// [`with_durability`](PendingWrite::with_durability), is `fsync`. A sync that is due at the flush interval is not
-    /// brought forward.
+    /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`. With
+    /// `Durability::Interval`, this does nothing, and the sync happens at the normal flush interval.
     pub(crate) fn request_sync(&self) {
         self.partition.request_immediate_sync_if_needed(match self.requirement {
             CompletionCondition::Acknowledgeable => Durability::Os,
@@ -82,8 +83,8 @@ impl Completion for PendingWrite {
         }
     }
 
-    /// Also calls [`request_sync`](PendingWrite::request_sync), because a registered waiter does not perform the fsync
-    /// itself.
+    /// Registers `waiter` with the partition, and asks the flush thread for a sync. Unlike a caller of `wait`, a
+    /// registered waiter does not perform the fsync itself.
     fn register(&self, waiter: &Arc<Waiter>) {
         self.partition.waiters().add(self.end_offset, waiter);
         self.request_sync();

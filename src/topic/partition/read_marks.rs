@@ -15,11 +15,11 @@ pub(in crate::topic) struct ConsumerReadPositions(Mutex<ConsumerReadPositionsSta
 
 #[derive(Debug, Default)]
 struct ConsumerReadPositionsState {
-    /// The consumers' read positions, in order of registration. If a group has several, the most recently registered
-    /// one counts.
+    /// The read position of each consumer, in order of registration. If a group has several consumers here, the
+    /// position of the most recently registered one is used for the group.
     consumers: Vec<Weak<ConsumerReadPosition>>,
-    /// The log start offset at the last check for unread deletions. Offsets below it have already been compared with
-    /// the consumers' read positions.
+    /// The log start offset at the last call to `record_offsets_deleted_unread`. Records deleted below this offset have
+    /// already been counted as read or unread.
     last_checked_log_start: Offset,
     deleted_unread: DeletedUnreadRanges,
 }
@@ -27,12 +27,12 @@ struct ConsumerReadPositionsState {
 /// The offset ranges that were deleted unread, by group. A group that had read everything has an empty list.
 pub(crate) type DeletedUnreadRanges = HashMap<Arc<str>, Vec<Range<Offset>>>;
 
-/// One consumer's read position in a partition. Dropping it unregisters it.
+/// One consumer's read position in a partition. The partition stops tracking the consumer when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct ConsumerReadPosition {
     group: Arc<str>,
-    /// The first offset that has not been fetched, or [`Offset::MIN`] if unknown. Relaxed ordering suffices, because it
-    /// publishes no other data.
+    /// The first offset that the consumer has not fetched, or [`Offset::MIN`] if unknown. Relaxed ordering is enough,
+    /// because no other data is synchronized through this value.
     next_offset: AtomicI64,
 }
 
@@ -71,8 +71,9 @@ impl ConsumerReadPositions {
         self.0.lock().record_offsets_deleted_unread(log_start);
     }
 
-    /// Records deletions up to `log_start`, and returns the ranges deleted unread since the previous call. Every group
-    /// with a known position has an entry, which may be empty.
+    /// Returns, for each consumer group, the offset ranges that were deleted before the group had read them, since the
+    /// previous call. `log_start` is the current log start offset. A group that missed nothing has an empty list, if
+    /// its read position is known.
     pub(super) fn take_ranges_deleted_unread(&self, log_start: Offset) -> DeletedUnreadRanges {
         let mut state = self.0.lock();
         state.record_offsets_deleted_unread(log_start);
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deleted_offsets_count_as_unread_if_the_group_had_not_read_them_at_deletion() {
+    fn offsets_deleted_before_a_group_reads_them_are_reported() {
         let (marks, [g, h]) = (ConsumerReadPositions::new(10), ["g", "h"].map(Arc::<str>::from));
         let [first, second, other, unknown] = [&g, &g, &h, &Arc::from("i")].map(|group| marks.add(group));
         first.set(100);

@@ -33,8 +33,8 @@ impl Partition {
     /// set.
     pub(in crate::topic) fn enforce_retention(&self, by_age: bool) -> Result<RetentionStats> {
         let removed = self.log()?.enforce_retention(self.clock.now(), by_age);
-        // Also wake after an error, because the log start may already have moved or the log may have failed
-        // permanently.
+        // Wake the partition's waiters if segments were deleted, and also after an error. A failed call may still have
+        // moved the log start, or marked the log as failed.
         if !matches!(removed, Ok(RetentionStats { segments: 0, .. })) {
             self.wake_all();
         }
@@ -54,8 +54,8 @@ impl Partition {
         self.fail_if_topic_deleted(deleted.and_then(|deleted| Ok(deleted.bytes + rewritten?)))
     }
 
-    /// Returns the first segment if it can be evicted. With `evict_active_segment`, returns the active segment if it is the only
-    /// one.
+    /// Returns the partition's oldest segment, if it may be deleted to free space. The active segment qualifies only if
+    /// `evict_active_segment` is set and the log has no other segment.
     pub(in crate::topic) fn oldest_evictable_segment(&self, evict_active_segment: bool) -> Option<OldestSegment> {
         self.log().ok()?.oldest_evictable_segment(evict_active_segment, self.clock.now())
     }
@@ -79,13 +79,14 @@ impl Partition {
         self.consumer_positions.add(group)
     }
 
-    /// Records which groups have not read the records deleted so far. A consumer calls this before it skips past them.
+    /// Records, for each consumer group, which deleted offsets it had not read yet. A consumer calls this before it
+    /// moves its position past deleted records.
     pub(crate) fn record_offsets_deleted_unread(&self) {
         self.consumer_positions.record_offsets_deleted_unread(self.log.as_ref().map_or(0, Log::log_start));
     }
 
-    /// Returns the offsets deleted unread since the previous call, for the groups that have a consumer on this
-    /// partition.
+    /// Returns, for each group with a consumer on this partition, the offsets that were deleted before the group had
+    /// read them. Each range is returned only once.
     pub(crate) fn take_ranges_deleted_unread(&self) -> DeletedUnreadRanges {
         self.consumer_positions.take_ranges_deleted_unread(self.log.as_ref().map_or(0, Log::log_start))
     }

@@ -7,24 +7,26 @@ use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
 
-/// A producer's unwritten batches for one partition, which the sync leader writes just before it syncs.
+/// A producer's unwritten batches for one partition. The thread that runs the partition's next fsync writes them to the
+/// log just before that fsync.
 pub(crate) trait UnwrittenProducerBatches: std::fmt::Debug + Send + Sync {
-    /// Writes the batches. The caller is responsible for the sync and for waking the partition's waiters. Returns
-    /// whether the batches have waiters of their own, which need a call to [`notify_written`](UnwrittenProducerBatches::notify_written) once the caller
-    /// has released sync leadership.
+    /// Writes the batches to the log, without syncing it or waking the partition's waiters. Returns whether anyone is
+    /// waiting on the batches themselves. If so, `notify_written` must be called, but only after the calling thread has
+    /// finished its turn as the log's sync leader.
     fn write(&self) -> bool;
 
-    /// Notifies the batches' waiters that they were written. Their tasks may run inline, so the caller must hold no
-    /// lock.
+    /// Wakes the threads and tasks that are waiting for these batches to be written. Woken tasks may run on this
+    /// thread, so the caller must hold no lock.
     fn notify_written(&self);
 }
 
 impl Partition {
-    /// Queues `batches` to be written before the next sync, and waits for that sync. The outcome for each record must
-    /// be read from its batch and the log's offsets. The caller must hold no lock.
+    /// Queues `batches` to be written just before the partition's next fsync, and waits for that fsync. The result does
+    /// not say whether a particular record succeeded. The caller must check the record's batch and the log's offsets
+    /// for that. The caller must hold no lock.
     ///
-    /// Queued batches stay open while an earlier sync is running, so the records of all callers that wait for it share
-    /// one batch.
+    /// While an earlier fsync is still running, the queued batches keep accepting records. Concurrent senders thus
+    /// share one batch.
     pub(crate) fn write_and_sync(self: &Arc<Self>, batches: &Arc<dyn UnwrittenProducerBatches>) -> Result<()> {
         let log = self.log()?;
         self.flush_state.queue_batches(batches);
@@ -35,7 +37,8 @@ impl Partition {
         ))
     }
 
-    /// Writes the batches that are queued for the next sync. The sync leader calls this.
+    /// Writes the queued producer batches to the log. The thread that runs the next fsync calls this just before it
+    /// syncs.
     pub(in crate::topic) fn write_queued_batches(&self) {
         self.flush_state.write_queued_batches();
     }
@@ -46,7 +49,8 @@ impl Partition {
         self.sync_to_with_callback(target, Self::handle_sync_result)
     }
 
-    /// Like [`sync_to`](Partition::sync_to), but calls `after` instead of the default handler after each sync.
+    /// Like [`sync_to`](Partition::sync_to), but passes the result of each sync to `after` instead of
+    /// `handle_sync_result`.
     pub(crate) fn sync_to_with_callback(
         self: &Arc<Self>,
         target: Offset,
@@ -65,8 +69,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Like [`handle_sync_result`](Partition::handle_sync_result), but wakes waiters on the flush thread, for a caller that holds a
-    /// lock that their tasks may need.
+    /// Like [`handle_sync_result`](Partition::handle_sync_result), but safe to call while holding a lock. Woken tasks
+    /// might need that lock, so the flush thread wakes the partition's waiters instead of the calling thread.
     pub(crate) fn handle_sync_result_under_lock(self: &Arc<Self>, outcome: Result<()>) -> Result<()> {
         self.wake_waiters_on_flush_thread(outcome.clone());
         self.fail_if_topic_deleted(outcome)
@@ -94,9 +98,9 @@ impl Partition {
         self.log.as_ref().map_or(0, Log::durable_offset)
     }
 
-    /// Returns whether the records below `end` are visible, and meet the stronger of the topic's durability and
-    /// `requested`. Visibility alone is not enough, because records can become visible before the topic's durability is
-    /// raised.
+    /// Returns whether the records below `end` are visible to consumers, and are as durable as both the topic and
+    /// `requested` require. A visible record is not always durable enough, because the topic's durability setting may
+    /// have been raised after the record became visible.
     ///
     /// This ignores the durability that individual appends requested. [`is_acknowledgeable`](Partition::is_acknowledgeable)
     /// includes it.
@@ -107,17 +111,18 @@ impl Partition {
         }
         Ok(match log.config().get_durability().max(requested) {
             Durability::Fsync => false,
-            // A failed log will never run the interval sync, so report its error.
+            // If the log has failed, its periodic sync will never run, so return the log's error.
             Durability::Interval => log.check_not_failed().map(|()| end <= log.high_watermark())?,
             Durability::Os => end <= log.high_watermark(),
         })
     }
 
-    /// Returns whether the records below `end` can be acknowledged, whichever appends wrote them.
+    /// Returns whether the records below `end` are durable enough to be acknowledged. Use this if the durability that
+    /// their appends requested is unknown.
     ///
-    /// They must pass [`meets_durability`](Partition::meets_durability) for the topic's own durability. In addition, the log
-    /// must be synced up to `end`, or up to the end of the last append that requested more than [`Durability::Os`] if
-    /// that is lower. Use this check if the caller does not know what those appends requested.
+    /// The records must meet the topic's own durability, see [`meets_durability`](Partition::meets_durability). In
+    /// addition, an append may have requested more than [`Durability::Os`]. The log must be synced up to the end of the
+    /// last such append, or up to `end` if that is lower.
     pub(crate) fn is_acknowledgeable(&self, end: Offset) -> Result<bool> {
         let synced_end = self.flush_state.requested_sync_end().min(end);
         Ok(self.meets_durability(end, Durability::Os)? && synced_end <= self.log()?.durable_offset())
@@ -136,7 +141,8 @@ impl Partition {
         if log.durable_offset() >= offset {
             return Ok(Durability::Fsync);
         }
-        // The records are not synced. If the topic now requires fsync, that setting was changed after the append.
+        // The records are not synced yet. If the topic's durability is now `Fsync`, it was raised after these records
+        // were appended, so it says nothing about them.
         Ok(match log.config().get_durability() {
             Durability::Interval => Durability::Interval,
             Durability::Os | Durability::Fsync => requested.min(Durability::Interval),
