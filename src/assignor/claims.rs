@@ -10,14 +10,15 @@ use crate::types::TopicPartition;
 /// Kafka's `AbstractStickyAssignor.allSubscriptionsEqual`.
 #[derive(Debug)]
 pub(super) struct OwnershipClaims {
-    /// The claim with the highest generation, by partition index. `None` if no member claims the partition.
+    /// For each partition index, the member that reported owning the partition in the highest generation. `None` if no
+    /// member reports owning it.
     latest_claim_by_partition: Vec<Option<OwnershipClaim>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct OwnershipClaim {
     generation: Option<i32>,
-    /// The claiming member. `None` if several members claim the partition in this generation.
+    /// The member that reports owning the partition. `None` if several members do so in this generation.
     member_index: Option<usize>,
 }
 

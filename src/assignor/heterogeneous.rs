@@ -6,12 +6,14 @@ use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use super::pool::SubscribedTopic;
 use super::{IndexedAssignmentInput, OwnershipClaims};
 
-/// Returns an owner for each partition, such that few partitions move and no single move to another subscriber could
-/// improve the balance. Unowned partitions are assigned topic by topic, ordered by `topic_sort_key` and then by topic name.
+/// Returns the index of the member that gets each partition. Few partitions change owner. In the result, moving a
+/// single partition to another subscriber of its topic cannot improve the balance.
 ///
-/// Only the last step picks specific partitions. The earlier steps decide how many partitions of each topic a member
-/// gets, so two members never swap partitions of the same topic. Follows Kafka's
-/// `AbstractStickyAssignor.GeneralAssignmentBuilder` and `UniformHeterogeneousAssignmentBuilder`.
+/// The algorithm first decides how many partitions of each topic each member gets, and only then picks the partitions.
+/// Two members therefore never swap partitions of the same topic. Partitions without an owner are distributed topic by
+/// topic, ordered by `topic_sort_key` and then by topic name.
+///
+/// Follows Kafka's `AbstractStickyAssignor.GeneralAssignmentBuilder` and `UniformHeterogeneousAssignmentBuilder`.
 pub(super) fn assign_owners<K: Ord>(
     pool: &IndexedAssignmentInput<'_>,
     claims: &OwnershipClaims,
@@ -22,7 +24,7 @@ pub(super) fn assign_owners<K: Ord>(
         pool.topics().iter().map(|topic| TopicQuotas::new(topic, claims, &mut partitions_per_member)).collect();
     quotas.sort_by_key(|quotas| topic_sort_key(quotas.topic));
     quotas.iter_mut().for_each(|quotas| quotas.assign_unowned(&mut partitions_per_member));
-    // This terminates, because each move makes the members' loads more even.
+    // This loop terminates, because each partition that it moves makes the members' partition counts more even.
     while quotas.iter_mut().fold(false, |has_moved, quotas| quotas.balance(&mut partitions_per_member) | has_moved) {}
     let mut owners = vec![None; pool.partition_count()];
     quotas.into_iter().for_each(|quotas| quotas.choose_partitions(claims, &mut owners));
@@ -32,7 +34,7 @@ pub(super) fn assign_owners<K: Ord>(
 /// The number of partitions of one topic that each of its subscribers gets.
 struct TopicQuotas<'p> {
     topic: &'p SubscribedTopic<'p>,
-    /// The partition counts, in the order of `topic.subscribers`.
+    /// How many of the topic's partitions each subscriber gets, in the order of `topic.subscriber_indexes`.
     partitions_per_subscriber: Vec<usize>,
 }
 
@@ -97,8 +99,9 @@ impl<'p> TopicQuotas<'p> {
         has_moved
     }
 
-    /// Turns the counts into specific partitions. A member keeps its previous partitions, lowest numbers first. The
-    /// rest are assigned round-robin to the members that are still below their count.
+    /// Picks as many partitions of the topic for each subscriber as its quota specifies, and stores the result in
+    /// `owners`. A member keeps its previous partitions, lowest numbers first. The remaining partitions are assigned
+    /// round-robin to the members that are still below their quota.
     fn choose_partitions(mut self, claims: &OwnershipClaims, owners: &mut [Option<usize>]) {
         let owners = &mut owners[self.topic.partition_indexes()];
         for (partition, owner) in self.topic.partition_indexes().zip(owners.iter_mut()) {
@@ -113,7 +116,7 @@ impl<'p> TopicQuotas<'p> {
         let mut takers: VecDeque<_> =
             subscribers.zip(self.partitions_per_subscriber).filter(|(_, count)| 0 < *count).collect();
         for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
-            // The counts add up to the partition count, so a member is always available.
+            // The subscribers' quotas add up to the topic's partition count, so `takers` is never empty here.
             let Some((member, count)) = takers.pop_front() else { break };
             *owner = Some(member);
             if 1 < count {
@@ -123,7 +126,7 @@ impl<'p> TopicQuotas<'p> {
     }
 }
 
-/// Returns the index in `topic.subscribers` of the partition's previous owner.
+/// Returns the position of the partition's previous owner in `topic.subscriber_indexes`.
 fn previous_owner_subscriber_index(
     topic: &SubscribedTopic<'_>,
     claims: &OwnershipClaims,

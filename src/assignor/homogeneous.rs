@@ -14,7 +14,7 @@ use super::{IndexedAssignmentInput, OwnershipClaims};
 pub(super) fn assign_owners(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaims) -> Vec<Option<usize>> {
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(pool.members().len()) else { return owners };
-    // The number of members that may get one partition more than the quota.
+    // If the partitions do not divide evenly, this many members get one partition more than the others.
     let mut extra_partitions = owners.len() % pool.members().len();
     let mut unfilled = MembersWithSpareCapacity { quota, below_quota: VecDeque::new(), at_quota: VecDeque::new() };
     for (member, mut owned) in claims.owned_partitions_by_member(pool).into_iter().enumerate() {
@@ -25,7 +25,7 @@ pub(super) fn assign_owners(pool: &IndexedAssignmentInput<'_>, claims: &Ownershi
         unfilled.push(member, owned.len());
     }
     for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
-        // The quotas and the extra partitions add up to the partition count, so a member is always available.
+        // The members can take exactly as many partitions as exist, so `unfilled` is never empty here.
         let Some((member, count)) = unfilled.pop() else { break };
         *owner = Some(member);
         unfilled.push(member, count + 1);

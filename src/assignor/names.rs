@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_assignors_are_found_by_name_and_by_kafka_class_name() {
+    fn client_assignors_are_found_by_short_name_or_class_name() {
         let found = |name: &str| client_assignor(name).map(|assignor| assignor.name().to_owned());
         for (name, class) in [
             ("range", "RangeAssignor"),

@@ -16,7 +16,7 @@ use crate::types::TopicPartition;
 /// assignor requests. An assignment is therefore a list with one owner for each partition index.
 #[derive(Debug)]
 pub(super) struct IndexedAssignmentInput<'p> {
-    /// Each member with its position in the caller's list.
+    /// Each member's subscription, paired with its position in the list that was passed to the assignor.
     members: Vec<(usize, &'p MemberSubscription)>,
     topics: Vec<SubscribedTopic<'p>>,
     topic_index_by_name: HashMap<&'p str, usize, RandomState>,
@@ -96,7 +96,8 @@ impl<'p> IndexedAssignmentInput<'p> {
         self.topics.iter().all(|topic| topic.subscriber_indexes.len() == self.members.len())
     }
 
-    /// Returns the pool index of a partition, or `None` if it does not exist or no member subscribes to its topic.
+    /// Returns the index of `partition` in the list of all subscribed partitions, or `None` if it does not exist or no
+    /// member subscribes to its topic.
     pub(super) fn partition_index(&self, partition: &TopicPartition) -> Option<usize> {
         let topic = &self.topics[*self.topic_index_by_name.get(partition.topic())?];
         let number = usize::try_from(partition.partition()).ok()?;

@@ -173,7 +173,7 @@ fn assignments_match_worked_examples() {
 }
 
 #[test]
-fn member_with_highest_generation_keeps_partition_claimed_by_two_members() {
+fn contested_partition_goes_to_the_member_with_the_newest_generation() {
     type Claim = (std::ops::Range<i32>, i32);
     let after = |assignor, a: Claim, b: Claim| {
         let mut group = SimulatedGroup::new(assignor, "t:6");
@@ -314,7 +314,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(search_size(48, 256)))]
 
     #[test]
-    fn random_groups_get_valid_assignments_regardless_of_member_order(
+    fn assignments_are_valid_regardless_of_member_order(
         assignor in select(&["range", "roundrobin", "sticky", "cooperative-sticky", "uniform"]),
         counts in partition_counts(),
         changes in changes(any::<u8>()),
@@ -334,7 +334,7 @@ proptest! {
     }
 
     #[test]
-    fn sticky_assignors_move_partitions_only_for_joins_and_leaves(
+    fn sticky_assignors_move_partitions_only_when_membership_changes(
         assignor in select(&["sticky", "cooperative-sticky", "uniform"]),
         counts in partition_counts(),
         changes in changes(Just(u8::MAX)),

@@ -52,7 +52,7 @@ fn assign_homogeneous(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaim
     let member_count = pool.members().len();
     let mut owners = vec![None; pool.partition_count()];
     let Some(quota) = owners.len().checked_div(member_count) else { return owners };
-    // The number of members that may get one partition more than the quota.
+    // If the partitions do not divide evenly, this many members get one partition more than the others.
     let mut extra_partitions = owners.len() % member_count;
     let mut free: Vec<_> = (0..owners.len()).filter(|partition| claims.previous_owner(*partition).is_none()).collect();
     let mut deficits = Vec::new();
@@ -60,8 +60,8 @@ fn assign_homogeneous(pool: &IndexedAssignmentInput<'_>, claims: &OwnershipClaim
         let (kept, released) = owned.split_at(owned.len().min(quota + usize::from(0 < extra_partitions)));
         kept.iter().for_each(|partition| owners[*partition] = Some(member));
         free.extend_from_slice(released);
-        // If the partitions do not divide evenly, a member gets one more than the quota if it already owns more, or if
-        // it is among the last members and the remainder must still be assigned.
+        // Decide whether this member gets one of the leftover partitions. It does if it already owns more than the
+        // quota, or if there are only as many members left as leftover partitions.
         let gets_extra = 0 < extra_partitions && (quota < kept.len() || member_count - member <= extra_partitions);
         extra_partitions -= usize::from(gets_extra);
         deficits.push(quota + usize::from(gets_extra) - kept.len());

@@ -22,13 +22,13 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 pub(super) struct Group {
     pub(super) kind: GroupKind,
     pub(super) offsets: HashMap<TopicPartition, CommittedOffset>,
-    /// For each subscribed topic name or pattern, when the group first subscribed to it, measured by the change counter
-    /// of the broker's topic list. Not persisted.
+    /// For each subscribed topic name or pattern, the topic metadata version at which the group first subscribed to it.
+    /// That version increases whenever a topic is created, altered or deleted. This map is not persisted.
     pub(super) subscribed_at_metadata_version: HashMap<Arc<str>, u64>,
     /// For each partition, the number of offsets that were deleted before the group read them, since the broker was
     /// opened. Has no zero entries.
     pub(super) records_deleted_before_consumed: HashMap<TopicPartition, u64>,
-    /// The group's current entry in the state machine's `deadlines` index.
+    /// The deadline under which this group is currently listed in `GroupStateMachine::deadlines`, if any.
     pub(super) scheduled_timer_deadline: Option<Instant>,
 }
 
@@ -127,9 +127,9 @@ impl Group {
         .is_some()
     }
 
-    /// Counts the offsets in the `deleted` ranges that the group has not committed, and adds the count to
-    /// `records_deleted_before_consumed`. The ranges are deleted records that the group's consumers are not known to have read. Returns
-    /// the count.
+    /// Counts how many deleted records the group never consumed, adds that number to `records_deleted_before_consumed`,
+    /// and returns it. `deleted` has the offset ranges of deleted records that the group's consumers are not known to
+    /// have read. Records below the group's committed offset count as consumed.
     pub(super) fn count_records_deleted_before_consumed(
         &mut self,
         partition: &TopicPartition,
@@ -177,10 +177,12 @@ impl Group {
     /// Returns tombstones for the offsets that have expired at `now`, sorted by partition. If the group is empty and no
     /// offset remains, they are followed by the tombstones of the group itself.
     ///
-    /// Follows Kafka's `OffsetExpirationConditionImpl`, with two differences. Retention counts from when the group
-    /// became empty, for both protocols. Kafka counts from the commit for KIP-848 groups, so a group that was idle for
-    /// longer loses its offsets when its last member leaves. And an offset that is committed to an empty group counts
-    /// from that commit, whereas Kafka expires it with the others.
+    /// Follows Kafka's `OffsetExpirationConditionImpl`, with two differences:
+    ///
+    /// - For both protocols, the retention period starts when the group becomes empty. For KIP-848 groups, Kafka starts
+    ///   it at the commit, so a group with old commits loses its offsets as soon as its last member leaves.
+    /// - If an offset is committed while the group is empty, its retention period starts at that commit. Kafka expires
+    ///   it together with the group's other offsets.
     pub(super) fn expiry_tombstones(&self, name: &str, now: Timestamp, retention: Duration) -> Vec<CoordinatorRecord> {
         if let GroupKind::Share(_) = self.kind {
             return Vec::new(); // a share group never expires, because its backlog is unfinished work

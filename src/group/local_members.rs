@@ -6,18 +6,20 @@ use std::time::Instant;
 use super::member::{MAX_HEARTBEAT_EARLINESS, MemberSharedWithCoordinator};
 use crate::sync::{Arc, Weak};
 
-/// The in-process members, indexed by member id and by the time of their next check.
+/// The group members that run in this process, indexed by member id and by the time at which their next heartbeat or
+/// poll timeout is due.
 #[derive(Debug, Default)]
 pub(super) struct InProcessMembers {
     by_member: HashMap<String, Weak<MemberSharedWithCoordinator>>,
     /// The size of `by_member` at which the entries of dropped members are pruned.
     prune_threshold_len: usize,
-    /// The scheduled checks, earliest first. Each member has at most one entry, whose time is also in its
-    /// [`next_liveness_check`](MemberSharedWithCoordinator::next_liveness_check). The second part of the key is the address of the member's link.
+    /// The members, ordered by the time at which their next heartbeat or poll timeout is due. The `usize` is the
+    /// address of the member's shared state, which makes the key unique. Each member has at most one entry, and its
+    /// `next_liveness_check` field holds the same time.
     scheduled_liveness_checks: BTreeMap<(Instant, usize), Weak<MemberSharedWithCoordinator>>,
 }
 
-/// The minimum value of `prune_threshold_len`.
+/// Entries of dropped members are not pruned from `InProcessMembers` until it has at least this many entries.
 const MIN_MEMBERS_BEFORE_PRUNING: usize = 64;
 
 impl InProcessMembers {
@@ -37,7 +39,8 @@ impl InProcessMembers {
         self.by_member.get(member_id)?.upgrade()
     }
 
-    /// Schedules a member's next check for `at`, replacing any earlier schedule.
+    /// Schedules the member's next heartbeat or poll timeout check for `at`, replacing the one that was scheduled
+    /// before.
     pub(super) fn schedule_liveness_check(&mut self, link: &Arc<MemberSharedWithCoordinator>, at: Instant) {
         let address = Arc::as_ptr(link).addr();
         if let Some(former) = link.next_liveness_check.lock().replace(at) {
@@ -46,8 +49,8 @@ impl InProcessMembers {
         self.scheduled_liveness_checks.insert((at, address), Arc::downgrade(link));
     }
 
-    /// Removes and returns the members whose check is due at `now`. If there are any, members that are due within
-    /// [`MAX_HEARTBEAT_EARLINESS`] are included.
+    /// Unschedules and returns the members whose heartbeat or poll timeout is due at `now`. If there are any, the
+    /// members that are due within the next `MAX_HEARTBEAT_EARLINESS` are returned too, so that heartbeats are batched.
     pub(super) fn take_members_due_for_check(&mut self, now: Instant) -> Vec<Arc<MemberSharedWithCoordinator>> {
         if self.next_liveness_check_time().is_none_or(|next_check| now < next_check) {
             return Vec::new();
@@ -60,7 +63,7 @@ impl InProcessMembers {
             .collect()
     }
 
-    /// Returns the time of the earliest scheduled check.
+    /// Returns the earliest time at which a member's heartbeat or poll timeout is due.
     pub(super) fn next_liveness_check_time(&self) -> Option<Instant> {
         self.scheduled_liveness_checks.first_key_value().map(|((at, _), _)| *at)
     }

@@ -48,7 +48,8 @@ pub(crate) struct GroupStateMachine {
     groups_by_subscribed_topic: GroupsByTopic,
     /// The next timer deadline of each group that has one, earliest first.
     deadlines: BTreeSet<(Instant, String)>,
-    /// The replayed metadata of classic groups, held until [`finish_replay`](GroupStateMachine::finish_replay) restores them.
+    /// The latest metadata record of each classic group, collected during replay. `finish_replay` builds the groups
+    /// from these records.
     replayed_classic_groups: HashMap<String, GroupMetadata>,
 }
 
@@ -136,8 +137,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Finishes the replay by restoring the members that the log lists. In-process members died with the previous
-    /// process, so their removal is [due](GroupStateMachine::groups_with_due_timers) immediately.
+    /// Completes startup after `__consumer_offsets` has been replayed, by restoring the members that its records list.
+    /// In-process members died with the previous process, so their sessions are set to expire immediately.
     pub(super) fn finish_replay(&mut self, now: EventTime) {
         for (name, metadata) in std::mem::take(&mut self.replayed_classic_groups) {
             let is_gone = |member: &MemberMetadata| member.client_host == IN_PROCESS_CLIENT_HOST;
@@ -274,7 +275,7 @@ impl GroupStateMachine {
         })
     }
 
-    /// Calls `change` on a KIP-848 group. Returns `BASE_TIMESTAMP::default()` if the group does not exist or has another type.
+    /// Calls `change` on a KIP-848 group. Returns `T::default()` if the group does not exist or has another type.
     pub(super) fn update_consumer_protocol_group<T: Default>(
         &mut self,
         name: &str,
@@ -307,8 +308,8 @@ impl GroupStateMachine {
         })
     }
 
-    /// Calls `change` on a group, creating it if necessary. Then updates the deadline index, and drops the group if it
-    /// has no state.
+    /// Calls `change` on a group, creating the group if necessary. Afterwards updates the group's entry in `deadlines`,
+    /// and removes the group if it has neither offsets nor membership state.
     fn update_or_create_group<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> T {
         if !self.groups.contains_key(name) {
             self.groups.insert(name.to_owned(), Group::default());
@@ -363,9 +364,11 @@ impl GroupStateMachine {
         records.collect::<Result<_, _>>().map_err(GroupError::Unwritten)
     }
 
-    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
-    /// time of subscribing, measured by the change counter of the broker's topic list. Both the group and the entry end
-    /// up with the earlier time.
+    /// Registers a member's subscriptions with the group `name`.
+    ///
+    /// Each entry pairs a topic name or pattern with the topic metadata version at which the member subscribed. That
+    /// version increases whenever a topic is created, altered or deleted. If the group already has the subscription,
+    /// both the group and the entry are set to the lower of their two versions.
     pub(super) fn merge_member_and_group_subscriptions(&mut self, name: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let Some(group) = self.groups.get_mut(name) else { return };
         for (subscription, since) in subscriptions.iter_mut() {
@@ -379,8 +382,8 @@ impl GroupStateMachine {
         if group.subscribed_at_metadata_version.len() <= subscriptions.len() {
             return;
         }
-        // The group has subscriptions that this member does not have. Keep those that other members use, and drop the
-        // stale ones.
+        // The group lists subscriptions that this member does not have. Remove the topic names that no other member
+        // subscribes to either.
         let Some(in_use) = group.topics_in_use() else { return };
         let current: HashSet<_> = subscriptions.iter().map(|(subscription, _)| &**subscription).collect();
         group.subscribed_at_metadata_version.retain(|subscription, _| {
@@ -393,13 +396,14 @@ impl GroupStateMachine {
         });
     }
 
-    /// Returns the subscription entries of any group that select `topic`: its name, and the patterns that match it.
+    /// Returns all subscriptions, of any group, that include `topic`: the topic's name itself, and the patterns that
+    /// match it.
     pub(super) fn subscriptions_matching(&self, topic: &str) -> Vec<String> {
         let is_for = |subscription: &&str| *subscription == topic || pattern_matches(subscription, topic);
         self.groups_by_subscribed_topic.topics().filter(is_for).map(str::to_owned).collect()
     }
 
-    /// Returns the groups that have any of these subscription entries, sorted by name.
+    /// Returns the names of the groups that subscribe to any of these topic names or patterns, sorted.
     pub(super) fn subscribers_of(&self, subscriptions: &[String]) -> Vec<String> {
         let groups: BTreeSet<_> = subscriptions
             .iter()
@@ -408,8 +412,8 @@ impl GroupStateMachine {
         groups.into_iter().map(str::to_owned).collect()
     }
 
-    /// Returns when `group` first subscribed to any of these topic names or patterns, measured by the change counter of
-    /// the broker's topic list.
+    /// Returns the topic metadata version at which `group` first subscribed to any of these topic names or patterns.
+    /// That version increases whenever a topic is created, altered or deleted.
     pub(super) fn metadata_version_at_subscription(&self, group: &str, subscriptions: &[String]) -> Option<u64> {
         let subscribed = &self.groups.get(group)?.subscribed_at_metadata_version;
         subscriptions.iter().filter_map(|subscription| subscribed.get(subscription.as_str())).min().copied()
@@ -432,9 +436,11 @@ impl GroupStateMachine {
         self.groups.get(name)
     }
 
-    /// Accounts for the offsets `deleted` from the start of a partition. Returns each group that had not read some of
-    /// them, with the count. `unread_by_group` has the unread ranges of groups with a consumer on the partition; those
-    /// groups need no committed offset to be counted.
+    /// Returns each group that had not read some of the `deleted` offsets of `partition`, with the number of such
+    /// offsets. Also adds that number to the group's total.
+    ///
+    /// For groups with a consumer on the partition, `unread_by_group` has the deleted ranges that were not read. Any
+    /// other group is considered only if it has a committed offset for the partition.
     pub(super) fn count_records_deleted_before_consumed(
         &mut self,
         partition: &TopicPartition,
@@ -508,9 +514,9 @@ impl GroupStateMachine {
         self.groups.get(name).map_or_else(Vec::new, |group| group.expiry_tombstones(name, now, retention))
     }
 
-    /// Returns records that lower each committed offset past the log end to the log end. After a partition has lost its
-    /// tail, the group would otherwise skip the records appended next. Offsets stay unchanged where `log_end` returns
-    /// `None`.
+    /// Returns offset commit records that lower each committed offset beyond its partition's log end to that log end.
+    /// If a crash has truncated the partition, the group would otherwise skip the next records that are appended.
+    /// Partitions for which `log_end` returns `None` are skipped.
     pub(super) fn records_clamping_offsets_to_log_end(
         &self,
         log_end: impl Fn(&TopicPartition) -> Option<Offset>,

@@ -139,7 +139,7 @@ fn partition(number: i32) -> TopicPartition {
 }
 
 #[test]
-fn offset_of_group_without_members_expires_one_retention_period_after_its_commit() {
+fn standalone_consumer_offsets_expire_after_the_retention_period() {
     let mut harness = TestMachine::new();
     for (number, time) in [(2, 1000), (0, 1000), (1, 1001)] {
         harness.commit(None, number, time).unwrap();
@@ -168,7 +168,7 @@ fn active_group_expires_only_offsets_of_unsubscribed_topics() {
 }
 
 #[test]
-fn retention_counts_from_when_the_last_member_left() {
+fn offset_retention_starts_when_the_last_member_leaves() {
     let mut harness = TestMachine::new();
     let member = harness.join_and_sync("a", "t", 0);
     harness.commit(Some(&member), 0, 0).unwrap();
@@ -231,7 +231,7 @@ fn one_invalid_offset_rejects_the_whole_commit() {
 }
 
 #[test]
-fn only_an_empty_group_can_be_deleted_and_it_leaves_no_state() {
+fn only_an_empty_group_can_be_deleted() {
     let mut harness = TestMachine::new();
     let unknown = |harness: &TestMachine| {
         let error = harness.delete().unwrap_err();
@@ -251,7 +251,7 @@ fn only_an_empty_group_can_be_deleted_and_it_leaves_no_state() {
 }
 
 #[test]
-fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
+fn restart_removes_only_in_process_members_from_classic_groups() {
     for (host, is_kept) in [(IN_PROCESS_CLIENT_HOST, false), ("/10.0.0.7", true)] {
         let member = MemberMetadata {
             member_id: "a".to_owned(),
@@ -283,7 +283,7 @@ fn restart_removes_in_process_classic_members_but_keeps_remote_ones() {
 }
 
 #[test]
-fn only_offsets_past_the_log_end_are_clamped() {
+fn only_committed_offsets_past_the_log_end_are_lowered() {
     let mut harness = TestMachine::new();
     harness.commit(None, 0, 0).unwrap();
     assert!(harness.machine.records_clamping_offsets_to_log_end(|_| Some(7), 0).is_empty());
@@ -298,7 +298,7 @@ fn only_offsets_past_the_log_end_are_clamped() {
 }
 
 #[test]
-fn restart_removes_in_process_consumer_protocol_members_but_keeps_remote_ones() {
+fn restart_removes_only_in_process_members_from_kip_848_groups() {
     for (host, is_kept) in [(IN_PROCESS_CLIENT_HOST, false), ("/10.0.0.7", true)] {
         let mut harness = TestMachine::new();
         let epoch = harness.consumer_heartbeat("a", 0, host, 0).unwrap();
@@ -310,7 +310,7 @@ fn restart_removes_in_process_consumer_protocol_members_but_keeps_remote_ones() 
 }
 
 #[test]
-fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
+fn kip_848_offset_retention_starts_when_the_last_member_leaves() {
     let mut harness = TestMachine::new();
     let epoch = harness.consumer_heartbeat("a", 0, "", 0).unwrap();
     let member = MemberIdentity { member_id: "a".to_owned(), instance_id: None, generation: epoch };
@@ -329,7 +329,7 @@ fn consumer_protocol_offsets_age_from_when_the_last_member_left() {
 }
 
 #[test]
-fn only_an_empty_group_switches_protocol_and_old_records_are_tombstoned_first() {
+fn only_an_empty_group_can_switch_its_protocol() {
     let mut harness = TestMachine::new();
     let member = harness.join_and_sync("a", "t", 0);
     assert!(matches!(harness.consumer_heartbeat("b", 0, "", 1), Err(GroupError::GroupIdNotFound)));

@@ -53,11 +53,12 @@ pub(super) struct MemberSharedWithCoordinator {
     pub(super) settings: MemberSettings,
     /// Woken when the member must act or a response arrives.
     pub(super) waiter: Arc<Waiter>,
-    /// Whether the member must check its group's state. The coordinator sets it and the member clears it. Reading a
-    /// stale `false` is harmless, because a wake-up follows each store.
+    /// Whether the group has changed in a way that the member must react to, such as a rebalance. The coordinator sets
+    /// this flag and the member clears it. Reading a stale `false` is harmless, because the coordinator wakes the
+    /// member after setting it.
     has_group_change_notification: AtomicBool,
-    /// The time of the member's next heartbeat or poll timeout check, as entered in the coordinator's schedule. Changed
-    /// only under that schedule's lock.
+    /// When the member's next heartbeat or poll timeout is due. This mirrors the member's entry in `InProcessMembers`,
+    /// and is changed only while that registry is locked.
     pub(super) next_liveness_check: Mutex<Option<Instant>>,
     state: Mutex<MemberLivenessState>,
 }
@@ -66,7 +67,7 @@ pub(super) struct MemberSharedWithCoordinator {
 struct MemberLivenessState {
     /// `None` if the member has not joined, or is no longer in the group.
     identity: Option<MemberIdentity>,
-    /// The member id used for the first join, until the response arrives.
+    /// The member id proposed in the member's first `JoinGroup` request. `None` once the response has arrived.
     member_id_of_pending_join: Option<String>,
     /// Whether the timer sends heartbeats for the member. True from a join response until the next join request.
     are_heartbeats_enabled: bool,
@@ -114,7 +115,7 @@ impl PendingResponse {
     }
 }
 
-/// The action that the coordinator's timer must take for an in-process member.
+/// The action that the coordinator's timer must take for an in-process member: none, a heartbeat, or an eviction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum MemberTimerAction {
     Nothing,
@@ -128,8 +129,8 @@ pub(super) enum MemberTimerAction {
 pub(super) const MAX_HEARTBEAT_EARLINESS: Duration = Duration::from_millis(50);
 
 impl MemberSharedWithCoordinator {
-    /// Returns the action that is due at `now` and the time of the next check. The state is updated as if the action
-    /// had been performed.
+    /// Returns whether a heartbeat or an eviction of the member is due at `now`, and when to call this again. The
+    /// member's state is updated as if the caller had already sent the heartbeat or evicted the member.
     pub(super) fn take_due_timer_action(&self, now: Instant) -> (MemberTimerAction, Option<Instant>) {
         let mut state = self.state.lock();
         let Some(identity) = state.identity.clone().filter(|_| state.are_heartbeats_enabled) else {
@@ -149,8 +150,9 @@ impl MemberSharedWithCoordinator {
         (due, Some(state.next_heartbeat.min(state.poll_deadline)))
     }
 
-    /// Stores the member's new generation and starts its heartbeats, even if the consumer's thread is busy until its
-    /// next poll. Returns the time of the first check, or `None` if the member has left meanwhile.
+    /// Handles a successful `JoinGroup` response: stores the new generation and enables the member's heartbeats. They
+    /// start right away, without waiting for the consumer's next poll. Returns when the first heartbeat or poll timeout
+    /// is due, or `None` if the member has left meanwhile.
     pub(super) fn on_joined(&self, joined: &JoinGroupResponse, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         let known = state.identity.as_ref().map(|identity| &identity.member_id);
@@ -168,7 +170,8 @@ impl MemberSharedWithCoordinator {
         Some(state.next_heartbeat.min(state.poll_deadline))
     }
 
-    /// Flags the member to check its group's state, and wakes it.
+    /// Sets `has_group_change_notification` and wakes the member, so that it checks for a rebalance or a new
+    /// assignment.
     pub(super) fn notify(&self) {
         self.has_group_change_notification.store(true, Ordering::Release);
         self.waiter.wake_catching_panic();
@@ -228,7 +231,8 @@ impl InProcessMember {
         self.shared.state.lock().identity.is_some()
     }
 
-    /// Stops heartbeats and clears the member's identity. With `keeps_member_id`, only the generation is cleared.
+    /// Stops the member's heartbeats and forgets its generation. Also forgets its member id, unless `keeps_member_id`
+    /// is set.
     pub(crate) fn reset_membership(&self, keeps_member_id: bool) {
         let mut state = self.shared.state.lock();
         state.are_heartbeats_enabled = false;
@@ -246,8 +250,8 @@ impl InProcessMember {
             let mut state = self.shared.state.lock();
             state.are_heartbeats_enabled = false;
             let member_id = state.identity.as_ref().map(|identity| identity.member_id.clone());
-            // After a rejected join, retry with the same id, so that the coordinator keeps only one entry for this
-            // member.
+            // If the first join was rejected, propose the same member id again, so that the coordinator keeps only one
+            // entry for this member.
             let fresh_id = state.member_id_of_pending_join.take().unwrap_or_else(|| fresh_member_id(settings));
             state.member_id_of_pending_join = member_id.is_none().then(|| fresh_id.clone());
             (member_id, fresh_id)
@@ -269,8 +273,8 @@ impl InProcessMember {
         self.coordinator.join(&settings.group, self.new_pending_response(), request)
     }
 
-    /// Registers the member with the coordinator. This precedes the join, because the group may notify the member as
-    /// soon as it is admitted.
+    /// Registers the member with the coordinator, so that the coordinator can wake it. This must happen before the
+    /// member joins, because a notification can arrive as soon as it is admitted.
     fn register_with_coordinator(&self, member_id: &str) {
         self.coordinator.in_process_members.lock().insert(member_id.to_owned(), &self.shared);
     }

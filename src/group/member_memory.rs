@@ -11,18 +11,19 @@ use crate::sync::Mutex;
 /// The approximate memory of one member in bytes, excluding its names and metadata.
 const MEMBER_OVERHEAD_BYTES: usize = 1024;
 
-/// Requests larger than this many bytes can use only half of the budget, which leaves the rest for typical members.
+/// A request that is larger than this many bytes is admitted only within the first half of the memory budget for
+/// group members. The other half is left for requests of ordinary size.
 const SMALL_REQUEST_MAX_BYTES: usize = 16 << 10;
 
-/// The minimum time between two recounts of all groups.
+/// The minimum time between two scans of all groups that recompute how much memory their members use.
 const MIN_MEMORY_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An estimate of the memory that group members use. Each request adds to it. When it exceeds the limit, it is replaced
-/// by a recount of the actual members.
+/// A limit on the memory that group members use, with an estimate of the current use. Each request adds its size to the
+/// estimate. When the estimate exceeds the limit, it is recomputed from the members that actually exist.
 #[derive(Debug)]
 pub(crate) struct MemberMemoryBudget {
     limit_bytes: usize,
-    /// The estimate in bytes, and the time of the last recount.
+    /// The estimated memory use of all members in bytes, and the time at which it was last recomputed.
     used_bytes_and_recount_time: Mutex<(usize, Option<Instant>)>,
 }
 
@@ -31,8 +32,8 @@ impl MemberMemoryBudget {
         MemberMemoryBudget { limit_bytes, used_bytes_and_recount_time: Mutex::default() }
     }
 
-    /// Charges a request of `len` bytes to the budget. If the budget is used up, fails with an error that makes the
-    /// client retry.
+    /// Adds a request of `len` bytes to the estimated memory use of group members. If the members already use more than
+    /// the limit, fails with an error that makes the client retry.
     pub(crate) fn reserve_bytes(&self, coordinator: &GroupCoordinator, len: usize) -> Result<(), GroupError> {
         let limit_bytes = if len <= SMALL_REQUEST_MAX_BYTES { self.limit_bytes } else { self.limit_bytes / 2 };
         let ((used_bytes_and_recount_time, counted_at), now) =

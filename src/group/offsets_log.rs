@@ -47,15 +47,16 @@ impl OffsetsLog {
         OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: HashMap::new() }
     }
 
-    /// Passes each record and its timestamp to `apply`, in log order within each partition. Records of aborted and open
-    /// transactions are skipped. Returns the offsets in the open transactions of the `resumed_producer_ids` producers.
+    /// Reads `__consumer_offsets`, and passes each record and its timestamp to `apply`, in log order within each
+    /// partition. Records of aborted and open transactions are skipped. Returns the offset commits in the open
+    /// transactions of the producers in `resumed_producer_ids`.
     ///
-    /// A corrupt partition fails only its own groups. The other partitions still load.
+    /// If a partition is corrupt, only the groups that are stored in it become unavailable.
     ///
     /// # Errors
     ///
-    /// A read error that the next open may not hit. Nothing may be appended to any topic before a successful replay,
-    /// because committed offsets that point past a tail lost in a crash could then no longer be detected.
+    /// Fails on a read error that may be transient. The broker must accept no appends until a replay has succeeded. A
+    /// crash may have truncated a log below a committed offset, and new appends would hide that.
     pub(super) fn replay(
         &mut self,
         resumed_producer_ids: &HashSet<i64>,
@@ -126,10 +127,11 @@ impl OffsetsLog {
         }
     }
 
-    /// Raises the topic's segment and batch size limits, if necessary, so that a record of `len` bytes fits.
+    /// Raises the segment and batch size limits of `__consumer_offsets`, if necessary, so that a record of `len` bytes
+    /// fits.
     ///
-    /// The caller must not hold a lock. Altering a topic waits for topic deletions, which wait for the coordinator's
-    /// lock.
+    /// The caller must not hold a lock. Altering a topic waits for running topic deletions, and those need the
+    /// coordinator's lock, so holding it would deadlock.
     pub(super) fn raise_size_limits_to_fit_record(&self, len: usize) -> Result<()> {
         if len <= BATCH_SPLIT_THRESHOLD_BYTES {
             return Ok(());
@@ -232,11 +234,12 @@ fn topic_config(durability: Durability, segment_bytes: u64) -> TopicConfig {
     }
 }
 
-/// Passes the records of a partition to `apply`, until they add up to a consistent snapshot, even while another process
-/// writes to it.
+/// Passes the records of a `__consumer_offsets` partition to `apply`. The result is a consistent snapshot, even while
+/// another process writes to the partition.
 ///
-/// Compaction can remove a key's record before the reader gets there, if a newer record was appended after the read
-/// started. So this repeats until a pass lies entirely in the active segment, which compaction does not touch.
+/// During the read, a newer record for a key may be appended, and compaction may then remove the older one before it is
+/// read. So this function keeps reading the newly appended records. It stops when there are none, or when one pass has
+/// read only from the active segment, which is never compacted.
 pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRecord, Timestamp)) -> Result<()> {
     let (mut offset, mut pass_start) = (partition.log_start()?, None);
     loop {
@@ -323,7 +326,7 @@ mod tests {
 
     /// Without the extra pass, a reader would find neither the compacted commit nor the one that replaced it.
     #[test]
-    fn replay_finds_a_commit_that_is_compacted_and_replaced_during_the_read() {
+    fn replay_does_not_miss_a_commit_during_concurrent_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open_with(dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
         broker.create_topic("t", 200, TopicConfig::new()).unwrap();

@@ -10,9 +10,11 @@ use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{Offset, TopicPartition};
 
-/// Offset commits that are in the log, or may be, but are not durable yet. They are queued in log order for each
-/// partition of `__consumer_offsets`. If a log has failed, its commits stay queued, and the next open determines
-/// whether they were stored.
+/// Offset commits that were appended to `__consumer_offsets` but are not durable yet, queued in log order for each of
+/// its partitions.
+///
+/// If a partition's log fails, it is unknown whether its queued commits were stored. They stay queued, and the next
+/// broker start loads whatever the log contains.
 #[derive(Debug, Default)]
 pub(super) struct CommitsAwaitingDurability {
     queue_by_offsets_partition: BTreeMap<i32, CommitQueue>,
@@ -27,10 +29,12 @@ struct CommitQueue {
 }
 
 impl CommitsAwaitingDurability {
-    /// Registers appended records with their offsets. [`Offset::MAX`] marks a record whose append failed.
+    /// Takes records that were just appended to `partition`, each with its log offset, and applies or queues them. The
+    /// offset [`Offset::MAX`] marks a record whose append failed.
     ///
-    /// Commits that are already durable are applied to `machine` immediately, and the rest are queued. Appended
-    /// membership records are always applied immediately, because the responses to members wait for durability instead.
+    /// An offset commit is applied to `machine` immediately if it is already durable, and is queued otherwise. A
+    /// membership record that was appended is applied immediately even if it is not durable. Instead, the response to
+    /// the member is held back until it is.
     pub(super) fn push(
         &mut self,
         partition: &Arc<Partition>,

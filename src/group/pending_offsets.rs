@@ -1,7 +1,8 @@
 //! Offsets that were committed in transactions that are still open.
 //!
-//! For one group and partition, the effective offset is the last record in the log that is either non-transactional or
-//! in a committed transaction. The order of the markers does not matter. Replay and compaction give the same result.
+//! The committed offset of a group and partition is the last commit record in the log, ignoring records of open and
+//! aborted transactions. The order in which the transactions commit does not matter. Replay and compaction follow the
+//! same rule.
 
 use std::collections::HashMap;
 
@@ -9,8 +10,8 @@ use super::record::CoordinatorRecord;
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 
-/// The offset commits of open transactions, by group and partition. Each list has producers and their records, in log
-/// order.
+/// The offset commits of open transactions, by group and partition. Each value lists the commit records in log order,
+/// with the producer that wrote them.
 #[derive(Debug, Default)]
 pub(super) struct PendingTxnOffsets(HashMap<(String, TopicPartition), Vec<(ProducerIdAndEpoch, CoordinatorRecord)>>);
 
@@ -24,7 +25,8 @@ impl PendingTxnOffsets {
         records.push((producer, record));
     }
 
-    /// Drops the pending offsets that the non-transactional `record` supersedes.
+    /// Drops the offsets that open transactions have committed for the same group and partition as `record`. That
+    /// record is not transactional and comes later in the log, so it overrides them.
     pub(super) fn remove_offsets_superseded_by(&mut self, record: &CoordinatorRecord) {
         if !self.0.is_empty()
             && let Some((group, partition)) = record.group_and_partition_of_commit()

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_later_versions_are_skipped() {
+    fn decoding_skips_fields_added_by_newer_versions() {
         let mut bytes = SUBSCRIPTION.to_vec();
         bytes[..2].copy_from_slice(&i16::MAX.to_be_bytes());
         bytes.extend([1, 2, 3]);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_declared_count_fails_without_allocating() {
+    fn decoding_a_huge_array_length_fails_without_allocating() {
         let endless = [0, 3, 0x7f, 0xff, 0xff, 0xff, 0, 1, b't', 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 1];
         assert_eq!(Assignment::decode(&endless), Err(Malformed::UnexpectedEnd { needed: 4, left: 0 }));
         assert!(Subscription::decode(&endless).is_err());

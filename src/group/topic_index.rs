@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn group_stays_indexed_under_a_topic_until_its_last_reference_to_it_is_removed() {
+    fn index_lists_a_group_until_its_last_reference_is_removed() {
         let mut index = GroupsByTopic::default();
         index.add("t", "g");
         index.add("t", "g");

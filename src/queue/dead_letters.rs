@@ -67,16 +67,19 @@ impl DeadLetter {
         self.letter.key.is_some() || self.letter.value.is_some() || self.letter.headers.iter().any(is_copied)
     }
 
-    /// Returns whether a record with this timestamp can be the one that this dead letter was written for. Dead letters
-    /// that Kafka wrote, and those for corrupt records, store no timestamp and match every record.
+    /// Returns whether a record with this timestamp can be the original record of this dead letter. Some dead letters
+    /// do not store the original timestamp, namely those that Kafka wrote and those for corrupt records. For them, this
+    /// always returns true.
     pub(super) fn may_match_original_timestamp(&self, timestamp: Timestamp) -> bool {
         let name = format!("{DEAD_LETTER_PREFIX}errors.timestamp");
         timestamp == self.timestamp || self.timestamp < 0 || self.letter.headers.iter().all(|(other, _)| *other != name)
     }
 }
 
-/// Reads up to `max` unhandled dead letters that follow `after`. `open_partition` returns a partition, and a function that maps
-/// an offset to the first unhandled offset at or after it.
+/// Reads up to `max` dead letters that were neither redriven nor discarded, continuing after the dead letter `after`.
+///
+/// `open_partition` takes a partition number. It returns that partition of the dead-letter topic, and a function that
+/// finds the first such dead letter at or after a given offset.
 pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     partitions: i32,
     after: Option<&DeadLetter>,
@@ -223,12 +226,13 @@ impl Broker {
 
     /// Returns the name of the topic that holds a group's dead letters, if that topic exists.
     fn dead_letter_topic(&self, group: &str) -> Result<Option<String>> {
-        // `group` may also be the name of the dead-letter topic itself. Do not read it that way if it names a share
-        // group: a queue's job topic has the same name as its group, and tracking redrives on that topic would block
-        // its retention.
+        // Callers may pass the name of a dead-letter topic instead of a group. That fallback must not apply if `group`
+        // is a share group. A queue's job topic has the same name as its group, so it would be mistaken for a
+        // dead-letter topic, and redrive tracking would then keep its jobs from being deleted.
         let topic = Some(group.to_owned()).filter(|_| !self.engine().coordinator.is_share_group(group));
         let names = [self.engine().share_groups.dead_letter_topic(group)?, Some(format!("dlq.{group}")), topic];
-        // A topic that exists but cannot be opened counts as found, so that the caller gets its error.
+        // Skip only topics that do not exist. If a topic exists but cannot be opened, return its name, so that the
+        // caller reports the error.
         let is_unknown = |error: Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
         Ok(names.into_iter().flatten().find(|name| !self.engine().topics.get(name).is_err_and(is_unknown)))
     }

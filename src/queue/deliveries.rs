@@ -65,7 +65,8 @@ pub(super) struct WorkerPool {
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock_duration: Option<Duration>,
     idle_workers: IdleWorkers,
-    /// Whether the pool has stopped delivering records. Set once, before all workers are woken.
+    /// Whether the worker pool is closing and delivers no more records. It is set once, before the idle workers are
+    /// woken.
     is_closing: AtomicBool,
     /// The number of live [`Delivery`] values plus acquisitions in progress.
     active_deliveries: AtomicUsize,
@@ -119,11 +120,12 @@ impl Deliveries {
         self.acquire(false)
     }
 
-    /// Acquires one record. With `is_for_in_process_handler`, it skips a record if a handler from an earlier delivery is still
-    /// processing that record or another with the same key.
+    /// Acquires one record. If `is_for_in_process_handler` is set, a record is skipped while a job handler is still
+    /// processing an earlier delivery of it, or of another record with the same key.
     fn acquire(&self, is_for_in_process_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
-        // Increment before checking `is_closing`, so that `close` also waits for acquisitions in progress.
+        // Increment `active_deliveries` before checking `is_closing`, so that a concurrent `close` also waits for this
+        // acquisition.
         self.pool.active_deliveries.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         let request = AcquireRequest {
@@ -195,8 +197,8 @@ impl Deliveries {
         }
         let waiter = Arc::<Waiter>::default();
         loop {
-            // A task may stop polling at any time, so it registers its own waiter and never waits on behalf of other
-            // workers.
+            // An async task registers its own waiter instead of joining the queue of idle worker threads. Its future
+            // may stop being polled at any time, so other workers must not depend on it to wake them.
             let _watch = self.pool.share_member.watch_for_available_records(&waiter)?;
             let taken = self.try_take()?;
             if taken.is_some() || self.pool.is_closing() {

@@ -97,8 +97,8 @@ impl Delivery {
         )
     }
 
-    /// Registers the job's outcome in memory, and returns a closure that writes it to the state log. Deferring the
-    /// write lets the worker combine it with the write for its next acquisition.
+    /// Ends the job with the outcome `end` in memory, and returns a closure that writes the outcome to the share state
+    /// log. If the worker acquires its next job before it calls the closure, both changes go into one write.
     pub(super) fn end_with_deferred_write(mut self, end: End) -> impl FnOnce() {
         let marked = self.submit_outcome(end);
         move || {

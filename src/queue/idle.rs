@@ -1,5 +1,5 @@
-//! The queue of idle worker threads. Only the first one waits on the log, and the next one takes over when it leaves. A
-//! new record therefore wakes one worker instead of all.
+//! The queue of idle worker threads. Only the first worker in the queue waits for new records. When it leaves the
+//! queue, the next worker takes over. A new record therefore wakes one worker instead of all.
 
 use std::collections::VecDeque;
 
@@ -33,7 +33,8 @@ impl IdleWorkers {
 }
 
 impl IdleWorkerGuard<'_> {
-    /// Returns whether this worker is first in the queue, and so must wait on the log.
+    /// Returns whether this worker is first in the queue of idle workers, which makes it the one that waits for new
+    /// records.
     pub(super) fn is_first_idle_worker(&self) -> bool {
         self.idle.0.lock().front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }

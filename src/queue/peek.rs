@@ -41,8 +41,8 @@ impl ReadOnlyBroker {
     /// [`GroupIdNotFound`](ErrorKind::GroupIdNotFound),
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition), and errors from reading the directory.
     pub fn unfinished(&self, group: &str, partition: &TopicPartition, max: usize) -> Result<Vec<ConsumedRecord>> {
-        // Read the overdue scheduled records before the topic, so that a record that is appended to the topic in
-        // between is not missed.
+        // Read the overdue scheduled records first, and the topic second. In the opposite order, a record that moves
+        // from the schedule to the topic between the two reads would be missed.
         let overdue =
             if partition.partition() == 0 { read_overdue_records(self.layout(), partition, max)? } else { Vec::new() };
         let partition = self.partition(partition)?;
@@ -80,8 +80,9 @@ impl ReadOnlyBroker {
         if found.is_none() {
             found = partitions(&format!("dlq.{group}"))?;
         }
-        // `group` may also be the name of the dead-letter topic itself. Do not read it that way if it names a group,
-        // because a queue's job topic has the same name as its group.
+        // Callers may pass the name of a dead-letter topic instead of a group. That fallback must not apply if `group`
+        // is an existing group. A queue's job topic has the same name as its group, so it would be mistaken for a
+        // dead-letter topic.
         if found.is_none() && !self.groups()?.iter().any(|known| known.group == group) {
             found = partitions(group)?;
         }

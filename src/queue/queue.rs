@@ -406,8 +406,8 @@ impl Queue {
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
         self.engine.check_open()?;
-        // Count the overdue scheduled jobs before the jobs in the topic, so that a job that is appended to the topic in
-        // between is not missed.
+        // Count the overdue scheduled jobs first, and the jobs in the topic second. In the opposite order, a job that
+        // moves from the schedule to the topic between the two counts would be missed.
         let overdue = self.engine.schedule.overdue(&self.name)?.count;
         Ok(overdue + self.engine.share_groups.queue_backlog(&self.name)?)
     }
@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setter_aliases_configure_the_same_settings_as_the_primary_setters() {
+    fn queue_config_aliases_match_the_original_setters() {
         let (backoff, timeout) = (Duration::from_secs(7), Duration::from_secs(11));
         let new = QueueConfig::new().max_attempts(3).retry_backoff(backoff).job_timeout(timeout);
         let old = QueueConfig::new().tries(3).first_retry_after(backoff).time_for_a_job(timeout);

@@ -83,7 +83,8 @@ impl<'a> DeadLetterRedrive<'a> {
             Err(error) => return Err(error),
         };
         let record = records.iter().find(|record| record.offset() == dead.offset);
-        // A recreated topic has another record at that offset.
+        // If the topic was deleted and recreated, the record at this offset is an unrelated one. Detect that by its
+        // timestamp.
         let record = record.filter(|record| dead.may_match_original_timestamp(record.timestamp()));
         Ok(record.map(|record| to_consumed_record(records.partition(), &record)))
     }

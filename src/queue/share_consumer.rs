@@ -171,7 +171,8 @@ impl ShareConsumer {
         if self.waiter.take_interruption() {
             return Err(Error::new(ErrorKind::Wakeup));
         }
-        // The acknowledgements are written together with the next acquisition.
+        // This only queues the acknowledgements. They are written to the share state log in one append with the
+        // acquisition below.
         let sent = self.submit_acks();
         let (acquired, previous) = match self.renew_locks_of_renew_acks() {
             Some(renewed) => (Ok(Some(renewed)), Vec::new()),
@@ -190,7 +191,8 @@ impl ShareConsumer {
             written.iter().find_map(|(_, outcome)| outcome.as_ref().err().filter(|error| !is_permanent_failure(error)));
         match (acquired, failed) {
             (Ok(None) | Err(_), Some(error)) => {
-                // The records are still acquired, so the next call submits their acknowledgements again.
+                // The acknowledgements could not be written, so their records are still acquired. Keep those records,
+                // so that the next poll or commit submits the acknowledgements again.
                 self.last_polled_deliveries = previous;
                 self.mark_failed_acks_for_retry(&written);
                 self.last_polled_deliveries.retain(|polled| polled.ack_submission_number_by_record.contains(&0));
@@ -315,7 +317,8 @@ impl ShareConsumer {
         Ok(written.into_iter().map(|(partition, outcome)| (partition, ShareAck::new(outcome))).collect())
     }
 
-    /// Marks the unsubmitted acknowledgements as pending in their share-partitions, atomically for each partition.
+    /// Passes the acknowledgements that were not submitted yet to their share-partitions, which queue them for the next
+    /// write to the share state log. For each partition, either all are queued or none.
     fn submit_acks(&mut self) -> Vec<PendingAcks> {
         let is_explicit = self.is_explicit_ack_mode();
         let mut by_partition: Vec<(Arc<SharePartition>, Vec<_>)> = Vec::new();
@@ -330,7 +333,7 @@ impl ShareConsumer {
         sent.map(|(share, actions)| (Arc::clone(&share), share.end_deliveries(actions))).collect()
     }
 
-    /// Resets the acknowledgements that could not be written to unsubmitted, so that they are retried.
+    /// Marks the acknowledgements whose write failed as not submitted, so that the next poll or commit retries them.
     fn mark_failed_acks_for_retry(&mut self, written: &[(TopicPartition, AckWriteResult)]) {
         let failed =
             written.iter().filter(|(_, outcome)| outcome.as_ref().is_err_and(|error| !is_permanent_failure(error)));

@@ -11,8 +11,8 @@ thread_local! {
     static CALLS_SINCE_LAST_YIELD: Cell<u8> = const { Cell::new(0) };
 }
 
-/// Yields to the runtime once every few calls. With a backlog, a record is always ready, so a loop would otherwise
-/// never yield.
+/// Yields to the async runtime once every few calls. While a queue has a backlog, the next record is always ready, so a
+/// task that takes records in a loop would otherwise starve other tasks.
 pub(super) async fn yield_periodically() {
     CALLS_SINCE_LAST_YIELD.set((CALLS_SINCE_LAST_YIELD.get() + 1) % CALLS_PER_YIELD);
     let mut must_yield = CALLS_SINCE_LAST_YIELD.get() == 0;

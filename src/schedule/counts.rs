@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deferred_accessor_returns_the_put_off_field() {
+    fn deferred_method_returns_the_number_of_deferred_records() {
         assert_eq!(ScheduleStats { put_off: 7, ..ScheduleStats::default() }.deferred(), 7);
     }
 }

@@ -1,9 +1,12 @@
 //! Invalidation of scheduled entries whose topic was deleted, so that a new topic with the same name does not receive
 //! them.
 //!
-//! Entries name their topic but do not carry its id. So a deletion commits the current end of every slot that has entries, as
-//! the metadata of the pseudo-partition `__schedule.deleted.<topic>-0` in the schedule's group. An entry for that topic below
-//! these ends is void, and is neither sent nor copied to another slot. The commit is removed once all slots start past its ends.
+//! A scheduled record stores the name of its target topic, but not the topic id. So when a topic is deleted, the
+//! current end offsets of the non-empty `__schedule` partitions are saved. A scheduled record for that topic below
+//! these offsets is ignored: it is neither sent nor copied to another partition.
+//!
+//! The end offsets are stored as the metadata of an offset commit in the schedule's group, for the pseudo-partition
+//! `__schedule.deleted.<topic>-0`. That commit is deleted once no records remain below the saved offsets.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -36,7 +39,8 @@ impl TopicDeletions {
         TopicDeletions(offsets.iter().filter_map(parse).collect())
     }
 
-    /// Returns whether the entry at `offset` of `slot` was scheduled for a topic that has been deleted since.
+    /// Returns whether the scheduled record at `offset` of the schedule partition `slot` is for an instance of `topic`
+    /// that has since been deleted.
     pub(super) fn is_entry_for_deleted_topic(&self, topic: &str, slot: i32, offset: Offset) -> bool {
         self.0.get(topic).and_then(|ends| ends.get(&slot)).is_some_and(|end| offset < *end)
     }
@@ -53,9 +57,9 @@ impl TopicDeletions {
         (offset_commit_key_for_deletion(topic), 0, text.join(" "))
     }
 
-    /// Lowers each recorded end offset that lies past the current end of its schedule partition. That happens after a
-    /// truncation, and new scheduled records will reuse those offsets. Returns the offset commits that persist the
-    /// change.
+    /// Lowers the end offsets that were saved for deleted topics, where they lie beyond the current end of their
+    /// schedule partition. This is needed after a truncation: new scheduled records reuse those offsets, and would be
+    /// dropped by mistake. Returns the offset commits that persist the change.
     pub(super) fn clamp_end_offsets_to_log_end(
         &mut self,
         log_end: impl Fn(i32) -> Option<Offset>,
@@ -71,8 +75,8 @@ impl TopicDeletions {
         commits
     }
 
-    /// Forgets each deleted topic whose scheduled records have all been removed from the schedule topic. Returns the
-    /// keys of the offset commits that stored those deletions.
+    /// Forgets each deleted topic for which the schedule topic no longer holds any records. Returns the
+    /// pseudo-partitions under which those deletions were committed, so that the caller can delete the commits.
     pub(super) fn remove_obsolete_deletions(
         &mut self,
         log_start: impl Fn(i32) -> Option<Offset>,

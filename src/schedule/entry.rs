@@ -10,17 +10,18 @@ use crate::types::{Durability, Timestamp};
 /// The prefix of the schedule's own header names. Applications may not use it.
 pub(super) const HEADER_PREFIX: &str = "__schedule.";
 
-/// The header with the target topic. It always comes first, so that the first header identifies the kind of entry.
+/// The name of the header that holds a scheduled record's target topic. It is always the first header, which
+/// distinguishes a scheduled record from a cancellation.
 const TOPIC_HEADER: &str = "__schedule.topic";
 
 /// The header with the target partition as a decimal number, if the partition is already known.
 const PARTITION_HEADER: &str = "__schedule.partition";
 
-/// The header with the durability that the record requests in addition to its topic's.
+/// The name of the header that holds the durability mode that a scheduled record requests, if it requests one.
 const DURABILITY_HEADER: &str = "__schedule.durability";
 
-/// The header with the scheduled record's id. The id encodes the original location, so the header is only added when
-/// the record is copied to another place in the schedule topic.
+/// The header with the scheduled record's id. The id can be derived from the partition and offset at which the record
+/// was first stored, so this header is added only when the record is copied elsewhere in the schedule topic.
 const ID_HEADER: &str = "__schedule.id";
 
 /// The only header of a cancellation entry. It holds the id of the cancelled record.
@@ -86,7 +87,7 @@ pub(super) fn cancelled_id(entry: &Record<'_>) -> Option<ScheduledId> {
     if name == CANCELLED_HEADER { ScheduledId::parse(str::from_utf8(value?).ok()?) } else { None }
 }
 
-/// Returns the topic that an entry is for, unless it is a cancellation.
+/// Returns the target topic of a record in the schedule topic, or `None` if the record is a cancellation.
 pub(super) fn target_topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
     let (name, value) = headers(entry).next()?;
     if name == TOPIC_HEADER { str::from_utf8(value?).ok() } else { None }

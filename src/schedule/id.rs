@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn id_round_trips_through_text_and_rejects_malformed_text() {
+    fn scheduled_id_parses_only_from_its_own_text_format() {
         for id in [ScheduledId::new(0, 0, 0), ScheduledId::new(Timestamp::MAX, 255, Offset::MAX)] {
             assert_eq!(id.to_string().parse::<ScheduledId>().unwrap(), id);
         }

@@ -30,7 +30,7 @@ fn sent_timestamps(broker: &Broker) -> Vec<Timestamp> {
 }
 
 #[test]
-fn records_due_in_one_hour_are_sent_in_order_even_if_they_exceed_the_memory_limit() {
+fn scheduled_records_stay_in_order_beyond_the_memory_limit() {
     let count: i64 = search_size(700, 2000);
     for is_reopened in [false, true] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());

@@ -1,8 +1,8 @@
-//! Counts of the records that are due and not yet in their topics.
+//! Counts of the scheduled records that are due but have not been appended to their target topics yet.
 //!
-//! The counts must be correct even while the wheel is lagging or stuck, so they come from a separate scan of the slots.
-//! That scan runs only on request, and resumes where the previous call stopped. The wheel reports each entry that it
-//! has processed.
+//! The counts must be correct even while the timing wheel, which sends the records, is lagging or stuck. So they come
+//! from a separate scan of the schedule topic. That scan runs only when a count is requested, and resumes where the
+//! previous scan stopped. The timing wheel reports each record that it has processed, which is then subtracted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -25,11 +25,12 @@ use crate::types::{Offset, Timestamp};
 /// with later due times are found by reading the partition again.
 const MAX_UPCOMING_ENTRIES_PER_SLOT: usize = 1 << 18;
 
-/// The records for one topic that are due and not yet visible in it.
+/// The number and age of the scheduled records for one topic that are due but not yet visible in that topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OverdueRecordStats {
     pub(crate) count: u64,
-    /// The earliest due time. It can be up to a second too early while records are being sent.
+    /// The earliest due time among the overdue records. While records are being sent, this can be up to a second too
+    /// early.
     pub(crate) earliest_due_time: Option<Timestamp>,
 }
 
@@ -49,7 +50,8 @@ pub(super) struct OverdueIndex {
     /// The schedule partition and offset of each record that the timing wheel has processed since it last reported
     /// `progress`.
     processed_entry_positions: HashSet<(i32, Offset)>,
-    /// Batches that were appended to their topics and may not be visible yet, with their end offsets.
+    /// Batches of scheduled records that were appended to their target partitions but may not be visible to readers
+    /// yet. Each has its partition, its end offset and its record count.
     batches_awaiting_visibility: Vec<(Arc<Partition>, Offset, OverdueRecordStats)>,
     counts_by_wheel_slot: HashMap<i32, WheelSlotOverdueCounts>,
 }
@@ -60,9 +62,10 @@ struct WheelSlotOverdueCounts {
     /// range.
     scan_start_offset: Offset,
     scan_end_offset: Offset,
-    /// Entries that are due by this time are in `due`.
+    /// The scanned records that are due at or before this time are counted in `overdue_by_topic_id`.
     due_counted_until: Timestamp,
-    /// Entries that are due after `due_counted_until` and up to this time are in `topic_id_by_upcoming_entry`.
+    /// The scanned records that are due after `due_counted_until` and at or before this time are listed in
+    /// `topic_id_by_upcoming_entry`.
     upcoming_tracked_until: Timestamp,
     topic_id_by_upcoming_entry: BTreeMap<ScheduledId, Uuid>,
     overdue_by_topic_id: HashMap<Uuid, TopicOverdueCounts>,
@@ -99,8 +102,8 @@ impl OverdueIndex {
         self.batches_awaiting_visibility.clear();
     }
 
-    /// Removes the records `keys` of schedule partition `slot` from the overdue counts. `topic` is the id of the target
-    /// topic that they were counted for, if any.
+    /// Removes scheduled records from the overdue counts once the timing wheel has processed them. `keys` identifies
+    /// them within the schedule partition `slot`. `topic` is the id of their target topic, if known.
     pub(super) fn mark_entries_processed(&mut self, slot: i32, keys: &[DueTimeAndOffset], topic: Option<Uuid>) {
         for &(time, offset) in keys {
             if self.processed_entry_positions.insert((slot, offset))
@@ -114,8 +117,8 @@ impl OverdueIndex {
         }
     }
 
-    /// Notes that the records `keys` of schedule partition `slot` were appended to their target `partition`. They still
-    /// count as overdue until readers of `partition` can see the offsets below `end`.
+    /// Records that the scheduled records `keys` from the schedule partition `slot` were appended to their target
+    /// `partition`, up to offset `end`. They keep counting as overdue until they are visible to readers of `partition`.
     pub(super) fn mark_entries_appended_to_target(
         &mut self,
         slot: i32,
@@ -179,7 +182,8 @@ impl OverdueIndex {
         Ok(end <= counts.scan_end_offset.max(start))
     }
 
-    /// Brings the counts up to `now`. Returns false after a bounded amount of reading if there is more to read.
+    /// Updates the counts of overdue scheduled records to the time `now`. Each call reads a limited amount. Returns
+    /// false if more must be read, in which case the caller calls it again.
     fn update_counts(&mut self, schedule: &Schedule, slots: &[Arc<Partition>], now: Timestamp) -> Result<bool> {
         let pending = slots_that_may_have_due_entries(self.progress.hour, hour_of(now));
         self.counts_by_wheel_slot.retain(|number, _| pending.clone().any(|pending| pending == *number));
@@ -219,8 +223,9 @@ impl WheelSlotOverdueCounts {
         }
     }
 
-    /// Returns whether these counts can still be used. They cannot if `now` is outside the time range that they cover,
-    /// or if counted records may have been moved to another partition of the schedule topic.
+    /// Returns whether the overdue counts of this schedule partition are still correct. They are not if `now` is
+    /// outside the time range for which due times were tracked. They are also not if `scan_start_offset` has advanced
+    /// past counted records, because those may have been moved to another partition.
     fn is_valid(&self, scan_start_offset: Offset, now: Timestamp) -> bool {
         let is_empty = self.overdue_by_topic_id.is_empty() && self.topic_id_by_upcoming_entry.is_empty();
         (self.due_counted_until..=self.upcoming_tracked_until).contains(&now)
@@ -297,7 +302,8 @@ impl Schedule {
             return Ok(OverdueRecordStats::default());
         };
         loop {
-            // Unlocked between fetches, so that a long pass does not stall the wheel.
+            // Lock the overdue counts for one bounded read at a time, so that a long scan does not block the sending of
+            // due records.
             let mut index = self.overdue.lock();
             if index.update_counts(self, slots.partitions(), self.clock.now())? {
                 return Ok(index.total_overdue_for_topic(topic.id()));
@@ -306,8 +312,8 @@ impl Schedule {
     }
 }
 
-/// Reads entries starting at `offset`. Corrupt entries are logged. Corrupt and deleted entries yield an empty result
-/// whose next offset skips them.
+/// Reads scheduled records from `slot`, a partition of the schedule topic, starting at `offset`. If the records there
+/// are corrupt or deleted, returns an empty result whose next offset is past them. Corruption is logged.
 pub(super) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {

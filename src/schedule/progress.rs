@@ -6,12 +6,15 @@ use crate::types::{Offset, Timestamp};
 /// The due time and offset of an entry, which determine the order in which an hour's entries are sent.
 pub(super) type DueTimeAndOffset = (Timestamp, Offset);
 
-/// The wheel's progress within one hour. Entries that were added in time are sent in order of due time. Entries that
-/// were added after the wheel had passed their due time are sent in offset order.
+/// Which scheduled records of one hour the timing wheel has already sent.
+///
+/// Records are normally sent in order of due time. A record that is added after the wheel has already passed its due
+/// time is *late*. Late records are sent in offset order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WheelProgress {
     pub(super) hour: Hour,
-    /// The due time and offset up to which records were sent. It applies only to records stored below offset `late_entries_start_offset`.
+    /// Records that sort below this due time and offset have been sent, provided that their offset is below
+    /// `late_entries_start_offset`.
     pub(super) sent_below_key: DueTimeAndOffset,
     pub(super) late_entries_start_offset: Offset,
     /// All scheduled records below this offset were either sent or moved to another partition of the schedule topic.
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_added_after_their_due_time_passed_do_not_count_as_sent() {
+    fn records_scheduled_in_the_past_are_not_mistaken_for_sent() {
         let progress = WheelProgress {
             sent_below_key: (100, 7),
             late_entries_start_offset: 20,

@@ -41,25 +41,28 @@ pub(crate) struct Schedule {
     timer: Arc<Timer>,
     drops_oldest_data_when_full: bool,
     pub(super) position: RwLock<WheelPosition>,
-    /// Read-locked while an entry is checked against the deletions and appended. Locked after `overdue` and `position`.
+    /// The deleted topics whose scheduled records must be dropped. The read lock is held from checking that a record's
+    /// topic is not deleted until the record is appended. Lock order: after `overdue` and `position`.
     topic_deletions: RwLock<TopicDeletions>,
     pub(super) overdue: Mutex<OverdueIndex>,
     wheel_cell: Mutex<TimingWheelHolder>,
-    /// Notified when a thread returns the wheel to `wheel_cell`.
+    /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
     closed: AtomicBool,
     pub(super) counts: ScheduleCounts,
 }
 
-/// The current position of the timing wheel. A thread holds the read lock on it while adding a scheduled record, so
-/// that the wheel cannot advance past a record that is being added. No application code runs under the lock.
+/// How far the timing wheel has advanced.
+///
+/// A thread that adds a scheduled record holds the read lock on this value, so that the wheel cannot pass the record's
+/// due time before the record is stored. No application code runs under that lock.
 #[derive(Debug)]
 pub(super) struct WheelPosition {
-    /// The hour that the timing wheel is processing. Records that are due in or before this hour are stored in this
-    /// hour's partition of the schedule topic. `None` until the first record is scheduled, which starts the wheel at
-    /// the current hour.
+    /// The hour that the timing wheel is processing. A new record that is due in this hour, or is already overdue, is
+    /// stored in this hour's partition of the schedule topic. `None` until the first record is scheduled.
     pub(super) current_wheel_hour: Option<Hour>,
-    /// The wall-clock time of the wheel's last check. Entries due by then may already be in the process of being sent.
+    /// The wall-clock time at which the timing wheel last looked for due records. It may already be sending any record
+    /// that was due by then.
     pub(super) last_clock_check: Timestamp,
     /// Which records of the current hour the timing wheel has started to send. If the wall clock was set back, this can
     /// include records that are due after `last_clock_check`.
@@ -67,28 +70,30 @@ pub(super) struct WheelPosition {
 }
 
 impl WheelPosition {
-    /// Returns whether the wheel may already have taken the record for sending, so that it cannot be cancelled.
+    /// Returns whether the timing wheel may already have started to send the scheduled record `id`, in which case it
+    /// can no longer be cancelled.
     fn may_have_started_sending(&self, id: ScheduledId) -> bool {
         let is_taken = |hour| {
             self.taken_for_sending.hour == hour && self.taken_for_sending.is_sent_or_moved((id.at(), id.offset()))
         };
-        // A record that is due by the current hour is stored either in this hour's partition, where the progress shows
-        // whether it was taken, or in the partition of an hour that was already processed.
+        // Consider a record that is due in or before the wheel's current hour. If it is stored in the current hour's
+        // partition, `taken_for_sending` shows whether sending has started. Otherwise it is stored in the partition of
+        // an hour that the wheel has already processed.
         let is_past =
             |hour| hour_of(id.at()) <= hour && (id.wheel_slot() != wheel_slot_of_hour(hour) || is_taken(hour));
         id.at() <= self.last_clock_check || self.current_wheel_hour.is_some_and(is_past)
     }
 }
 
-/// The kind of entry that is being appended to the schedule.
+/// What is being appended to the schedule topic: a scheduled record, or the cancellation of one.
 #[derive(Clone, Copy)]
 enum EntryKind<'a> {
     Add(&'a Topic),
     Cancel(ScheduledId),
 }
 
-/// Stores the timing wheel while no thread is running it. A thread moves the wheel out of the cell to run it, so that
-/// no lock is held when the wheel wakes application tasks.
+/// Holds the timing wheel while no thread is running it. A thread takes the wheel out to run it and puts it back
+/// afterwards, so that no lock is held when the wheel wakes application tasks.
 #[derive(Debug)]
 struct TimingWheelHolder {
     wheel: Option<Box<TimingWheel>>,
@@ -185,8 +190,8 @@ impl Schedule {
         Ok(ScheduleAck::new(id, PendingWrite::new(slot, end)))
     }
 
-    /// Cancels a scheduled record if that is still possible, and returns whether it was. The cancellation is durable on
-    /// return.
+    /// Cancels a scheduled record if it is not being sent yet. Returns whether it was cancelled. The cancellation is
+    /// durable on return.
     pub(crate) fn cancel(&self, id: ScheduledId) -> Result<bool> {
         let Some(topic) = self.topic()? else { return Ok(false) };
         if !was_scheduled(&topic, id)? {
@@ -237,7 +242,8 @@ impl Schedule {
     /// Looks up the target topic `name` of the scheduled record at `offset` of schedule partition `slot`. Fails if the
     /// topic was deleted after the record was scheduled.
     pub(super) fn target_topic(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
-        // The topic is looked up first, because a deletion is recorded before its name can be reused.
+        // Look up the topic before checking `topic_deletions`. A deletion is recorded there before the name can be
+        // reused, so if the lookup finds a recreated topic, the check sees the deletion.
         let topic = self.topics.get(name)?;
         if self.topic_deletions.read().is_entry_for_deleted_topic(name, slot, offset) {
             Err(topic_deleted_error(name))
@@ -276,7 +282,8 @@ impl Schedule {
         commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &[commit]))
     }
 
-    /// Returns the wheel's current hour, and starts the wheel at the wall clock's hour if it has none.
+    /// Returns the hour that the timing wheel is processing. If the wheel has not started yet, starts it at the current
+    /// hour.
     fn current_wheel_hour(&self) -> Hour {
         let known = self.position.read().current_wheel_hour;
         known.unwrap_or_else(|| {
@@ -488,8 +495,8 @@ fn check_record_fits_target_topic(config: &TopicConfig, record: &ProducerRecord<
     if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
 }
 
-/// Returns false if the schedule topic shows that no record with this id was ever scheduled. Returns true if one was,
-/// or if the record at the offset in the id has been deleted or is not visible yet.
+/// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also
+/// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
 fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
     let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
     if slot.log_end()? <= id.offset() {

@@ -17,14 +17,15 @@ use crate::topic::{Partition, Topic};
 use crate::types::{Compression, Durability, Offset};
 
 /// A set of due scheduled records that are being appended to their target topics. If the disk is full, the unsent
-/// records remain in this set for a retry, and no later records are sent before them.
+/// records stay in this set and are retried before any later records are sent.
 #[derive(Debug)]
 pub(super) struct DueEntriesSender {
     /// The entries that have not been appended to their topics yet, in sending order.
     unsent: Vec<DueTimeAndOffset>,
     /// The batches that were appended and may not be durable yet.
     appended: Vec<AppendedBatch>,
-    /// The wheel's progress once all of these entries are durable.
+    /// The progress that the timing wheel records once all of these scheduled records are durable in their target
+    /// topics.
     pub(super) wheel_progress_when_done: WheelProgress,
     /// A round-robin counter that chooses the partition of records with neither a key nor a partition.
     round_robin_counter: usize,
@@ -32,13 +33,13 @@ pub(super) struct DueEntriesSender {
     sends_one_record_per_batch: bool,
 }
 
-/// The source of the entries that are being sent.
+/// The context for sending due scheduled records: where they are stored, and where to move those that cannot be sent.
 #[derive(Clone, Copy)]
 struct SendContext<'a> {
     schedule: &'a Schedule,
     /// The partition of the schedule topic that stores the records being sent.
     wheel_slot: &'a Arc<Partition>,
-    /// The hour to which entries for a failed partition are deferred.
+    /// If a record's target partition has failed, the record is moved to this hour and tried again then.
     next_hour: Hour,
 }
 
@@ -92,8 +93,8 @@ const BUFFERED_BYTES_MAX: usize = 4 << 20;
 /// The maximum size in bytes of a batch with several records.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// A queue's partition that is smaller than this many bytes counts as drained, and accepts due scheduled jobs even
-/// beyond `store.max.bytes`.
+/// A queue partition below this size in bytes counts as nearly empty. Due scheduled jobs are appended to it even if
+/// that exceeds `store.max.bytes`.
 const NEARLY_EMPTY_QUEUE_MAX_BYTES: u64 = 64 << 10;
 
 impl DueEntriesSender {
@@ -230,7 +231,7 @@ impl DueEntriesSender {
                 self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: keys });
                 Ok(())
             }
-            // The batch may only be too large, so retry its records one by one.
+            // The topic may have rejected the batch only because of its size, so retry with one record per batch.
             Err(error)
                 if FailureAction::for_error(&error) == FailureAction::Reject && target_batch.entry_keys.len() > 1 =>
             {
@@ -288,8 +289,8 @@ impl DueEntriesSender {
         Ok(())
     }
 
-    /// Syncs the records that were appended to their target topics, regardless of those topics' durability modes. Once
-    /// a record counts as sent, its copy in the schedule topic may be deleted.
+    /// Syncs the records that were appended to their target topics, regardless of those topics' durability modes. This
+    /// must happen before they count as sent, because their copies in the schedule topic may then be deleted.
     fn make_durable(&mut self, context: SendContext<'_>) -> Result<()> {
         let is_unsynced = |appended: &&AppendedBatch| appended.partition.durable_end_offset() < appended.end_offset;
         let unsynced = self.appended.iter().filter(is_unsynced);
@@ -305,7 +306,8 @@ impl DueEntriesSender {
                 if FailureAction::for_error(&error) == FailureAction::Retry || appended.entry_keys.is_empty() {
                     return Err(error);
                 }
-                // The sync failed, so the records may or may not be stored.
+                // The sync of the target partition failed, so it is unknown whether these records were stored. Handle
+                // them like a failed append.
                 let keys = appended.entry_keys.clone();
                 self.handle_append_failure(context, &keys, &error, &mut HashSet::new())?;
                 self.appended.retain(|appended| appended.entry_keys != keys);
@@ -346,8 +348,8 @@ impl TargetPartitionBatch {
         let TargetPartitionBatch { partition, batch, durability, entry_keys } = self;
         let log = partition.log()?;
         log.check_not_failed()?;
-        // Space in the schedule topic is freed only after its jobs have been appended to their queue. So a nearly empty
-        // queue accepts them even beyond `store.max.bytes`.
+        // A nearly empty queue accepts due jobs even if that exceeds `store.max.bytes`. Otherwise a store that is full
+        // of scheduled jobs would be stuck, because their space is freed only after they are appended to their queue.
         let is_drained_queue =
             log.config().get_retention_share_hold() && partition.size()? < NEARLY_EMPTY_QUEUE_MAX_BYTES;
         if !is_drained_queue {
@@ -360,8 +362,8 @@ impl TargetPartitionBatch {
         // Hold the lock on the overdue counts during the append, so that no caller counts a record both as overdue and
         // as part of its topic.
         let mut overdue = schedule.overdue.lock();
-        // A job passed the queue's size limit when it was scheduled, so it is appended even if that limit has been
-        // lowered since.
+        // The job was checked against the queue's size limit when it was scheduled. Append it even if that limit has
+        // been lowered since.
         let appended = if log.config().get_retention_share_hold() {
             partition.append_ignoring_max_message_bytes(batch)
         } else {

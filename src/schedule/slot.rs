@@ -43,11 +43,13 @@ pub(super) fn initial_wheel_hour(wall_clock_hour: Hour) -> Hour {
     wall_clock_hour - (HOURS_PER_WHEEL_REVOLUTION - 1)
 }
 
-/// Returns the hour that the wheel visits after `hour`, or `None` if `hour` has not ended by the wall clock.
+/// Returns the hour that the timing wheel processes after `hour`, or `None` if it must stay at `hour` for now.
 ///
-/// Past hours are visited in order. If the wheel lags by more than one revolution, it visits each slot once, which
-/// finds all due entries. If the clock was set back, the wheel waits for it. It restarts instead if the clock was set
-/// back by a revolution or more, because all newly scheduled records would otherwise pile up in one slot.
+/// - If `wall_clock_hour` is later than `hour`, the wheel advances by one hour. If it is more than one revolution
+///   behind, it skips ahead to the last revolution. That still visits every partition, and so finds all due records.
+/// - If the clock was set back by less than a revolution, the wheel waits until the clock has caught up.
+/// - If the clock was set back further, the wheel restarts relative to the new time. Otherwise all newly scheduled
+///   records would pile up in one partition.
 pub(super) fn next_hour_to_process(hour: Hour, wall_clock_hour: Hour) -> Option<Hour> {
     if hour < wall_clock_hour {
         Some(initial_wheel_hour(wall_clock_hour).max(hour + 1))
@@ -63,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hours_map_to_timing_wheel_slots_modulo_the_slot_count() {
+    fn hours_map_cyclically_to_schedule_partitions() {
         assert_eq!((hour_of(0), hour_of(3_599_999), hour_of(3_600_000), hour_of(-1)), (0, 0, 1, -1));
         assert_eq!([0, 1, 255, 256, 257 + 512, -1].map(wheel_slot_of_hour), [0, 1, 255, 0, 1, 255]);
         assert_eq!(wheel_slot_of_hour(hour_of(Timestamp::MAX)), wheel_slot_of_hour(Timestamp::MAX / HOUR_MS));
     }
 
     #[test]
-    fn timing_wheel_advances_hourly_and_catches_up_at_most_one_revolution_after_a_clock_jump() {
+    fn timing_wheel_catches_up_by_at_most_one_revolution() {
         assert_eq!(next_hour_to_process(1000, 1000), None);
         assert_eq!(next_hour_to_process(1000, 1001), Some(1001));
         assert_eq!(next_hour_to_process(1000, 1256), Some(1001));

@@ -7,7 +7,7 @@ use super::id::ScheduledId;
 use super::progress::DueTimeAndOffset;
 use crate::types::{Offset, Timestamp};
 
-/// The maximum number of entries of an hour that are held in memory, at 16 bytes each.
+/// The maximum number of one hour's unsent scheduled records that are indexed in memory. Each takes 16 bytes.
 pub(super) const MAX_ENTRIES_IN_MEMORY: usize = 4 << 20;
 
 /// An in-memory index of the current hour's unsent scheduled records. If there are too many, those with the latest due
@@ -16,10 +16,11 @@ pub(super) const MAX_ENTRIES_IN_MEMORY: usize = 4 << 20;
 pub(super) struct UnsentEntries {
     max_entries: usize,
     by_due_time: BinaryHeap<Reverse<DueTimeAndOffset>>,
-    /// The entries that were added after the wheel had passed their due time, by offset.
+    /// The due time of each record that was added after the timing wheel had already passed that time, keyed by offset.
     added_after_due_time: BTreeMap<Offset, Timestamp>,
     cancelled: BTreeSet<ScheduledId>,
-    /// Entries at or after this key were evicted, and are not in memory.
+    /// The lowest due time and offset that was evicted to limit memory use. Records that sort at or after it are not in
+    /// this index.
     first_evicted_key: Option<DueTimeAndOffset>,
 }
 
@@ -72,13 +73,13 @@ impl UnsentEntries {
         self.cancelled.retain(|id| id.at() <= first.0);
     }
 
-    /// Returns whether no entry is in memory.
+    /// Returns whether the index holds no unsent record. Records that were evicted from memory are not considered.
     pub(super) fn is_empty(&self) -> bool {
         self.by_due_time.is_empty() && self.added_after_due_time.is_empty()
     }
 
-    /// Returns whether the in-memory limit is reached by records that were already overdue when they were added. These
-    /// must be sent before more of the hour's partition is read.
+    /// Returns whether the index is full of records that were already overdue when they were added. Such records cannot
+    /// be evicted, so they must be sent before more of the schedule partition is read.
     pub(super) fn is_full(&self) -> bool {
         self.max_entries <= self.added_after_due_time.len()
     }
@@ -122,8 +123,8 @@ impl UnsentEntries {
 /// The due entries to send next.
 pub(super) struct DueEntries {
     pub(super) keys: Vec<DueTimeAndOffset>,
-    /// The due time and offset of the last of these entries, ignoring those that were already overdue when they were
-    /// added.
+    /// The due time and offset of the last record in `keys` that was scheduled ahead of time. Records that were already
+    /// overdue when they were added do not count.
     pub(super) last_on_time_key: Option<DueTimeAndOffset>,
 }
 
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overdue_entries_come_first_in_offset_order_and_the_rest_by_due_time() {
+    fn records_added_after_their_due_time_are_sent_first() {
         let mut waiting = UnsentEntries::new(100);
         for key in [(30, 0), (10, 1), (20, 2), (10, 3), (90, 4)] {
             waiting.add(key);
@@ -153,7 +154,7 @@ mod tests {
 
     /// Rereads the hour as the wheel does, and checks that every entry is returned once, in order.
     #[test]
-    fn hour_with_more_entries_than_the_memory_limit_is_read_in_several_passes() {
+    fn scheduled_records_beyond_the_memory_limit_are_read_again_later() {
         let hour: Vec<DueTimeAndOffset> = (0..10_000).map(|offset| (offset * 7919 % 1000, offset)).collect();
         let mut waiting = UnsentEntries::new(1000);
         let (mut sent, mut reads, mut last) = (Vec::new(), 0, (Timestamp::MIN, 0));

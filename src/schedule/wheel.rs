@@ -42,19 +42,19 @@ const MAX_MOVED_ENTRIES_PER_BATCH: usize = 32;
 #[derive(Debug)]
 pub(super) struct TimingWheel {
     progress: WheelProgress,
-    /// Whether `progress` is only a guess, because nothing was committed. The first scheduled record then sets the
-    /// starting hour.
+    /// Whether the hour in `progress` is only a guess, because the wheel has never committed its progress. The wheel
+    /// then moves to the hour in which the first record is scheduled.
     is_start_hour_provisional: bool,
-    /// The progress in the last commit.
+    /// The timing wheel's progress as it was last committed to `__consumer_offsets`.
     last_commit: Option<WheelProgress>,
     last_commit_at: Option<Instant>,
     /// The number of records that were sent since the last commit.
     records_sent_since_commit: usize,
     /// The offset up to which the current hour's partition has been read, or `None` if reading has not started.
     slot_read_offset: Option<Offset>,
-    /// The end offset of the current hour's partition at the last check. Nothing is sent until the partition is read up
-    /// to here, because a later record may cancel an earlier one. Sending starts sooner only if [overdue records fill
-    /// the in-memory index](UnsentEntries::is_full).
+    /// The end offset of the current hour's partition when it was last looked up. No record is sent until the partition
+    /// has been read up to this offset, because a cancellation may follow the record. The exception is when overdue
+    /// records fill the in-memory index, which are then sent first.
     slot_read_target_offset: Offset,
     unsent: UnsentEntries,
     sending: Option<DueEntriesSender>,
@@ -64,10 +64,11 @@ pub(super) struct TimingWheel {
     hour_rollover: Option<HourRollover>,
     /// The schedule partitions that records were copied to, with their end offsets, kept until those writes are synced.
     unsynced_move_targets: Vec<(Arc<Partition>, Offset)>,
-    /// The schedule partitions whose processed records could not be deleted, each with the offset after those records.
-    /// They are persisted with the next offset commit.
+    /// Offset commits to include in the next progress commit. There is one for each schedule partition whose processed
+    /// records could not be deleted, so that those records are not sent again.
     undeletable_slot_commits: Vec<(TopicPartition, Offset, String)>,
-    /// The number of sends so far, which drives the round-robin choice of partitions.
+    /// How many times the timing wheel has sent a set of due records. It varies the partition that records without a
+    /// key are sent to.
     send_count: usize,
     max_entries_in_memory: usize,
     /// Whether the error that currently blocks the wheel has been logged.
@@ -212,8 +213,8 @@ impl TimingWheel {
                 (Ok(start), Ok(end)) => (start, end),
                 (Err(error), _) | (_, Err(error)) => {
                     let Some(next) = next else { return Err(error) };
-                    // Skip this hour. If its partition is repaired, its records are sent in the wheel's next
-                    // revolution.
+                    // This hour's partition of the schedule topic is unreadable, so skip the hour. If the partition is
+                    // repaired, its records are sent when the timing wheel next reaches it.
                     position.current_wheel_hour = Some(next);
                     drop(position);
                     tracing::error!(
@@ -279,8 +280,8 @@ impl TimingWheel {
             if FailureAction::for_error(&error) != FailureAction::Defer {
                 return Err(error);
             }
-            // Entries above the high watermark were never acknowledged, and stay invisible until the broker is
-            // reopened.
+            // The partition has failed, so read only up to its high watermark. The records above it were never
+            // acknowledged, and stay invisible until the broker is reopened.
             self.slot_read_target_offset = slot.high_watermark()?;
             if let Some(hour_rollover) = &mut self.hour_rollover {
                 hour_rollover.slot_end_offset = self.slot_read_target_offset;
@@ -314,7 +315,7 @@ impl TimingWheel {
         } else if let Some(id) = cancelled_id(entry) {
             self.unsent.cancel(id);
         } else if self.progress.is_sent_or_moved(key) {
-            // The entry was already sent.
+            // This scheduled record was already sent, so it is not added to the index.
         } else if key < self.progress.sent_below_key {
             self.unsent.add_already_due_entry(key);
         } else {
@@ -322,7 +323,7 @@ impl TimingWheel {
         }
     }
 
-    /// Starts sending the entries that are due.
+    /// Starts sending the scheduled records that are due to their target topics.
     fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Result<()> {
         if RECORDS_PER_COMMIT <= self.records_sent_since_commit {
             self.commit(schedule)?;
@@ -355,7 +356,8 @@ impl TimingWheel {
         hour_rollover: HourRollover,
     ) -> Result<()> {
         let from = self.first_unprocessed_offset(slot)?;
-        // Entries of this hour can only be unsent if the clock was set back.
+        // Before the partition is emptied, move out the records that are still needed. These are records for a later
+        // revolution of the wheel and, if the clock was set back, unsent records of this hour.
         if from < hour_rollover.slot_end_offset && (self.has_entries_for_later_revolution || !self.unsent.is_empty()) {
             return self.move_unsent_entries(schedule, slot, from, hour_rollover);
         }
@@ -365,7 +367,8 @@ impl TimingWheel {
             if FailureAction::for_error(error) != FailureAction::Defer {
                 return cleared;
             }
-            // The slot's partition has failed. Later hours must not wait for its repair.
+            // This partition of the schedule topic has failed. Leave its records in place and continue, so that the
+            // records of later hours need not wait for a repair.
             tracing::error!(
                 "cannot delete the already processed scheduled records of a past hour; they stay on disk: {error}"
             );
@@ -472,8 +475,8 @@ impl TimingWheel {
     }
 }
 
-/// Returns the offset after the already processed records of the schedule partition `slot`, if they could not be
-/// deleted when their hour ended. Otherwise returns 0.
+/// Returns the offset below which the records of the schedule partition `slot` were already processed but are still on
+/// disk, because deleting them failed. Returns 0 if there are no such records.
 pub(super) fn processed_entries_end_offset(schedule: &Schedule, slot: &Partition) -> Offset {
     let committed =
         schedule.coordinator.committed(PROGRESS_GROUP_ID, std::slice::from_ref(slot.name())).unwrap_or_default();

@@ -25,7 +25,7 @@ pub struct ShareAck {
     is_result_returned_to_caller: AtomicBool,
 }
 
-/// The append of the acknowledgement to the state topic. It holds `Ok(None)` if there was nothing to write.
+/// The result of appending an acknowledgement to the share state log. It is `Ok(None)` if there was nothing to write.
 #[derive(Debug)]
 struct AckStateLogWrite(Result<Option<PendingWrite>>);
 

@@ -208,7 +208,8 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
     description
 }
 
-/// Describes the state of a partition. The counters of events since the broker was opened are left at zero.
+/// Describes the delivery state of a share-partition. Statistics that only a running broker has, such as the
+/// number of deliveries since it was opened, are left at zero.
 pub(super) fn describe_state(
     partition: &Partition,
     in_flight: &InFlightRecords,

@@ -70,9 +70,11 @@ pub(crate) struct ShareGroup {
     /// The settings that apply to all members, or `None` until the first member has joined.
     rules: ArcSwapOption<GroupRules>,
     pub(super) members: Mutex<GroupMembers>,
-    /// Write-locked, after `members`, while the settings change. Read-locked by members while they acquire records.
+    /// Keeps records from being acquired while the group's settings change. Members hold the read lock while they
+    /// acquire records, and a settings change holds the write lock. Lock order: after `members`.
     rules_lock: RwLock<()>,
-    /// The queue's job timeout in microseconds. Written under `members`; a stale value affects one delivery.
+    /// The queue's job timeout in microseconds. It is written under the `members` lock and read without it. A stale
+    /// read only gives one delivery the previous timeout.
     job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
@@ -80,7 +82,8 @@ pub(crate) struct ShareGroup {
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
     /// time.
     has_suspected_poison_record_in_flight: AtomicBool,
-    /// Incremented whenever records become available. `waiters` holds the members that wait for the next increment.
+    /// A counter that is incremented whenever records become available, so that a waiting member can tell that it
+    /// should try again.
     records_available_counter: AtomicI64,
     waiters: Waiters,
 }
@@ -89,9 +92,9 @@ pub(crate) struct ShareGroup {
 #[derive(Debug, Default)]
 pub(super) struct GroupMembers {
     pub(super) by_member_number: BTreeMap<u32, MemberInfo>,
-    /// The most recent settings of the group's local members.
+    /// The settings that were most recently applied by a member in this process, as opposed to a remote member.
     in_process_member_rules: Option<Arc<GroupRules>>,
-    /// The most recent settings of the queue's handles.
+    /// If the group belongs to a job queue, the settings with which that queue was most recently opened.
     queue_config: Option<ShareConsumerConfig>,
     /// Whether joins are rejected because the group is being reset or deleted.
     is_join_blocked: bool,
@@ -101,7 +104,7 @@ pub(super) struct GroupMembers {
 #[derive(Debug)]
 pub(super) struct EmptyGroupGuard {
     pub(super) group: Arc<ShareGroup>,
-    /// Whether the group was deleted, in which case joins stay blocked after the drop.
+    /// Whether the group was deleted. If so, dropping this guard does not allow members to join again.
     pub(super) is_deleted: bool,
 }
 
@@ -122,15 +125,16 @@ pub(super) struct MemberInfo {
 /// The kind of a member, which determines where its settings come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum MemberKind {
-    /// A local share consumer. Its settings must equal those of all other local members.
+    /// A share consumer in this process. Its settings must equal those of all other members in this process.
     #[default]
     Consumer,
-    /// The handle of a queue. It follows the queue's settings when another handle changes them.
+    /// A `Queue` handle. If the same queue is opened again with other settings, this handle uses the new ones too.
     Queue,
-    /// The handle of a queue whose settings are unknown. It applies no settings until it takes a job, so that pushing a
-    /// job does not affect other jobs.
+    /// A `Queue` handle for a queue that has no stored settings. It applies no settings to the group until it takes a
+    /// job. A handle that only pushes jobs therefore cannot change how other jobs are retried.
     UnconfiguredQueue,
-    /// A member that joined through the server. The settings of local members apply to it.
+    /// A member that joined through Kafka's wire protocol. If the group also has members in this process, their
+    /// settings apply to it.
     #[cfg(feature = "server")]
     Remote,
 }
@@ -217,8 +221,8 @@ impl ShareGroup {
         Ok(member_number)
     }
 
-    /// Converts a queue handle without known settings to a regular member. The default settings apply unless a local
-    /// member has set others.
+    /// Changes the member's kind from `UnconfiguredQueue` to `Queue`, before it takes its first job. If no other member
+    /// in this process has applied settings, applies the queue's last known settings or else the defaults.
     pub(super) fn apply_default_queue_settings(&self, member_number: u32) -> Result<()> {
         let mut members = self.members.lock();
         let mut rule_changes = Vec::new();
@@ -252,9 +256,11 @@ impl ShareGroup {
         self.rules_lock.read_recursive()
     }
 
-    /// Applies new settings to the group, and returns the state changes that the caller must write. Acquisition is
-    /// blocked meanwhile, because an available record may become blocked by its key or become a suspected poison
-    /// record.
+    /// Applies new settings to the group, and returns the resulting record state changes, which the caller must write
+    /// to the share state log.
+    ///
+    /// No records can be acquired during this call. Under the new settings, an available record may have to wait for an
+    /// earlier record with its key, or may become a suspected poison record.
     fn apply_rules(&self, members: &GroupMembers, rules: GroupRules) -> Result<Vec<PendingRuleChangeWrite>> {
         if !members.by_member_number.is_empty()
             && self.rules().is_some_and(|current| current.settings_as_key_values == rules.settings_as_key_values)
@@ -319,9 +325,9 @@ impl ShareGroup {
     /// Returns the group's share-partitions for `topic`, and creates the missing ones. Their start offsets are durable
     /// on return.
     ///
-    /// A new share-partition starts where `share.auto.offset.reset` says. It starts at the first record instead if the
-    /// partition was created after `subscribed_at_version` (a version of the broker's topic list), or was added to a topic that the
-    /// group already consumes.
+    /// A new share-partition normally starts where `share.auto.offset.reset` says. It starts at the first record in two
+    /// cases: if the partition was created after the member subscribed, which was at topic metadata version
+    /// `subscribed_at_version`, or if the group already consumes other partitions of the topic.
     pub(super) fn ensure_share_partitions(
         self: &Arc<Self>,
         topic: &Topic,
@@ -351,8 +357,8 @@ impl ShareGroup {
     ) -> Result<Vec<Arc<SharePartition>>> {
         let _adding = self.partition_creation_lock.lock();
         let reset_policy = self.rules().map_or(AutoOffsetReset::Earliest, |rules| rules.auto_offset_reset);
-        // When checking whether the group already consumes the topic, ignore share-partitions that a failed
-        // subscription created.
+        // The group already consumes the topic if it has an initialized share-partition for it. Uninitialized ones may
+        // be left over from a subscription that failed, so they do not count.
         let consumes_topic =
             partitions.iter().any(|partition| self.find(partition).is_some_and(|share| share.is_initialized()));
         let mut share_partitions = Vec::new();
@@ -406,8 +412,8 @@ impl ShareGroup {
         self.has_suspected_poison_record_in_flight.load(Ordering::Acquire)
     }
 
-    /// Claims the right to deliver a suspected poison record (one that may crash the process). A group delivers only
-    /// one at a time, so this returns false if another holds the claim.
+    /// Tries to take the group's permit for delivering a suspected poison record, which is a record that may crash the
+    /// process. A group delivers only one such record at a time, so this returns false if the permit is already taken.
     pub(super) fn try_acquire_poison_delivery_permit(&self) -> bool {
         !self.has_suspected_poison_record_in_flight.swap(true, Ordering::AcqRel)
     }
@@ -461,24 +467,27 @@ impl ShareGroup {
         Ok(())
     }
 
-    /// Returns the most recent settings of local members, and whether the group currently has a local member.
+    /// Returns the settings that were most recently applied by a member in this process, and whether the group
+    /// currently has such a member.
     pub(super) fn in_process_member_rules(&self) -> (Option<Arc<GroupRules>>, bool) {
         let members = self.members.lock();
         (members.in_process_member_rules.clone(), members.has_in_process_member())
     }
 }
 
-/// The unwritten state changes that new settings have caused in a share-partition.
+/// A share-partition, with the pending state log write for the record state changes that new group settings have caused
+/// in it.
 type PendingRuleChangeWrite = (Arc<BatchedStateWrite>, Arc<SharePartition>);
 
-/// The last steps of a join or a change of settings, which wake the members of a group. They run when this is dropped.
+/// Wakes the members of share groups when it is dropped, after a member has joined or the settings have changed.
 ///
-/// A waker is application code, and may itself open a queue. A caller that holds a lock must therefore create this value
-/// before it takes the lock, so that the lock is released first.
+/// Waking runs application code, which may itself open a queue, so no lock may be held at that point. A caller that
+/// takes a lock must therefore create this value first, so that the lock guard is dropped before it.
 #[derive(Debug, Default)]
 pub(super) struct DeferredWakeups {
     rule_changes: Vec<PendingRuleChangeWrite>,
-    /// The groups that a member has joined. Their limits may have been raised, so their other members must be woken.
+    /// The groups that a member has just joined. The new member's settings may have raised the group's limits, so the
+    /// other members are woken to try acquiring records again.
     joined_groups: Vec<Arc<ShareGroup>>,
 }
 

@@ -79,7 +79,8 @@ impl ShareGroups {
                     groups.context.state_log.preserve_state_of_unreadable_topic(key, stored)
                 }
                 None => {
-                    // The topic was deleted. If the tombstone cannot be written now, the next open writes it.
+                    // The topic was deleted, so delete its share state with a tombstone. If that fails, the next broker
+                    // start tries again.
                     let log = groups.context.state_log.partition(&key);
                     let _ =
                         log.and_then(|log| StateWriter::new(key, log, stored.progress).write_tombstone(clock.now()));
@@ -92,7 +93,9 @@ impl ShareGroups {
         Ok((groups, clamped))
     }
 
-    /// Restores one share-partition. Returns whether its state was truncated, and if so adds the write to `written`.
+    /// Rebuilds one share-partition from its stored state. If the state refers to records that a crash has lost,
+    /// truncates it, writes a new snapshot, and returns true. The position of that snapshot is added to `written`, for
+    /// the caller to sync.
     fn restore_share_partition(
         &self,
         key: StateKey,
@@ -188,8 +191,8 @@ impl ShareGroups {
         for partition in topic.partitions() {
             let len = match group.find(partition) {
                 Some(share) => share.backlog(),
-                // The group has no state for a newly added partition yet. It will start at the first record, so all
-                // records count.
+                // The partition was added recently, and the group has no state for it yet. The group will start at its
+                // first record, so all of its records belong to the backlog.
                 None => self
                     .check_state_not_lost(name, partition)
                     .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),
@@ -305,8 +308,10 @@ impl ShareGroups {
         }
     }
 
-    /// Deletes an empty group's state for a topic. The deletion is durable on return, except for state that was lost to
-    /// corruption: after a power failure, that may be reported as lost again.
+    /// Deletes an empty group's state for a topic. The deletion is durable on return.
+    ///
+    /// There is one exception. If the state was already lost to corruption, a power failure after this call can cause
+    /// that loss to be reported again.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let guard = self.lock_empty_group(name)?;
         if self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic) {
@@ -416,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_state_fails_affected_groups_until_they_are_reset() {
+    fn share_group_with_corrupt_state_fails_until_it_is_reset() {
         let dir = tempfile::tempdir().unwrap();
         let broker = open(dir.path());
         for name in ["a", "b"] {
@@ -445,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn pruning_deletes_superseded_state_and_keeps_live_state() {
+    fn pruning_the_state_topic_deletes_only_obsolete_records() {
         let dir = tempfile::tempdir().unwrap();
         let broker = open(dir.path());
         let idle = broker.queue("idle").unwrap();
@@ -482,7 +487,7 @@ mod tests {
 
     /// Otherwise every pruning pass would write and sync a new snapshot.
     #[test]
-    fn pruning_writes_no_snapshot_while_no_segment_can_be_deleted() {
+    fn state_pruning_is_skipped_when_no_segment_can_be_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let config = BrokerConfig::new().share_coordinator_state_topic_num_partitions(1);
         let config = config.share_coordinator_state_topic_segment_bytes(100 << 20);

@@ -12,21 +12,23 @@ use super::groups::ShareGroups;
 use super::in_flight::Micros;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 
-/// A record is delivered in isolation, with all other groups paused, once this many of its deliveries were interrupted
-/// by crashes that could not be attributed to it.
+/// After this many crashes during a record's delivery that could also have been caused by other groups' records, the
+/// record is delivered while all other groups are paused. Another crash can then be attributed to it.
 pub(super) const CRASHES_BEFORE_ISOLATED_DELIVERY: i16 = 2;
 
-/// The time limit when a suspected poison record is first delivered in isolation. It bounds both the wait for other
-/// groups to finish their acquired records, and how long those groups stay paused during the delivery.
+/// The initial time limit for pausing all other share groups while a suspected poison record is delivered. The limit
+/// applies twice: to the wait for those groups to finish their acquired records, and to the delivery itself.
 const INITIAL_OTHER_GROUPS_PAUSE_MICROS: Micros = 10_000_000;
 
 /// Coordinates the isolated delivery of suspected poison records. A broker runs one such delivery at a time.
 #[derive(Debug, Default)]
 pub(super) struct PoisonRecordIsolation {
     other_groups_pause: Mutex<Option<OtherGroupsPause>>,
-    /// Whether `pause` may be in effect. Written under its lock, and read under a partition's state lock before each
-    /// acquisition. The pausing group sets it before it locks those states, so either it sees the acquisition or the
-    /// acquirer sees the flag.
+    /// Whether `other_groups_pause` may be in effect. This flag is written while that mutex is held.
+    ///
+    /// A member reads the flag under its share-partition's state lock before it acquires records. The group that starts
+    /// a pause sets the flag first, and then takes those state locks to look for acquired records. So either that group
+    /// sees the acquired records, or the member sees the flag.
     is_active: AtomicBool,
     /// Whether the members of all groups must be woken. Cleared by the thread that wakes them.
     must_wake_all_groups: AtomicBool,
@@ -36,7 +38,8 @@ pub(super) struct PoisonRecordIsolation {
 struct OtherGroupsPause {
     pausing_group: Arc<str>,
     until: Micros,
-    /// False while the pausing group waits for other groups to finish their acquired records.
+    /// Whether the suspected poison record may be delivered. False while `pausing_group` still waits for the other
+    /// groups to finish their acquired records.
     is_poison_record_delivered: bool,
 }
 
@@ -126,8 +129,8 @@ fn other_groups_have_acquired_records(group: &ShareGroup) -> bool {
 }
 
 impl ShareGroups {
-    /// Exempts the deliveries that the last crash interrupted from the delivery limit, if they belong to several
-    /// groups. Called once, when the broker opens.
+    /// Stops counting the deliveries that the last crash interrupted towards the delivery limit, if several groups had
+    /// records in flight. In that case it is unknown which record caused the crash. Called once, when the broker opens.
     pub(super) fn exempt_deliveries_after_multi_group_crash(&self) {
         let mut affected = self.all();
         affected.retain(|group| {

@@ -16,8 +16,9 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) member_number: u32,
     topic_order: ShareTopicOrder,
-    /// Whether this member belongs to a queue whose settings are not stored. The member's first acquisition applies
-    /// settings and clears the flag. Reading a stale `true` only applies them again, which is harmless.
+    /// Whether this member is a handle to a job queue that has no stored settings. When it first acquires a record, it
+    /// applies default settings to the group and clears this flag. Reading a stale `true` only repeats that step, which
+    /// is harmless.
     is_queue_handle_without_settings: AtomicBool,
     subscription: Mutex<Arc<ResolvedSubscription>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.
@@ -28,8 +29,8 @@ pub(crate) struct ShareMember {
 #[derive(Debug, Default)]
 struct ResolvedSubscription {
     topics: Vec<Arc<str>>,
-    /// The change counter of the broker's topic list when the member subscribed. `metadata_version_at_resolve` is the counter when
-    /// the topics were last resolved to share-partitions.
+    /// The topic metadata version at which the member subscribed. That version increases whenever a topic is created,
+    /// altered or deleted.
     metadata_version_at_subscribe: u64,
     metadata_version_at_resolve: u64,
     /// The share-partitions in tiers of decreasing priority. Partitions within a tier are served round-robin.

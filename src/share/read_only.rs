@@ -134,8 +134,9 @@ impl StoredStates {
         Ok(states)
     }
 
-    /// Fails if a share-partition listed in `topics_with_state` has no state, and its state belongs to a corrupt partition of the
-    /// state topic.
+    /// Fails if corruption may have destroyed some of the group's state. That is the case if a partition listed in
+    /// `topics_with_state` has no state, and the partition of `__share_group_state` that should hold that state is
+    /// corrupt.
     fn check_state_not_lost(&self, group: &str, topics_with_state: &[TopicWithShareState]) -> Result<()> {
         if self.errors_by_corrupt_partition.is_empty() {
             return Ok(());

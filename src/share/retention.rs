@@ -23,26 +23,29 @@ use crate::types::Offset;
 /// While the disk is full, the share state log is checked for pruning each time this many bytes have been appended.
 const BYTES_BETWEEN_STATE_PRUNE_CHECKS: u64 = 64 << 10;
 
-/// The bytes of superseded share state that may remain unpruned on a full disk, over all partitions. This is a small
-/// part of the default disk space reserve.
+/// The most bytes of obsolete records that may stay in `__share_group_state` when the disk is full, summed over its
+/// partitions. This is a small part of the disk space that the broker sets aside by default for a full disk.
 const MAX_SUPERSEDED_STATE_BYTES: u64 = 128 << 10;
 
-/// When a producer frees disk space, it inspects at most this many unfinished offset ranges of each share-partition,
-/// because the inspection blocks the partition's workers.
+/// When a producer frees disk space, it looks at no more than this many ranges of unfinished records in each
+/// share-partition. The share-partition is locked meanwhile, which blocks its workers.
 const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: usize = 10_000;
 
-/// The locks and the progress of share group retention. `bytes_appended_at_last_reclaim` is locked before `state_prune_lock`, and both before any lock
-/// of a group.
+/// The locks and bookkeeping for deleting finished records and obsolete share state.
+///
+/// Lock order: `bytes_appended_at_last_reclaim`, then `state_prune_lock`, then any lock of a share group.
 #[derive(Debug, Default)]
 pub(super) struct ShareRetention {
-    /// Held while finished records are removed. Contains the total bytes appended to all logs when a producer last
-    /// reclaimed space.
+    /// The total bytes that had been appended to all logs when a producer last tried to free disk space. This mutex is
+    /// also held while finished records are deleted.
     bytes_appended_at_last_reclaim: Mutex<Option<u64>>,
-    /// The number of backups in progress. Written and read under `bytes_appended_at_last_reclaim`.
+    /// The number of backups in progress. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
+    /// held.
     active_backup_count: AtomicUsize,
-    /// Held while state is pruned.
+    /// Held while obsolete records are deleted from `__share_group_state`.
     state_prune_lock: Mutex<()>,
-    /// The bytes appended to all logs when a worker last pruned. Written under `state_prune_lock`; a stale value costs one more check.
+    /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
+    /// while `state_prune_lock` is held. A stale read only causes one unnecessary check of whether to prune.
     bytes_appended_at_last_prune: AtomicU64,
 }
 
@@ -70,19 +73,20 @@ impl ShareContext {
 }
 
 impl ShareGroups {
-    /// Retains all records during a backup. The backup copies the share state first, so it needs the records that are
-    /// finished while it runs.
+    /// Keeps finished records from being deleted until the returned guard is dropped. A backup copies the share state
+    /// before the records. Records that finish during the backup are therefore still unfinished in the copy, which must
+    /// contain them.
     pub(crate) fn retain_records_during_backup(&self) -> RetainRecordsForBackupGuard<'_> {
         let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
         self.retention.active_backup_count.fetch_add(1, Ordering::Relaxed);
         RetainRecordsForBackupGuard(&self.retention)
     }
 
-    /// Frees as much space as possible, for a producer that has found the disk full or hit `store.max.bytes`. The
-    /// caller must not hold a lock.
+    /// Deletes finished jobs and obsolete share state, for a producer that has found the disk full or has hit
+    /// `store.max.bytes`. The caller must not hold a lock.
     ///
-    /// Frees nothing if nothing was appended since the last call, because no record can have been finished. It still
-    /// waits for a thread that is freeing space.
+    /// If nothing was appended to any log since the last call, no more jobs can have finished, so nothing is deleted.
+    /// Even then, this call waits for another thread that is currently freeing space.
     #[cold]
     pub(crate) fn reclaim_disk_space(&self) {
         let mut partitions_to_wake = Vec::new();
@@ -90,7 +94,8 @@ impl ShareGroups {
             let mut last = self.retention.bytes_appended_at_last_reclaim.lock();
             let appended = Some(self.context.topics.disk_usage().total_appended_bytes());
             if std::mem::replace(&mut *last, appended) != appended {
-                // The producer reports the lack of space. Other errors recur at the next retention check.
+                // Ignore errors. If there is still no space, the producer reports that itself. Any other error occurs
+                // again at the next periodic retention check.
                 let _ = self.free_space(
                     SpaceReclaimUrgency::Full,
                     MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM,
@@ -113,7 +118,8 @@ impl ShareGroups {
         outcome
     }
 
-    /// Deletes superseded state. Failures are retried by the next call.
+    /// Deletes the records in `__share_group_state` that newer snapshots have replaced. After a failure, the next call
+    /// tries again.
     pub(crate) fn prune_superseded_state(&self) {
         let is_full = self.context.topics.disk_space_reserve().is_disk_full();
         let mut partitions_to_wake = Vec::new();
@@ -155,8 +161,9 @@ impl ShareGroups {
         partitions_to_wake: &mut Vec<Arc<Partition>>,
     ) -> (u64, Result<()>) {
         let topics = &self.context.topics;
-        // Read each partition's rewind counter before listing the groups. The counter changes when a group is added or
-        // reset, so it reveals any such change that the list misses.
+        // Read each partition's `share_group_reset_count` before listing the share groups. That counter increases when
+        // a group starts on the partition or is reset. If that happens after the listing, the changed counter keeps the
+        // records that the group needs from being deleted.
         let queues = topics
             .job_queue_partitions()
             .into_iter()
@@ -186,8 +193,9 @@ impl ShareGroups {
 
     fn groups_by_topic(&self) -> GroupsByTopic {
         let mut groups_by_topic = GroupsByTopic::default();
-        // Read the list of states lost to corruption before the share-partitions. A reset adds the share-partition
-        // first and then removes it from that list, so in this order it appears in at least one of the two.
+        // Read the list of states that were lost to corruption first, and the groups' share-partitions second.
+        // Resetting a group's offsets adds the share-partition first, and only then removes it from that list. So
+        // during a concurrent reset, the group is found in at least one of the two places.
         let Some(lost) = self.context.state_log.lost_states() else { return groups_by_topic };
         for key in lost.into_keys() {
             groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
@@ -200,8 +208,11 @@ impl ShareGroups {
         groups_by_topic
     }
 
-    /// Prunes the partitions of the state topic that are mostly superseded. The caller must hold `state_prune_lock`. A corrupt
-    /// partition is skipped, or the loss of its state would no longer be detected.
+    /// Deletes obsolete records from those partitions of `__share_group_state` that consist mostly of them. The caller
+    /// must hold `state_prune_lock`.
+    ///
+    /// Corrupt partitions are skipped. Deleting the corrupt data would hide from the next broker start that state was
+    /// lost.
     fn prune_state_partitions(&self, urgency: SpaceReclaimUrgency, partitions_to_wake: &mut Vec<Arc<Partition>>) {
         let Ok(Some(topic)) = self.context.state_log.existing_topic() else { return };
         let is_usable = |log: &&Arc<Partition>| {
@@ -209,7 +220,8 @@ impl ShareGroups {
         };
         let logs: Vec<_> = topic.partitions().iter().filter(is_usable).collect();
         let superseded_max = match urgency {
-            // Whole segments are deleted, so a smaller limit would only write more snapshots.
+            // Pruning deletes only whole segments. With a limit below two segments, it would write more snapshots
+            // without freeing more space.
             SpaceReclaimUrgency::Routine => 2 * topic.config().get_segment_bytes(),
             SpaceReclaimUrgency::Full => {
                 let store_share = self.context.topics.disk_usage().limit_bytes().map_or(u64::MAX, |limit| limit / 32);
@@ -238,8 +250,8 @@ impl ShareGroups {
     /// Writes a snapshot of every state in a partition of the state topic, and deletes everything before the snapshots.
     fn prune_state_partition(&self, partition: &Arc<Partition>) -> Result<()> {
         let (log, now) = (partition.log()?, self.context.clock.now());
-        // List the share-partitions after rolling the segment, so that the state of one that is added meanwhile is not
-        // deleted.
+        // Roll the segment before listing the share-partitions. A share-partition that is added after the listing then
+        // writes its state to the new segment, which is not deleted.
         let end = log.roll_now().unwrap_or_else(|_| log.log_end());
         for share in
             self.share_partitions_by_state_partition().remove(&partition.name().partition()).unwrap_or_default()
@@ -282,7 +294,8 @@ fn estimated_snapshot_bytes(share: &SharePartition, urgency: SpaceReclaimUrgency
 /// The share groups that read each topic.
 #[derive(Default)]
 struct GroupsByTopic {
-    /// By topic id: the groups that have state for some partition of the topic, or have lost it.
+    /// For each topic id, the groups that have state for some partition of the topic, including groups whose state was
+    /// lost to corruption.
     groups: HashMap<Uuid, BTreeSet<Arc<str>>>,
     /// The share-partitions of all groups, by topic id and partition number.
     share_partitions: HashMap<(Uuid, i32), Vec<Arc<SharePartition>>>,
@@ -299,7 +312,8 @@ impl GroupsByTopic {
         let (topic_id, name) = (queue.topic_id(), queue.name());
         let (groups, share_partitions) =
             (self.groups.get(&topic_id)?, self.share_partitions.get(&(topic_id, name.partition()))?);
-        // A group may have lost its state for this partition, or not yet have reached a partition that was added.
+        // Some group of this topic has no state for this partition, so it is unknown which records that group needs.
+        // Its state may have been lost to corruption, or the partition may be new.
         if share_partitions.len() < groups.len() {
             return None;
         }

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn run_length_encoded_map_behaves_like_a_map_with_one_entry_per_offset() {
+    fn run_length_encoded_map_behaves_like_a_plain_map() {
         const END: Offset = 40;
         let mut seed: u64 = 1;
         let mut below = |end: u64| {

@@ -26,12 +26,14 @@ pub(super) const ACKNOWLEDGED_RANGES_HEADER: &str = "thalweg.acknowledged";
 /// The encoded size of one partition's entry in the header, in bytes.
 const ENCODED_PARTITION_ENTRY_BYTES: usize = 36;
 
-/// For each partition, its topic's id and the offsets from the transaction's first record to its last acknowledged one.
+/// The records that were acknowledged to a producer in its open transaction. For each partition, holds the topic id and
+/// the offset range from the transaction's first record to its last acknowledged one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AcknowledgedRanges(BTreeMap<TopicPartition, (Uuid, Range<Offset>)>);
 
 impl AcknowledgedRanges {
-    /// Adds durable records. Returns false if they were already listed.
+    /// Records that `offsets` of the partition `name` were acknowledged to the producer. The records must already be
+    /// durable. Returns false if these offsets were already recorded.
     #[cfg(any(test, feature = "server"))]
     pub(super) fn extend(&mut self, name: &TopicPartition, topic_id: Uuid, offsets: Range<Offset>) -> bool {
         let is_listed = self.0.get(name).is_some_and(|(id, listed)| *id == topic_id && offsets.end <= listed.end);
@@ -55,8 +57,8 @@ impl AcknowledgedRanges {
             let Some(partition) = topics.partition(name).ok().filter(|found| found.topic_id() == *topic_id) else {
                 continue;
             };
-            // Skip an offline partition. The transaction cannot commit while it is offline, and the broker start that
-            // brings it back online checks it for lost records.
+            // Skip an offline partition. The transaction cannot commit while the partition is offline. It comes back
+            // online only at a later broker start, which then looks for lost records in it.
             let Ok(log) = partition.log() else { continue };
             match log.is_open_transaction_intact(producer_id, offsets.clone()) {
                 Ok(true) => {}
@@ -69,7 +71,8 @@ impl AcknowledgedRanges {
         Ok(None)
     }
 
-    /// Encodes as many partitions as fit into `len_max` bytes.
+    /// Encodes the acknowledged offset ranges as the value of a record header. Partitions that do not fit into
+    /// `len_max` bytes are left out.
     pub(super) fn encode(&self, partitions: &BTreeSet<TopicPartition>, len_max: usize) -> Vec<u8> {
         let mut header = Vec::new();
         let mut writer = Writer::new(&mut header, Encoding::Classic);
@@ -83,7 +86,8 @@ impl AcknowledgedRanges {
         header
     }
 
-    /// Returns `None` if the header is malformed.
+    /// Decodes the acknowledged offset ranges from the value of a record header. Returns `None` if the value is
+    /// malformed.
     pub(super) fn decode(header: &[u8], partitions: &BTreeSet<TopicPartition>) -> Option<Self> {
         let names: Vec<_> = partitions.iter().collect();
         let entries = header.chunks(ENCODED_PARTITION_ENTRY_BYTES).map(|entry| {
@@ -100,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn acknowledged_ranges_header_round_trips_respects_size_limit_and_rejects_malformed_bytes() {
+    fn acknowledged_offsets_round_trip_through_a_record_header() {
         let names: BTreeSet<_> = (0..3).map(|number| TopicPartition::new("t", number)).collect();
         let entry = |number| (TopicPartition::new("t", number), (Uuid::from_u128(7), 5..9));
         let ranges = AcknowledgedRanges([entry(0), entry(2)].into());

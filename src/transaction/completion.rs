@@ -49,9 +49,11 @@ impl TransactionCoordinator {
         self.complete(&operation).inspect_err(|_| self.schedule_retry(&operation))
     }
 
-    /// Ends the transaction, if any, without a request from its producer. A prepared transaction is completed as
-    /// decided. An ongoing one is aborted, and the producer epoch is bumped. `previous_producer` is then the only older producer
-    /// epoch that is still allowed to call `InitProducerId`.
+    /// Ends the transaction, if any, without a request from its producer. If its commit or abort was already decided,
+    /// that decision is carried out. An ongoing transaction is aborted, and the producer epoch is bumped.
+    ///
+    /// After such an abort, all older epochs are fenced, except that `previous_producer` may still call
+    /// `InitProducerId`.
     pub(super) fn force_end(
         &self,
         operation: &ExclusiveOperation<'_>,
@@ -162,8 +164,8 @@ impl TransactionCoordinator {
         (failed.into_iter().map(|(name, _)| name).collect(), outcome)
     }
 
-    /// Removes a transactional id that has been idle for longer than its expiration time, not counting a recent jump of
-    /// the wall clock.
+    /// Removes a transactional id that has been unused for longer than `transactional.id.expiration.ms`. A recent jump
+    /// of the wall clock does not count as time in which it was unused.
     fn expire_if_idle(&self, entry: &TransactionEntry, now: Instant) -> Result<()> {
         let expiry_time = self.topics.current_time_for_retention();
         let is_idle = |guard: &TransactionEntryState| {

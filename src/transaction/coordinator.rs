@@ -216,7 +216,7 @@ mod tests {
     use crate::broker::Broker;
 
     #[test]
-    fn transaction_at_partition_limit_can_be_aborted_by_coordinator() {
+    fn coordinator_can_abort_a_transaction_with_the_maximum_partition_count() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let coordinator = &broker.engine().transactions;

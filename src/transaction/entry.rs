@@ -27,16 +27,16 @@ pub(super) struct TransactionEntryState {
     pub(super) metadata: TransactionMetadata,
     /// The deadline at which the coordinator ends the transaction itself. `None` if no transaction is open.
     pub(super) forced_end_deadline: Option<Instant>,
-    /// The number of produce acknowledgements that `metadata` reflects but that have not been written to
-    /// `__transaction_state` yet.
+    /// The number of produce requests that were acknowledged since the last write to `__transaction_state`. So far,
+    /// their offsets are recorded only in `metadata`.
     pub(super) acks_since_last_state_record: usize,
     /// The offset after the id's latest state record.
     last_state_record_end_offset: Offset,
     is_exclusive_operation_running: bool,
 }
 
-/// A guard for an exclusive operation on a transactional id that spans several syncs. It does not hold the id's lock.
-/// While it exists, nothing can be added to the transaction.
+/// Grants one thread exclusive use of a transactional id for an operation that waits for several fsyncs, such as a
+/// commit. The id's mutex is not held meanwhile. While this guard exists, nothing can be added to the transaction.
 pub(super) struct ExclusiveOperation<'a> {
     entry: &'a TransactionEntry,
     /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.
@@ -157,8 +157,8 @@ impl TransactionEntry {
 }
 
 impl ExclusiveOperation<'_> {
-    /// Defers waking the waiters of `partition` until the guard is dropped. Their callbacks may start a backup, which
-    /// waits for commits.
+    /// Wakes the waiters of `partition` later, when this operation is dropped. Waking them now could deadlock: their
+    /// callbacks may start a backup, and a backup waits for running commits.
     pub(super) fn wake_partition_waiters_on_drop(&self, partition: &Arc<Partition>) {
         self.partitions_to_wake.borrow_mut().push(Arc::clone(partition));
     }

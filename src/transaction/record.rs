@@ -50,15 +50,16 @@ impl TransactionState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TransactionMetadata {
     pub(crate) producer: ProducerIdAndEpoch,
-    /// The previous id and epoch of a producer whose epoch was bumped without another producer taking over. That
-    /// producer may still reinitialize. Kafka's value has no field for this, so it is stored in a record header.
+    /// The producer id and epoch from before the last epoch bump, unless that bump was for a new producer. A producer
+    /// with this id and epoch may still call `InitProducerId`. Kafka's format has no field for this, so it is stored in
+    /// a record header.
     pub(super) previous_producer: Option<ProducerIdAndEpoch>,
-    /// `Some` if the open transaction belongs to a remote producer, and so outlives the process. Stored in a record
-    /// header.
+    /// The offsets that were acknowledged in the open transaction. `Some` only if the transaction belongs to a remote
+    /// producer, and so continues after a broker restart. Stored in a record header.
     pub(super) acknowledged_ranges: Option<AcknowledgedRanges>,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
-    /// The partitions that need a marker.
+    /// The partitions in the transaction, each of which needs a commit or abort marker.
     pub(crate) partitions: BTreeSet<TopicPartition>,
     pub(crate) update_time: Timestamp,
     /// The start time of the latest transaction, or -1 before the first.

@@ -116,8 +116,11 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Ends or resumes every transaction. `is_state_log_fully_replayed` means that all of `__transaction_state` was replayed, so
-    /// an open transaction without a transactional id cannot have been prepared and is safe to abort.
+    /// Ends or resumes every transaction that was open when the broker last stopped.
+    ///
+    /// `is_state_log_fully_replayed` means that all of `__transaction_state` could be read. Only then is it safe to
+    /// abort an open transaction that belongs to no known transactional id, because its commit cannot have been
+    /// decided.
     fn recover(&self, is_state_log_fully_replayed: bool, is_backup: bool) -> Result<()> {
         let (entries, now) = (self.all_entries(), self.clock.instant());
         let by_producer = entries.iter().map(|entry| (entry.lock().metadata.producer.id, &**entry)).collect();
@@ -132,7 +135,8 @@ impl TransactionCoordinator {
                 let time_left =
                     if is_backup { None } else { self.remaining_transaction_timeout(entry.id(), &guard.metadata)? };
                 if time_left.is_none() {
-                    // This makes the producer's commit fail even if the abort cannot be recorded yet.
+                    // The transaction must be aborted. Setting `previous_producer` makes its producer's commit fail
+                    // with `TransactionAbortable`, even if the abort cannot be written to the state log yet.
                     guard.metadata.previous_producer = Some(guard.metadata.producer);
                 }
                 guard.forced_end_deadline = Some(now + time_left.unwrap_or_default());
@@ -160,11 +164,13 @@ impl TransactionCoordinator {
     }
 }
 
-/// Finds the open transactions in the log of `partition`, and adds each one to the state of its transactional id.
+/// Finds the open transactions in the log of `partition`, and adds the partition to the metadata of each one's
+/// transactional id.
 ///
-/// A transaction is aborted here instead in two cases: if its transactional id has prepared a commit that does not
-/// include this partition, or if it belongs to no transactional id and `__transaction_state` was replayed completely
-/// (`is_state_log_fully_replayed`).
+/// An open transaction is aborted instead in two cases:
+///
+/// - Its transactional id has prepared a commit that does not include this partition.
+/// - It belongs to no known transactional id, and `is_state_log_fully_replayed` is set.
 fn recover_open_transactions(
     partition: &Arc<Partition>,
     by_producer: &HashMap<i64, &TransactionEntry>,

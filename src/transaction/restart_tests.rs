@@ -71,7 +71,7 @@ fn state(broker: &Broker) -> TransactionState {
 }
 
 #[test]
-fn transaction_survives_a_power_cut_at_every_disk_operation_in_every_durability_mode() {
+fn open_transaction_survives_a_power_cut_at_any_point() {
     for durability in [Durability::Os, Durability::Interval, Durability::Fsync] {
         let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
         let broker = open(&disk, dir.path());
@@ -123,7 +123,7 @@ fn transaction_timeout_keeps_running_across_restarts() {
 }
 
 #[test]
-fn corruption_of_an_acknowledged_record_aborts_the_open_transaction_on_restart() {
+fn restart_aborts_a_transaction_whose_acknowledged_record_is_corrupt() {
     let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
     let broker = open(&disk, dir.path());
     let producer = begin(&broker, Durability::Fsync);
@@ -139,7 +139,7 @@ fn corruption_of_an_acknowledged_record_aborts_the_open_transaction_on_restart()
 }
 
 #[test]
-fn transaction_commits_after_topic_recreation_but_does_not_override_a_later_offset_commit() {
+fn resumed_transaction_does_not_override_a_later_offset_commit() {
     let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
     let broker = open(&disk, dir.path());
     let producer = begin(&broker, Durability::Fsync);

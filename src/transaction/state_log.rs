@@ -21,7 +21,8 @@ const STATE_TOPIC_PARTITION_COUNT: i32 = 50;
 /// compacted and is read in full at every broker start.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-/// An upper bound on the bytes of a batch besides the id and the value, including the header that an abort can add.
+/// An upper bound on the bytes that a batch of `__transaction_state` needs in addition to the transactional id and the
+/// record value. It includes the header with the previous producer epoch, which an abort can add.
 const MAX_BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// Returns the partition that stores the records of `id`, creating it if necessary. The caller must not hold a lock.
@@ -31,8 +32,8 @@ pub(super) fn partition_of(topics: &Arc<Topics>, id: &str) -> Result<Arc<Partiti
         .partition_for(id)
 }
 
-/// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. Does
-/// not sync: the next step that must be durable does.
+/// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. The
+/// record is not synced: the caller syncs later if it needs durability.
 pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&TransactionMetadata>) -> Result<Offset> {
     let unwritable = |why: &dyn std::fmt::Display| {
         Error::illegal_argument(format!("cannot encode the transaction's state record: {why}"))

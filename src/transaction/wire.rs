@@ -8,22 +8,26 @@ use crate::record::ProducerIdAndEpoch;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};
 
-/// Limits how often produce acknowledgements are written to the state log. Each state record lists all partitions of
-/// its transaction. With up to this many partitions, a record is written for every acknowledgement. With more, records
-/// are written proportionally less often, which bounds the bytes written per acknowledgement.
+/// In a transaction with up to this many partitions, every produce acknowledgement is written to `__transaction_state`.
+///
+/// Each such record lists all partitions of the transaction. Larger transactions therefore write it proportionally less
+/// often, which bounds the bytes written per acknowledgement.
 const MAX_PARTITIONS_FOR_STATE_WRITE_ON_EVERY_ACK: usize = 32;
 
 impl TransactionCoordinator {
-    /// Like [`add`](Self::add), but durable on return, and a transaction that this call starts is resumed after a
-    /// restart. A remote producer outlives a power loss of the broker. If its transaction left no trace, its commit
-    /// would be mistaken for a retry of the previous one.
+    /// Adds partitions to a remote producer's transaction, and waits until that is durable. If this call starts the
+    /// transaction, the transaction continues after a broker restart.
+    ///
+    /// The sync is needed because a remote producer keeps running when the broker loses power. If the broker forgot the
+    /// transaction, it would mistake the producer's commit for a retry of the previous transaction's commit.
     pub(crate) fn add_partitions_durably(
         &self,
         id: &str,
         producer: ProducerIdAndEpoch,
         partitions: &[TopicPartition],
     ) -> Result<()> {
-        // Kafka's clients retry a storage error forever and would never abort, so report an abortable error.
+        // Report a permanent storage error as `TransactionAbortable`. Kafka's clients would retry a storage error
+        // forever instead of aborting the transaction.
         self.add_partitions(id, producer, partitions, true).map_err(|error| {
             match error.is_storage() && !error.is_retriable() {
                 true => Error::new(ErrorKind::TransactionAbortable {
@@ -36,7 +40,8 @@ impl TransactionCoordinator {
         self.entry(id)?.sync()
     }
 
-    /// Records that the producer's records below `end` are about to be acknowledged. They must be durable.
+    /// Records that the producer's records in `partition` below offset `end` are about to be acknowledged, so that
+    /// recovery can detect their loss. Those records must already be durable.
     pub(crate) fn record_acknowledged_offsets(
         &self,
         id: &str,
@@ -46,7 +51,8 @@ impl TransactionCoordinator {
     ) {
         let (Ok(entry), Ok(log)) = (self.entry(id), partition.log()) else { return };
         let Ok(mut guard) = entry.lock_for_producer(producer) else { return }; // the transaction is ending
-        // A delayed retry of a batch can belong to an earlier transaction. Ignore it in that case.
+        // A delayed retry of a batch can belong to an earlier transaction of this producer. Its offsets then lie before
+        // the open transaction, and are not recorded.
         let Some(start) = log.open_transaction_first_offset(producer.id).filter(|start| *start < end) else { return };
         let Some(acknowledged) = &mut guard.metadata.acknowledged_ranges else { return };
         if acknowledged.extend(partition.name(), partition.topic_id(), start..end) {

@@ -6,8 +6,8 @@ use crate::group::record::GroupMetadata;
 /// The responses, record and notifications that result from one event in a classic group.
 #[derive(Debug, Default)]
 pub(in crate::group) struct GroupEffects {
-    /// Responses that can be sent now. Responses that depend on `record` are produced once the outcome of its append is
-    /// known.
+    /// The join and sync responses that can be sent now. Responses that depend on the write of the `record` field are
+    /// not included. The group produces those once it learns the outcome of that write.
     pub(in crate::group) responses: Vec<(RequestId, GroupResponse)>,
     /// A record that the caller must append before it passes any other event to this group. The caller must then report
     /// the outcome to [`on_record_written`](super::ClassicGroup::on_record_written).

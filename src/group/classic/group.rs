@@ -41,14 +41,16 @@ pub(in crate::group) struct ClassicGroup {
     pub(super) generation: i32,
     /// The name of the assignor chosen for this generation.
     pub(super) protocol: Option<String>,
-    /// The member id of the leader, which runs the assignor. `None` until the next generation if the leader has left.
+    /// The member id of the group leader, which runs the assignor. If the leader leaves, this is `None` until the next
+    /// generation starts.
     pub(super) leader: Option<String>,
     pub(super) members: ClassicGroupMembers,
     /// Member ids that were issued with `MemberIdRequired` but have not joined yet, each with its expiry time.
     pub(super) pending_members: BTreeMap<String, Instant>,
-    /// The replacement of a static member, while its new member id is being written to the log.
+    /// `Some` while a static member has rejoined under a new member id, and that id is being written to the log.
     pub(super) replacement: Option<StaticMemberReplacement>,
-    /// A lower bound on the earliest timer deadline.
+    /// When to run the group's timers next. This may be earlier than the first session, join or sync timeout, but never
+    /// later.
     pub(super) next_deadline: Option<Instant>,
 }
 
@@ -204,8 +206,8 @@ impl ClassicGroup {
         self.state() == ClassicState::Empty && self.generation == 0 && self.pending_members.is_empty()
     }
 
-    /// Returns the requesting member if it belongs to the current generation. The checks are in Kafka's order, which
-    /// determines the error that the member gets.
+    /// Returns the member that sent a request, if it belongs to the current generation. The instance id, member id and
+    /// generation are validated in the same order as in Kafka, so that clients get the same error.
     pub(super) fn validate_member(&mut self, identity: &MemberIdentity) -> Result<&mut ClassicGroupMember, GroupError> {
         if let ClassicStateWithTimer::Dead = self.phase {
             return Err(GroupError::CoordinatorNotAvailable);

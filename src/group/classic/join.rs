@@ -62,7 +62,8 @@ impl ClassicGroup {
         effects
     }
 
-    /// Validates and classifies a `JoinGroup` request. The checks are in Kafka's order.
+    /// Validates a `JoinGroup` request and determines whether it comes from a new or an existing member. Validation
+    /// follows Kafka's order, so that clients get the same error.
     fn classify_join(&self, request: &JoinGroup) -> Result<JoinKind, GroupError> {
         let (state, instance_id) = (self.state(), request.instance_id.as_deref());
         if state == ClassicState::Dead {
@@ -83,14 +84,16 @@ impl ClassicGroup {
             (None, Some(_), Some(holder)) => Ok(JoinKind::StaticReplacement(holder.to_owned())),
             (None, None, _) if request.requires_known_member_id => Ok(JoinKind::NeedsMemberId),
             (None, ..) => Ok(JoinKind::New(request.new_member_id.clone())),
-            // Only dynamic members can be pending: static members are never asked to rejoin with an id.
+            // A new member that was issued an id now repeats its join with that id. This applies only to dynamic
+            // members, because static members are admitted in one step.
             (Some(id), None, _) if self.pending_members.contains_key(id) => Ok(JoinKind::New(id.clone())),
             (Some(id), ..) => self.members.validate_member(id, instance_id).map(|()| JoinKind::Existing(id.clone())),
         }
     }
 
-    /// Returns whether `group.max.size` admits the member `id`, or a new member if `id` is `None`. During
-    /// `PreparingRebalance`, only members that have joined count, so an oversized group keeps those that join first.
+    /// Returns whether the member `id`, or a new member if `id` is `None`, fits within `group.max.size`. During
+    /// `PreparingRebalance`, only members that have already rejoined are counted. A group that is too large therefore
+    /// keeps the members that rejoin first.
     fn has_capacity_for_member(&self, id: Option<&str>) -> bool {
         let (member, size_max) = (id.and_then(|id| self.members.get(id)), self.config.size_max);
         match self.state() {
@@ -105,9 +108,10 @@ impl ClassicGroup {
         }
     }
 
-    /// Fails if the group's metadata record would be too large with the subscription in `request`. `id` is the joining
-    /// member, or `None` if it is new. Kafka detects this only after the assignment, and then no member gets any
-    /// partitions.
+    /// Fails if adding the subscription in `request` would make the group metadata record too large. `id` is the
+    /// joining member, or `None` if it is new.
+    ///
+    /// Kafka detects an oversized record only when it writes the assignment, which then fails for all members.
     fn check_subscription_size(&self, id: Option<&str>, request: &JoinGroup) -> Result<(), GroupError> {
         let former =
             id.and_then(|id| self.members.get(id)).map_or(0, |member| max_subscription_bytes(&member.protocols));
@@ -148,9 +152,13 @@ impl ClassicGroup {
         self.rebalance(now, effects);
     }
 
-    /// Handles the `JoinGroup` request of an existing member. The leader of a stable group always triggers a rebalance,
-    /// because it may have seen changes that the coordinator cannot. A follower with unchanged metadata has only lost
-    /// its response, and gets it again. Follows Kafka's `GroupMetadataManager.classicGroupJoinExistingMember`.
+    /// Handles the `JoinGroup` request of an existing member.
+    ///
+    /// In a stable group, a request from the leader always triggers a rebalance, because the leader may have seen
+    /// changes that the coordinator cannot see. If a follower rejoins with unchanged metadata, it has presumably lost
+    /// the previous response, so that response is sent again.
+    ///
+    /// Follows Kafka's `GroupMetadataManager.classicGroupJoinExistingMember`.
     fn rejoin(
         &mut self,
         request_id: RequestId,
@@ -174,14 +182,14 @@ impl ClassicGroup {
         }
         self.members.update(id, request);
         if let Some(superseded) = self.members.store_awaiting_join(id, request_id) {
-            // The new request supersedes the member's earlier one.
+            // The member already had a `JoinGroup` request waiting. Fail that one, because the new request replaces it.
             effects.respond_to_join(superseded, Err(GroupError::RebalanceInProgress));
         }
         self.rebalance(now, effects);
     }
 
-    /// Removes a member or pending member whose join was rejected because the group is full, for example because it
-    /// rejoined too late after the size limit was lowered.
+    /// Removes a member from the group after its join was rejected because the group is full. This happens, for
+    /// example, if `group.max.size` was lowered and other members rejoined first.
     fn remove_rejected_member(&mut self, id: &str, now: EventTime, effects: &mut GroupEffects) {
         self.pending_members.remove(id);
         let size = self.members.len();

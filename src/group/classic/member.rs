@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use crate::group::event::{JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
-/// How long a new member may wait in its first join (Kafka's `classicGroupNewMemberJoinTimeoutMs`). The member may not
-/// know its id yet, so it cannot send heartbeats.
+/// How long a new member may wait for the response to its first `JoinGroup` request before it is removed (Kafka's
+/// `classicGroupNewMemberJoinTimeoutMs`). The member may not know its id yet, so it cannot send heartbeats.
 const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The coordinator's state for one member of a classic group.
@@ -27,12 +27,12 @@ pub(super) struct ClassicGroupMember {
     pub(super) awaiting_join: Option<RequestId>,
     /// The member's waiting `SyncGroup` request, which completes when the leader's assignment is recorded.
     pub(super) awaiting_sync: Option<RequestId>,
-    /// Whether the member is waiting in its first join.
+    /// Whether the member is still waiting for the response to its first `JoinGroup` request.
     pub(super) is_new: bool,
     /// Whether the member has sent `SyncGroup` in this generation.
     pub(super) has_synced: bool,
-    /// The time at which the member's session expires. Ignored while one of its requests is waiting, unless the member
-    /// is new.
+    /// The time at which the member's session expires. It is ignored while the member waits for a `JoinGroup` or
+    /// `SyncGroup` response, except during the member's first join.
     pub(super) session_deadline: Instant,
 }
 
@@ -93,8 +93,9 @@ impl ClassicGroupMember {
         member
     }
 
-    /// Sets the timeouts, truncated to whole milliseconds as in the record. The rebalance timeout is at least 1 ms,
-    /// because a timer of zero length would fire again each time it is restarted.
+    /// Sets the member's timeouts, truncated to whole milliseconds because the group metadata record stores them that
+    /// way. The rebalance timeout is at least 1 ms, because a timer of zero length would fire again each time it is
+    /// restarted.
     pub(super) fn set_timeouts(&mut self, session_timeout: Duration, rebalance_timeout: Duration) {
         let whole = |timeout| Duration::from_millis(u64::try_from(millis(timeout)).unwrap_or(0));
         self.session_timeout = whole(session_timeout);
@@ -107,8 +108,9 @@ impl ClassicGroupMember {
         self.session_deadline
     }
 
-    /// Returns the deadline of the member's session. `None` while an established member is waiting for a response,
-    /// since its silence is then expected.
+    /// Returns when the member's session expires. Returns `None` while the member waits for a `JoinGroup` or
+    /// `SyncGroup` response, because it sends no heartbeats then. A member that is joining for the first time always
+    /// has a deadline.
     pub(super) fn active_session_deadline(&self) -> Option<Instant> {
         let is_waiting = self.awaiting_join.is_some() || self.awaiting_sync.is_some();
         (self.is_new || !is_waiting).then_some(self.session_deadline)

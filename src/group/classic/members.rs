@@ -10,7 +10,8 @@ use crate::group::record::MemberMetadata;
 /// The members of a classic group by id, with running counts so that a join need not scan all members.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClassicGroupMembers {
-    /// A sorted map, so that the same events always produce the same result.
+    /// The members by member id. The map is sorted so that iteration order, and thus the group's behaviour, is
+    /// deterministic.
     by_id: BTreeMap<String, ClassicGroupMember>,
     /// The member id of each static member, by instance id.
     member_id_by_instance_id: HashMap<String, String>,
@@ -47,7 +48,8 @@ impl ClassicGroupMembers {
         self.by_id.values()
     }
 
-    /// Returns the members for modification, with the restrictions of [`get_mut`](Self::get_mut).
+    /// Returns mutable references to all members. The caller must not change a member's ids, `protocols` or
+    /// `awaiting_join`, because this collection indexes and counts those fields.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ClassicGroupMember> {
         self.by_id.values_mut()
     }
@@ -57,8 +59,8 @@ impl ClassicGroupMembers {
         self.member_id_by_instance_id.get(instance_id).map(String::as_str)
     }
 
-    /// Returns a member for modification. The caller must not change its ids, assignors or waiting join, which this set
-    /// indexes and counts.
+    /// Returns a mutable reference to a member. The caller must not change the member's ids, `protocols` or
+    /// `awaiting_join`, because this collection indexes and counts those fields.
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut ClassicGroupMember> {
         self.by_id.get_mut(id)
     }
@@ -146,19 +148,20 @@ impl ClassicGroupMembers {
             *votes.entry(&vote?.name).or_default() += 1;
         }
         let offered = self.by_id.get(leader)?.protocols.iter().map(|protocol| protocol.name.as_str());
-        // `max_by_key` returns the last maximum, which after `rev` is the leader's first preference.
+        // Ties go to the assignor that the leader prefers. `max_by_key` returns the last maximum, so iterate over the
+        // leader's list in reverse.
         let chosen = offered.rev().max_by_key(|name| votes.get(name).copied().unwrap_or(0));
         chosen.map(str::to_owned)
     }
 }
 
-/// Returns the maximum size of a member's subscription in the record. A join carries one subscription for each
-/// assignor, and only the chosen one is stored.
+/// Returns the most bytes that a member's subscription can take in the group metadata record. A `JoinGroup` request
+/// carries one subscription for each assignor, but only the one for the chosen assignor is stored.
 pub(super) fn max_subscription_bytes(protocols: &[Protocol]) -> usize {
     protocols.iter().map(|protocol| protocol.metadata.len()).max().unwrap_or(0)
 }
 
-/// Running totals over the assignors that the members support.
+/// Totals over all members of a group: how many support each assignor, and how large their subscriptions are.
 #[derive(Clone, Debug, Default)]
 struct SupportedProtocols {
     /// The number of members that support each assignor, by name.

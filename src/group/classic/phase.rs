@@ -45,7 +45,8 @@ pub(super) enum ClassicStateWithTimer {
         sync_deadline: Instant,
     },
     Stable {
-        /// The sync deadline carried over from `CompletingRebalance`. `None` once it has passed.
+        /// The time at which members that have still not sent `SyncGroup` are removed. This timer starts in
+        /// `CompletingRebalance`. `None` once it has fired.
         sync_deadline: Option<Instant>,
     },
     Dead,
@@ -54,9 +55,9 @@ pub(super) enum ClassicStateWithTimer {
 /// The initial rebalance delay of a new group, which is extended while new members keep joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InitialRebalanceDelay {
-    /// The latest time to which the delay can be extended.
+    /// The latest time to which the initial rebalance delay can be extended.
     pub(super) latest_deadline: Instant,
-    /// Whether a member has joined since the delay was last extended.
+    /// Whether a member has joined since the initial rebalance delay was last extended.
     pub(super) has_new_member_joined: bool,
 }
 

@@ -33,7 +33,7 @@ impl ClassicGroup {
         if is_new {
             self.prepare_rebalance(now, effects);
         }
-        // A join timeout of zero must complete here, without waiting for the next timer run.
+        // If the join timeout is zero, end the join phase right now instead of waiting for the timer.
         let is_expired = is_new && self.phase.deadline() == Some(now.instant);
         if is_expired || self.have_all_members_joined() {
             self.complete_join(now, effects);
@@ -63,8 +63,8 @@ impl ClassicGroup {
         self.recompute_next_deadline();
     }
 
-    /// Returns whether all members and pending members have joined. Always false during the initial rebalance delay,
-    /// which waits for unknown members.
+    /// Returns whether all members, including those that were only issued an id so far, have sent `JoinGroup`. Always
+    /// false during the initial rebalance delay, because more members may still arrive.
     fn have_all_members_joined(&self) -> bool {
         let is_new = matches!(self.phase, ClassicStateWithTimer::PreparingRebalance { initial_delay: Some(_), .. });
         !is_new && self.members.awaiting_join_count() == self.members.len() && self.pending_members.is_empty()
@@ -82,8 +82,8 @@ impl ClassicGroup {
         } else if let Some(leader) = self.elect_leader() {
             self.start_generation(leader, now, effects);
         } else {
-            // Only static members are left, and none has joined. They stay until their sessions expire, so keep
-            // waiting.
+            // Only static members are left, and none of them has rejoined. Static members stay in the group until their
+            // sessions expire, so wait for another rebalance timeout.
             let join_deadline = now.instant + self.rebalance_timeout();
             self.phase = ClassicStateWithTimer::PreparingRebalance { join_deadline, initial_delay: None };
             self.recompute_next_deadline();
@@ -156,7 +156,8 @@ impl ClassicGroup {
         }
     }
 
-    /// Returns the next generation id. It wraps to 1, because a negative generation in a commit means "not a member".
+    /// Returns the next generation id. After `i32::MAX` it wraps to 1 and not to a negative number, because a negative
+    /// generation in an offset commit means that the sender is not a member.
     pub(super) fn next_generation(&self) -> i32 {
         if (0..i32::MAX).contains(&self.generation) { self.generation + 1 } else { 1 }
     }

@@ -10,8 +10,9 @@ use crate::sync::Arc;
 impl ClassicGroup {
     /// Restores a group from its latest record, and starts a new session for each member.
     ///
-    /// The sessions of members for which `is_member_dead` returns true expire immediately. The next [`expire`](Self::expire)
-    /// removes these members, and records the empty group if no others are left.
+    /// The sessions of members for which `is_member_dead` returns true expire immediately. The next call to
+    /// `run_due_timers` removes these members. If no others are left, it also produces a record that marks the group as
+    /// empty.
     ///
     /// Follows Kafka's `GroupMetadataManager.onLoaded`.
     pub(in crate::group) fn restore(
@@ -35,7 +36,8 @@ impl ClassicGroup {
         group
     }
 
-    /// Handles the outcome of appending [`GroupEffects::record`]. Must be called before the group gets any other event.
+    /// Handles the outcome of appending the group metadata record that this group requested in `GroupEffects::record`.
+    /// Must be called before the group gets any other event.
     pub(in crate::group) fn on_record_written(
         &mut self,
         record: &GroupMetadata,
@@ -44,8 +46,8 @@ impl ClassicGroup {
     ) -> GroupEffects {
         let mut effects = GroupEffects::default();
         match (self.state(), outcome) {
-            // The record marks the group as empty, and no request waits for it. A failed append is harmless: a restart
-            // would restore the old members, and their sessions would then expire.
+            // In this state, `record` marks the group as empty, and no request waits for it. Apply it even if the
+            // append failed. At worst, a restart restores the old members, and their sessions then expire.
             (ClassicState::PreparingRebalance, _) => self.apply(record, now),
             (ClassicState::CompletingRebalance, Ok(())) => {
                 self.apply(record, now);
@@ -64,7 +66,7 @@ impl ClassicGroup {
         effects
     }
 
-    /// Applies a group metadata record. Existing members keep the state that the record does not contain.
+    /// Updates the group from a group metadata record. Members that already exist only get their assignment from it.
     pub(super) fn apply(&mut self, metadata: &GroupMetadata, now: EventTime) {
         self.protocol_type.clone_from(&metadata.protocol_type);
         self.generation = metadata.generation;
@@ -82,7 +84,8 @@ impl ClassicGroup {
         };
     }
 
-    /// Builds the group metadata record. During a rebalance, parts of it describe the previous generation.
+    /// Builds the group metadata record from the current state. During a rebalance, some fields, such as the members'
+    /// assignments, still belong to the previous generation.
     pub(in crate::group) fn metadata(&self) -> GroupMetadata {
         let protocol = self.protocol.as_deref();
         GroupMetadata {

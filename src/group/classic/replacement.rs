@@ -12,13 +12,13 @@ use crate::sync::Arc;
 /// A static member that rejoined a stable group, while its new member id is being written to the log.
 #[derive(Clone, Debug)]
 pub(super) struct StaticMemberReplacement {
-    /// The member's waiting `JoinGroup` request.
+    /// The returning member's `JoinGroup` request, which gets its response once the write has finished.
     request_id: RequestId,
     new_member_id: String,
     supports_skip_assignment: bool,
-    /// The member under its old id. It is restored if the new id cannot be written.
+    /// The member's state under its old member id. It is put back into the group if the new id cannot be written.
     predecessor: ClassicGroupMember,
-    /// The leader's id before the replacement.
+    /// The member id of the group leader before the static member got its new id.
     previous_leader_id: Option<String>,
 }
 
@@ -72,7 +72,8 @@ impl ClassicGroup {
         chosen == self.protocol
     }
 
-    /// Completes the replacement once its record is written, or rolls it back if the write failed.
+    /// Finishes giving a returning static member its new member id, after the group metadata record with that id was
+    /// written. If the write failed, restores the old member id and fails the `JoinGroup` request.
     pub(super) fn complete_static_member_replacement(
         &mut self,
         record: &GroupMetadata,
@@ -92,8 +93,8 @@ impl ClassicGroup {
         if replacement.supports_skip_assignment {
             joined.skip_assignment = joined.leader == joined.member_id;
         } else {
-            // The client predates KIP-814. Report the previous leader id, so that it does not act as the leader and
-            // compute an assignment.
+            // The client does not support `skip_assignment` (KIP-814). Report the leader's previous member id, so that
+            // the client does not consider itself the leader and compute a new assignment.
             joined.leader = replacement.previous_leader_id.unwrap_or_default();
             joined.members.clear();
         }

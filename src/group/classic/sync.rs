@@ -46,7 +46,7 @@ impl ClassicGroup {
             return Ok(());
         }
         if let Some(superseded) = member.awaiting_sync.replace(request_id) {
-            // The new request supersedes the member's earlier one.
+            // The member already had a `SyncGroup` request waiting. Fail that one, because the new request replaces it.
             effects.respond_to_sync(superseded, Err(GroupError::RebalanceInProgress));
         }
         if self.leader.as_ref() == Some(&request.member.member_id) {

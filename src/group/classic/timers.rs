@@ -12,8 +12,8 @@ impl ClassicGroup {
     /// Runs the timers that are due: removes members whose sessions have expired, and ends a join or sync phase that
     /// has timed out.
     ///
-    /// While the process is suspended, no member can send heartbeats. After such a pause, the caller must deliver the
-    /// overdue heartbeats before it calls this.
+    /// While the process is suspended, no member can send heartbeats. When it resumes, the caller must process the
+    /// overdue heartbeats before it calls this function, or live members would be removed.
     pub(in crate::group) fn run_due_timers(&mut self, now: EventTime) -> GroupEffects {
         let mut effects = GroupEffects::default();
         if self.next_deadline.is_none_or(|deadline| now.instant < deadline) {
@@ -33,7 +33,7 @@ impl ClassicGroup {
         effects
     }
 
-    /// Returns when to call [`run_due_timers`](Self::run_due_timers) next. This may be earlier than the first timer, but never later.
+    /// Returns when to call `run_due_timers` next. This may be earlier than the group's first timeout, but never later.
     pub(in crate::group) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
     }
@@ -70,15 +70,15 @@ impl ClassicGroup {
             }
             ClassicStateWithTimer::PreparingRebalance { .. } => self.complete_join(now, effects),
             ClassicStateWithTimer::Stable { sync_deadline } => *sync_deadline = None,
-            // In `CompletingRebalance`, the caller has already removed the members that did not sync, including the
-            // leader.
+            // Nothing is left to do for a timeout in `CompletingRebalance`. The caller has already removed the members
+            // that did not send `SyncGroup`, including the leader.
             ClassicStateWithTimer::CompletingRebalance { .. }
             | ClassicStateWithTimer::Empty
             | ClassicStateWithTimer::Dead => {}
         }
     }
 
-    /// Lowers `next_deadline` to cover a timer that was just started.
+    /// Moves `next_deadline` to `deadline` if that is earlier. Called whenever a timer is started.
     pub(super) fn lower_next_deadline_to(&mut self, deadline: Instant) {
         self.next_deadline = Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
     }

@@ -138,8 +138,8 @@ pub(in crate::group) fn listing(name: &str, group: &Group) -> GroupListing {
 /// Topic names by topic id.
 pub(in crate::group) type TopicNames = HashMap<Uuid, Arc<str>>;
 
-/// Describes a group, leaving the start and end offsets of its partitions unset. `names` is evaluated only for groups
-/// with the consumer protocol.
+/// Builds the description of a group, without the log start and end offsets of its partitions. `names` maps topic ids
+/// to topic names, and is computed only if the group uses the KIP-848 protocol.
 pub(in crate::group) fn describe<F: FnOnce() -> TopicNames>(
     name: &str,
     group: &Group,
@@ -172,7 +172,8 @@ pub(in crate::group) fn fill_log_start_and_end_offsets(offset: &mut GroupOffset,
     offset
         .committed
         .take_if(|committed| committed.check_topic_not_recreated(&offset.partition, partition.topic_id()).is_err());
-    // If corruption hides the real end, report no end instead of one that is too small.
+    // If the end of the log is corrupt, its real end offset is unknown. Report `None` instead of an offset that is too
+    // small.
     let end = partition.check_end().and_then(|()| partition.high_watermark());
     (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
 }
@@ -183,7 +184,7 @@ type GenerationAssignorAndMembers = (i32, Option<String>, Vec<MemberDescription>
 fn describe_classic(group: &ClassicGroup) -> GenerationAssignorAndMembers {
     let metadata = group.metadata();
     let members = metadata.members.into_iter().map(|member| MemberDescription {
-        // The assignments of other protocol types than `consumer` have another format.
+        // If the group's protocol type is not `consumer`, its assignments have another format. Show no partitions then.
         assignment: Assignment::decode(&member.assignment).map_or_else(|_| Vec::new(), |found| found.partitions),
         member_id: member.member_id,
         instance_id: member.instance_id,

@@ -31,8 +31,8 @@ impl GroupCoordinator {
         Ok(response)
     }
 
-    /// Applies expired timers and topic changes to a KIP-848 group. If the records cannot be written, a later call
-    /// retries.
+    /// Updates a KIP-848 group after timeouts have expired or its subscribed topics have changed. If the resulting
+    /// records cannot be written to `__consumer_offsets`, a later call retries.
     pub(in crate::group) fn apply_timeouts_and_topic_changes(&self, group: &str) {
         let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             Ok((
@@ -47,8 +47,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Prepares a group for a joining member: if the group is empty and has the other protocol, writes tombstones for
-    /// its membership records. `uses_consumer_protocol` is whether the member uses the consumer protocol.
+    /// Lets an empty group switch between the classic and the KIP-848 protocol when a member joins. If the group is
+    /// empty and its protocol differs from the member's, writes tombstones for the group's membership records.
+    /// `uses_consumer_protocol` is whether the joining member uses KIP-848.
     pub(in crate::group) fn delete_empty_group_of_other_protocol(
         &self,
         group: &str,
@@ -58,7 +59,8 @@ impl GroupCoordinator {
         if records.is_empty() {
             return Ok(());
         }
-        // Compute the records again under the lock that covers the append, because a member may have joined meanwhile.
+        // A member may have joined since the coordinator's lock was released. So compute the tombstones again, this
+        // time under the same lock acquisition as the append.
         let written = self.build_and_append_records(group, false, |machine, _| {
             Ok(machine.tombstones_for_protocol_switch(group, uses_consumer_protocol))
         });
@@ -71,8 +73,8 @@ impl GroupCoordinator {
         self.in_process_members.lock().remove(&member.member_id);
         let MemberIdentity { member_id, instance_id, .. } = member.clone();
         let leaving = LeavingMember { member_id: Some(member_id), instance_id };
-        // Errors are ignored: a member that is already gone need not leave. The classic protocol has no request for a
-        // temporary leave.
+        // Errors are ignored, because a member that was already removed need not leave. If a member of a classic group
+        // leaves temporarily, nothing is done, because that protocol has no request for it.
         if !will_return {
             self.leave_members(group, &[leaving]);
         } else {
@@ -116,8 +118,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Runs `event` on a KIP-848 group, appends its records and those of any immediate follow-up, such as a new target
-    /// assignment, and wakes the members that must act. The caller must not hold a lock.
+    /// Calls `event` to change a KIP-848 group, and appends the records that it returns. Also appends any records that
+    /// become due as a result, such as a new target assignment. Then wakes the in-process members that were removed or
+    /// whose assignment changes. The caller must not hold a lock.
     fn update_consumer_protocol_group<T>(
         &self,
         group: &str,
@@ -132,7 +135,8 @@ impl GroupCoordinator {
         while !records.is_empty() && written.is_ok() {
             affected_members.extend(records.iter().filter_map(removed_member_id));
             written = self.append(&mut state, &partition, records, is_awaited).map(Some);
-            // Read the clock again, so that `now` is not earlier than the time at which the records were applied.
+            // Read the clock again. `append` has applied the records with a later timestamp than the first reading, and
+            // the group must not see time go backwards.
             let now = self.now();
             records = state.machine.update_consumer_protocol_group(group, |group| {
                 group.records_for_timeouts_and_topic_changes(&topics, now)

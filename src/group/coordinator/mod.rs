@@ -70,7 +70,7 @@ pub(crate) struct GroupCoordinator {
     pub(super) timer: Arc<Timer>,
     pub(super) log: OffsetsLog,
     state: Mutex<CoordinatorState>,
-    /// The in-process members.
+    /// The group members that run in this process, and the schedule of their heartbeats.
     pub(super) in_process_members: Mutex<InProcessMembers>,
     /// Requests for the timer thread to create partitions of `__consumer_offsets`.
     pub(super) partition_creation_requests: Mutex<Vec<PartitionCreationRequest>>,
@@ -86,16 +86,17 @@ pub(super) struct CoordinatorState {
 }
 
 impl GroupCoordinator {
-    /// Replays `__consumer_offsets`, if it exists. `resumed_producer_ids` has the ids of the producers whose transactions continue.
+    /// Creates the coordinator and loads the groups from `__consumer_offsets`, if that topic exists.
+    /// `resumed_producer_ids` lists the producers whose open transactions continue after this restart.
     ///
-    /// If `may_have_lost_records` returns true for a partition, a committed offset past its log end refers to lost records and
-    /// is clamped to the log end. In other partitions, such an offset was committed on purpose and is kept. The second
-    /// return value is the number of clamped offsets.
+    /// `may_have_lost_records` tells whether a crash may have truncated a partition. In such a partition, a committed
+    /// offset beyond the log end is lowered to the log end. In other partitions, such an offset was committed on
+    /// purpose and is kept. The second return value is the number of lowered offsets.
     ///
     /// # Errors
     ///
-    /// Fails if an offset could not be clamped. Nothing may be appended then: once the log has grown past that offset,
-    /// the loss could no longer be detected, and the group would skip records.
+    /// Fails if an offset could not be lowered. The broker must then accept no appends. If the log grew past that
+    /// offset, the loss could no longer be detected, and the group would skip records.
     pub(crate) fn open(
         topics: &Arc<Topics>,
         clock: &Arc<dyn Clock>,
@@ -171,7 +172,8 @@ impl GroupCoordinator {
 
     pub(super) fn sync(&self, group: &str, pending: Arc<PendingResponse>, request: SyncGroup) -> Arc<PendingResponse> {
         if !request.assignments.is_empty() {
-            // This is the leader's request. All members go into one record, which may need a larger batch size limit.
+            // Only the leader's request carries assignments. They are stored in a single record for the whole group, so
+            // the batch size limit of `__consumer_offsets` may have to be raised first.
             let len = self.state().machine.max_group_record_bytes(group, &request.assignments);
             if let Err(error) = self.log.raise_size_limits_to_fit_record(len) {
                 pending.complete(GroupResponse::Sync(Err(GroupError::Unwritten(error))));
@@ -186,7 +188,7 @@ impl GroupCoordinator {
         self.handle_group_event(group, |machine, now| (machine.heartbeat(group, member, now), GroupEffects::default()))
     }
 
-    /// Fails all requests that are waiting for a response, because nothing more will be written.
+    /// Fails all `JoinGroup` and `SyncGroup` requests that still wait for a response. Called when the broker closes.
     pub(crate) fn close(&self) {
         let responses = {
             let mut state = self.state.lock();
@@ -280,8 +282,8 @@ impl GroupCoordinator {
         outcome.map(|()| PendingWrite::new(partition, offsets.last().map_or(0, |last| last + 1)))
     }
 
-    /// Waits until `pending_write` is durable, and then sends the responses that depend on it. If the write fails, they
-    /// become errors. Does not wait if there are no responses.
+    /// Waits until `pending_write` is durable, and then sends `responses`. If the write fails, error responses are sent
+    /// instead. Returns immediately if `responses` is empty.
     fn respond_when_durable(
         &self,
         pending_write: &PendingWrite,
@@ -341,8 +343,8 @@ impl GroupCoordinator {
     ) -> result::Result<PendingWrite, GroupError> {
         let mut group_error = None;
         let written = self.build_and_append_records(group, is_awaited, |machine, now| {
-            // These checks run under the lock. A topic deletion takes the same lock afterwards to delete the topic's
-            // offsets.
+            // Check that the topics exist while the coordinator's lock is held. If a topic is deleted after this check,
+            // the deletion waits for the same lock and then removes the offsets that are committed here.
             let topic_ids = self.topic_ids_for(offsets)?;
             source_partitions.iter().try_for_each(|partition| partition.check_exists())?;
             let checked = match machine.validate_and_build_commit_records(
@@ -394,14 +396,16 @@ impl GroupCoordinator {
         Ok(known.into_iter().map(|known| known.filter(|known| !is_placeholder_for_new_partition(known))).collect())
     }
 
-    /// Like [`committed`](Self::committed), but also returns [start placeholders](is_placeholder_for_new_partition).
+    /// Returns a group's committed offsets like `committed`. Also includes the offset 0 that the broker itself commits
+    /// for a partition that is created after the group has subscribed.
     pub(crate) fn committed_including_start_placeholders(
         &self,
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<Option<OffsetAndMetadata>>> {
         self.log.existing_partition(group)?;
-        // A new owner must start after the last commit, even if the committing member did not wait for it.
+        // Wait until the group's last commit has taken effect. A partition's new owner must start from that commit,
+        // even if the previous owner committed asynchronously.
         let pending_write = self.state().pending_commits.last_pending_write_of_group(group);
         if let Some(pending_write) = pending_write {
             let _ = pending_write.wait(); // a failed commit does not take effect, and the committer gets the error
@@ -477,15 +481,15 @@ impl GroupCoordinator {
         let end = offsets.last().map_or(Offset::MIN, |last| last + 1);
         let may_be_in_log = outcome.is_err() && !had_failed && has_failed(); // a log that had already failed writes nothing
         let CoordinatorState { machine, pending_commits, .. } = state;
-        // Records whose append failed may still be in the log. Queue them with `Offset::MAX` as their offset, so that
-        // they sort after all other records and never count as durable.
+        // If the append failed, the records may have reached the log anyway. Add them to `pending_commits` with the
+        // offset `Offset::MAX`, so that they sort after all other records and never count as durable.
         let offsets =
             offsets.into_iter().chain(may_be_in_log.then(|| std::iter::repeat(Offset::MAX)).into_iter().flatten());
         pending_commits.push(partition, offsets.zip(records), machine, self.now());
         outcome.map(|()| PendingWrite::new(Arc::clone(partition), end))
     }
 
-    /// Locks the state, and first applies the commits that have become durable.
+    /// Locks the coordinator's state. Before returning the guard, applies the offset commits that have become durable.
     pub(super) fn state(&self) -> MutexGuard<'_, CoordinatorState> {
         let mut state = self.state.lock();
         let CoordinatorState { machine, pending_commits, .. } = &mut *state;
@@ -521,7 +525,8 @@ impl GroupCoordinator {
     }
 }
 
-/// The number of groups that a bulk operation processes before it releases the lock.
+/// When an operation applies to many groups, it releases the coordinator's lock after this many, so that other requests
+/// can run.
 const MAX_GROUPS_PER_LOCK_ACQUISITION: usize = 100;
 
 impl CoordinatorState {
@@ -536,8 +541,8 @@ impl CoordinatorState {
     }
 }
 
-/// Sets the topic id of each offset commit record from `topic_ids`, which has the same order. The id keeps the offset
-/// from being used for a recreated topic.
+/// Stores a topic id in each offset commit record, taking the ids from `topic_ids` in order. If the topic is later
+/// deleted and recreated, the id shows that the offset belongs to the old topic.
 pub(super) fn with_topic_ids(mut records: Vec<CoordinatorRecord>, topic_ids: Vec<Uuid>) -> Vec<CoordinatorRecord> {
     for (record, id) in records.iter_mut().zip(topic_ids) {
         if let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = record {

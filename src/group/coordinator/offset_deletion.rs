@@ -43,11 +43,11 @@ impl GroupCoordinator {
         pending_write.wait()
     }
 
-    /// Finds the groups that had not read the records deleted since the last call. Logs a warning for each, and adds to
-    /// its `deleted_unread` count.
+    /// Finds the groups that had not yet read records which were deleted since the last call. Logs a warning for each
+    /// such group, and increases its `deleted_unread` count.
     ///
-    /// A group's progress is the position of its consumers if they report one, and otherwise its committed offset.
-    /// Records that it has committed since the deletion count as read.
+    /// How far a group has read is taken from its consumers' positions if they report any, and otherwise from its
+    /// committed offset. Deleted records also count as read if the group has committed past them since the deletion.
     pub(crate) fn report_records_deleted_before_consumed(&self) {
         let mut by_group: BTreeMap<String, (u64, usize)> = BTreeMap::new();
         for (partition, deleted) in self.topics.disk_usage().take_deleted_ranges() {
@@ -69,12 +69,12 @@ impl GroupCoordinator {
         }
     }
 
-    /// Deletes the committed offsets that have been unused for `retention`. A failure does not stop the other groups,
-    /// and the next call retries it. Returns the first error.
+    /// Deletes the committed offsets that have been unused for `retention`. If this fails for one group, the other
+    /// groups are still processed, the first error is returned, and the next call tries again.
     ///
     /// After an unexpected forward jump of the wall clock, the age of a commit is unknown. Commits from before the jump
-    /// are then rewritten with the new time, which restarts their retention. Recurring pauses of the machine only delay
-    /// expiry.
+    /// are then rewritten with the new time, which restarts their retention period. Jumps that recur because the
+    /// machine is regularly suspended only delay expiry.
     pub(crate) fn expire_offsets(&self, retention: Duration) -> Result<()> {
         let (expiry_time, jumped_at) = (self.topics.current_time_for_retention(), self.topics.clock_jumped_at());
         let names = self.state().machine.group_names();
@@ -113,7 +113,8 @@ impl CoordinatorState {
         if records.is_empty() {
             return records;
         }
-        // An offset with a commit that has not taken effect yet is in use, so neither it nor its group may expire.
+        // Do not expire an offset that has a newer commit which has not taken effect yet. Do not delete its group
+        // either.
         let fresh: Vec<_> = self.pending_commits.groups_and_partitions().filter(|(name, _)| *name == group).collect();
         let is_fresh =
             |record: &CoordinatorRecord| record.group_and_partition_of_commit().is_some_and(|key| fresh.contains(&key));

@@ -69,7 +69,7 @@ mod tests {
     use crate::sys::FaultyDisk;
 
     #[test]
-    fn async_poll_does_not_block_while_the_offsets_partition_is_created() {
+    fn async_poll_does_not_block_on_offsets_partition_creation() {
         for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
             let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::default());
             let faults = disk.faults();

@@ -42,8 +42,8 @@ impl GroupCoordinator {
         offsets: &[(&TopicPartition, Option<uuid::Uuid>, Offset, &str)],
     ) -> Result<()> {
         let pending_write = self.build_and_append_records(group, true, |_, now| {
-            // This check runs under the lock. A topic deletion takes the same lock afterwards to delete the topic's
-            // offsets.
+            // Check that the topic exists while the coordinator's lock is held. If the topic is deleted after this
+            // check, the deletion waits for the same lock and then removes the offsets that are committed here.
             let topic_exists = |name, id| self.topics.partition(name).is_ok_and(|partition| partition.topic_id() == id);
             let offsets = offsets.iter().filter(|(name, id, ..)| id.is_none_or(|id| topic_exists(name, id)));
             let records = offsets.map(|&(name, id, offset, text)| {

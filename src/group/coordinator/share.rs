@@ -66,9 +66,9 @@ impl Group {
         }
     }
 
-    /// Discards the share group state during replay, when a consumer group record with the same group name follows it
-    /// in the log. This can happen because older releases of this engine, which had no share groups, let consumers use
-    /// the name of a share group that Kafka had created.
+    /// Turns a share group into a plain consumer group without members. Called during replay, when a consumer group
+    /// record follows a share group's records under the same group name. Older releases of this engine did not know
+    /// share groups, so they let consumers reuse the name of a share group that Kafka had created.
     pub(in crate::group) fn discard_share_group(&mut self) {
         if let GroupKind::Share(_) = self.kind {
             self.kind = GroupKind::Simple;
@@ -99,7 +99,7 @@ impl GroupCoordinator {
         pending_write.wait_under_lock() // opening a queue holds the settings lock
     }
 
-    /// Appends the list of partitions for which the share group has state. Does not wait for a sync.
+    /// Writes to `__consumer_offsets` which partitions the share group has state for. Does not wait for an fsync.
     pub(crate) fn write_topics_with_share_state(
         &self,
         name: &str,

@@ -19,15 +19,17 @@ use crate::topic::{Partition, Topic, is_internal};
 use crate::types::{Timestamp, TopicPartition};
 
 impl GroupCoordinator {
-    /// Merges a member's subscriptions with those of its group. Each entry is a topic name or pattern, paired with the
-    /// time of subscribing, measured by the change counter of the broker's topic list. On return, each entry has the
-    /// earliest time at which any member of the group subscribed to it.
+    /// Registers a member's subscriptions with its group, so that partitions created later are read from offset 0.
+    ///
+    /// Each entry pairs a topic name or pattern with the topic metadata version at which the member subscribed. That
+    /// version increases whenever a topic is created, altered or deleted. On return, each entry has the lowest version
+    /// at which any member of the group subscribed to it.
     pub(crate) fn merge_member_and_group_subscriptions(&self, group: &str, subscriptions: &mut [(Arc<str>, u64)]) {
         let since = subscriptions.iter().map(|(_, since)| *since).min();
         self.state().machine.merge_member_and_group_subscriptions(group, subscriptions);
         if since.is_some_and(|since| since < self.topics.topic_map_version()) {
-            // Partitions that were created after the member subscribed, but before the coordinator learned of the
-            // subscription, have no start offset committed yet.
+            // Partitions may have been created after the member subscribed but before this call. Nothing has committed
+            // offset 0 for them yet, so do it now.
             let is_new = |topic: &&Arc<Topic>| {
                 let last = topic.partitions().last().map(|last| last.added_in_topic_map_version());
                 since < last && !is_internal(topic.name())
@@ -40,9 +42,10 @@ impl GroupCoordinator {
         }
     }
 
-    /// Commits offset 0, as a start placeholder, for each partition of `topic` that was created after a group
-    /// subscribed to the topic. Durable on return. A failure is only logged, because the subscription is still known in
-    /// memory until the broker closes.
+    /// Commits offset 0 on behalf of each subscribed group, for each partition of `topic` that was created after the
+    /// group subscribed. The group then reads those partitions from the beginning even after a restart. The commits are
+    /// durable on return. A failure is only logged, because the subscription is still known in memory until the broker
+    /// closes.
     pub(crate) fn commit_start_offsets_for_new_partitions(&self, topic: &Topic) {
         let (subscriptions, groups) = {
             let state = self.state();
@@ -62,8 +65,8 @@ impl GroupCoordinator {
 }
 
 impl CoordinatorState {
-    /// Returns records that commit offset 0 as a start placeholder for `group`: one for each partition of `topic` that
-    /// has no commit and was created after the group subscribed to one of `subscriptions`.
+    /// Returns records that commit offset 0 on behalf of `group`. There is one for each partition of `topic` that has
+    /// no committed offset and was created after the group subscribed to one of `subscriptions`.
     fn start_offset_records_for_new_partitions(
         &self,
         group: &str,
@@ -94,8 +97,8 @@ impl CoordinatorState {
             expire_timestamp: None,
             topic_id: Some(topic_id),
         };
-        // The topic may have been deleted since the previous write. Its offsets are then already deleted, so add no new
-        // ones.
+        // The topic may have been deleted meanwhile, together with its committed offsets. Do not commit new ones for
+        // it.
         let is_newer = |partition: &&Arc<Partition>| {
             since < partition.added_in_topic_map_version() && partition.check_exists().is_ok()
         };
@@ -105,13 +108,14 @@ impl CoordinatorState {
     }
 }
 
-/// Returns whether a commit is only a start placeholder, which means that the group subscribed before the partition was
-/// created.
+/// Returns whether `committed` is the offset 0 that the broker itself commits when a partition is created after the
+/// group has subscribed, as opposed to an application's commit.
 pub(crate) fn is_placeholder_for_new_partition(committed: &OffsetAndMetadata) -> bool {
     committed.offset() == 0 && committed.metadata() == NEW_PARTITION_PLACEHOLDER_METADATA
 }
 
-/// The metadata string that distinguishes a start placeholder from an application's commit. It is stored on disk.
+/// The metadata string that marks an offset commit as made by the broker for a new partition, and not by an
+/// application. It is stored on disk.
 const NEW_PARTITION_PLACEHOLDER_METADATA: &str = "subscribed before the partition came";
 
 /// Returns whether a subscription entry is a pattern. Patterns start with a backslash, which topic names cannot

@@ -7,8 +7,8 @@ use crate::group::member::{MemberSharedWithCoordinator, MemberTimerAction};
 use crate::wait::TimerTask;
 
 impl TimerTask for GroupCoordinator {
-    /// Runs everything that is due. Heartbeats are sent before timeouts are checked, so that a pause of the whole
-    /// process does not expire members that had no chance to send one.
+    /// Sends the due heartbeats of in-process members, and then handles expired group timeouts. In this order,
+    /// suspending the whole process does not expire members that had no chance to send a heartbeat.
     fn run(&self, now: Instant) -> Option<Instant> {
         self.create_requested_partitions();
         self.check_liveness_of_local_members(now);
@@ -30,8 +30,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Sends a heartbeat for a member that is still polling, or removes a member that is not. Returns the time of the
-    /// next check.
+    /// Sends a heartbeat for an in-process member that is still polling, or removes one that has exceeded
+    /// `max.poll.interval.ms`. Returns when to call this function for the member again.
     fn heartbeat_or_evict_local_member(&self, link: &MemberSharedWithCoordinator, now: Instant) -> Option<Instant> {
         let (due, next) = link.take_due_timer_action(now);
         let group = &link.settings.group;

@@ -52,7 +52,8 @@ impl GroupCoordinator {
             &BrokerTopics::new(&self.topics),
             now,
         ) {
-            // Safe during a rebalance, because the next owner of the partitions waits for the transaction to end.
+            // Accept the commit even during a rebalance. The next owner of the partitions waits for the transaction to
+            // end before it reads their committed offsets.
             Err(GroupError::RebalanceInProgress) => machine.commit_records(group, offsets, now),
             Err(GroupError::UnknownMemberId) if member.is_none() && allows_commit_without_member_id => {
                 machine.commit_records(group, offsets, now)
@@ -101,8 +102,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Returns the partitions for which `group` has an offset in an open transaction. Call this before reading the
-    /// committed offsets, because the transaction may end between the two calls.
+    /// Returns the partitions for which `group` has committed an offset in a transaction that is still open. Call this
+    /// before reading the group's committed offsets. In the opposite order, a transaction that commits between the two
+    /// calls would be missed by both.
     pub(crate) fn partitions_with_pending_txn_offsets(&self, group: &str) -> HashSet<TopicPartition> {
         let state = self.state();
         let of_group = state.pending_commits.transactional.keys().filter(|(name, _)| *name == group);

@@ -67,7 +67,8 @@ impl GroupCoordinator {
         if request.member_epoch == 0 {
             self.check_group_size_limit(group, &request.member_id, request.instance_id.as_deref())?;
         }
-        // The pattern is compiled under the coordinator's lock, which blocks all groups.
+        // Reject a subscription pattern that is slow to compile. It would be compiled under the coordinator's lock, and
+        // so block all groups.
         if request.pattern.as_deref().is_some_and(TopicPattern::is_slow_to_compile) {
             let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
             return Err(GroupError::InvalidRegularExpression { reason });
@@ -75,8 +76,8 @@ impl GroupCoordinator {
         self.consumer_heartbeat(group, request)
     }
 
-    /// Waits until all records in the group's offsets partition are durable. In-process members do not need this,
-    /// because they do not outlive a crash.
+    /// Waits until all records in the group's partition of `__consumer_offsets` are durable. Only remote members need
+    /// this, because they keep running when the broker crashes, whereas in-process members die with it.
     pub(crate) fn wait_until_durable(&self, group: &str) -> Result<(), GroupError> {
         let wait = |partition: Arc<Partition>| PendingWrite::new(Arc::clone(&partition), partition.log_end()?).wait();
         self.log
@@ -122,8 +123,9 @@ impl GroupCoordinator {
         offsets: &[(TopicPartition, OffsetAndMetadata)],
     ) -> Result<(), GroupError> {
         let member = Some(member).filter(|member| 0 <= member.generation);
-        // A deletion is validated like a commit and written under the same lock, because the partition can change owner
-        // right afterwards.
+        // A negative offset deletes the committed offset. Validate the deletion as if it were a commit of offset 0.
+        // Validation and write happen under one lock acquisition, because the partition could otherwise change owner in
+        // between.
         let as_commit = |(partition, offset): &(TopicPartition, OffsetAndMetadata)| {
             (partition.clone(), if offset.offset() < 0 { OffsetAndMetadata::new(0) } else { offset.clone() })
         };

@@ -10,7 +10,7 @@ impl PendingGroupUpdate<'_> {
     /// Validates a heartbeat and the identity of its sender. A static member that rejoins under a new member id takes
     /// over its previous state.
     ///
-    /// The checks are in Kafka's order, which determines the error that the member gets.
+    /// Validation follows Kafka's order, so that an invalid request gets the same error as from Kafka.
     pub(super) fn validate_and_admit_member(&mut self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
         let config = self.context.config;
         validate_fields(request, config)?;
@@ -103,8 +103,9 @@ fn check_group_size_limit(
     }
 }
 
-/// Fences a heartbeat with the wrong member epoch. A member that lost the last response still sends the previous epoch.
-/// That is accepted if it owns only partitions that are still assigned to it.
+/// Rejects a heartbeat whose member epoch is not the current one. The previous epoch is accepted too, because the
+/// member may have missed the last response. In that case, all partitions that the member reports as owned must still
+/// be assigned to it.
 ///
 /// Follows Kafka's `GroupMetadataManager.throwIfConsumerGroupMemberEpochIsInvalid`.
 fn check_epoch(assignment: &MemberAssignment, request: &ConsumerHeartbeat) -> Result<(), GroupError> {

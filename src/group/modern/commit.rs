@@ -9,13 +9,14 @@ use crate::group::record::{MemberAssignment, TopicIdPartition};
 pub(crate) enum CommittablePartitions<'g> {
     /// Any partition, including those that the member does not own.
     All,
-    /// The member sent an older `epoch`. It may commit the partitions that it has owned continuously since that epoch,
-    /// although it has not learned of its new epoch yet (KIP-1251).
+    /// The member committed with `epoch`, which is older than its current epoch. It may commit only the partitions that
+    /// it has owned continuously since `epoch` (KIP-1251). Other partitions fail with `error`.
     OwnedSince { epoch: i32, assignment: &'g MemberAssignment, error: GroupError },
 }
 
 impl CommittablePartitions<'_> {
-    /// Fails unless the grant covers `partition`. `None` stands for a partition whose topic does not exist.
+    /// Fails unless the member may commit an offset for `partition`. Pass `None` for a partition whose topic does not
+    /// exist.
     pub(crate) fn check(&self, partition: Option<TopicIdPartition>) -> Result<(), GroupError> {
         let CommittablePartitions::OwnedSince { epoch, assignment, error } = self else { return Ok(()) };
         let assigned_in = partition

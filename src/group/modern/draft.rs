@@ -8,10 +8,11 @@ use super::topics_image::TopicsImage;
 use crate::group::event::EventTime;
 use crate::group::record::{ConsumerGroupRecord, CoordinatorRecord};
 
-/// A copy-on-write view of a group, together with the records that produce it.
+/// A tentative change to a KIP-848 group: the records to write, and a copy of the group's state with those records
+/// applied.
 ///
-/// Each step sees the records of the earlier steps, through the same [`apply`](PersistedGroupState::apply) that handles them
-/// once they are in the log. The first record clones the group's state, so the real group stays unchanged.
+/// Each added record is applied to the copy by the same code that later applies it to the real group. Later steps of
+/// the computation therefore see the effect of earlier ones. The copy is made when the first record is added.
 #[derive(Debug)]
 pub(super) struct PendingGroupUpdate<'g> {
     pub(super) context: GroupUpdateContext<'g>,
@@ -30,7 +31,7 @@ pub(super) struct GroupUpdateContext<'g> {
 }
 
 impl<'g> PendingGroupUpdate<'g> {
-    /// Starts a draft from the current state of `group`.
+    /// Starts a tentative update from the current state of `group`, without any records yet.
     pub(super) fn new(
         name: &'g str,
         group: &'g PersistedGroupState,
@@ -46,7 +47,7 @@ impl<'g> PendingGroupUpdate<'g> {
         }
     }
 
-    /// Returns the group's state with the draft's records applied.
+    /// Returns the group's state as it will be once the records of this update are applied.
     pub(super) fn group(&self) -> &PersistedGroupState {
         &self.group
     }
@@ -62,16 +63,17 @@ impl<'g> PendingGroupUpdate<'g> {
         self.checked_topic_metadata_version == Some(self.context.topics.version())
     }
 
-    /// Records that the group is up to date with the broker's current topic list, but only if this draft has produced
-    /// no records. If it has, the topics must be checked again later, because writing those records may fail.
+    /// Remembers that the group's subscribed topics were checked for changes at the current topic metadata version.
+    /// Does nothing if this update has produced records: writing them may fail, and the topics must then be checked
+    /// again.
     pub(super) fn mark_checked_against_current_topics(&mut self) {
         if self.records.is_empty() {
             self.checked_topic_metadata_version = Some(self.context.topics.version());
         }
     }
 
-    /// Returns the records in the order in which they must be applied, and the change counter of the broker's topic
-    /// list that the group is known to be up to date with.
+    /// Returns the records of this update, in the order in which they must be applied. Also returns the topic metadata
+    /// version at which the group's subscribed topics were last checked for changes.
     pub(super) fn into_records_and_metadata_version(self) -> (Vec<CoordinatorRecord>, Option<u64>) {
         (self.records, self.checked_topic_metadata_version)
     }

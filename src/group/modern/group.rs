@@ -32,15 +32,15 @@ pub(crate) struct ConsumerProtocolGroup {
     timers: SessionTimers,
     /// The time of the latest group epoch record. For an empty group, this is when the last member left.
     last_epoch_bump_time: Option<Timestamp>,
-    /// The change counter of the broker's topic list when the group was last checked for changes to its subscribed
-    /// topics. A higher counter, or `None` after a restart, triggers another check.
+    /// The topic metadata version at which the group's subscribed topics were last checked for changes. That version
+    /// increases whenever a topic is created, altered or deleted, which triggers another check. `None` after a restart.
     checked_topic_metadata_version: Option<u64>,
-    /// A lower bound on the earliest timer deadline.
+    /// When to run the group's timers next. This may be earlier than the first timeout, but never later.
     next_deadline: Option<Instant>,
 }
 
 impl ConsumerProtocolGroup {
-    /// Creates a group without any records.
+    /// Creates an empty group, for which nothing has been written to `__consumer_offsets` yet.
     pub(crate) fn new(name: &str, config: Arc<ConsumerProtocolConfig>) -> Self {
         ConsumerProtocolGroup {
             name: name.to_owned(),
@@ -157,21 +157,22 @@ impl ConsumerProtocolGroup {
         draft.maybe_update_target_assignment();
         let (persisted_state, checked_topic_metadata_version) = draft.into_records_and_metadata_version();
         self.checked_topic_metadata_version = checked_topic_metadata_version;
-        // An expired deadline stays expired until the records are applied. If they never are, retry after a delay.
+        // A timeout is cleared only when the caller applies the returned records. In case it fails to write them,
+        // schedule each expired timeout again after `RECORD_WRITE_RETRY_INTERVAL`.
         let later =
             |deadline| if deadline <= now.instant { now.instant + RECORD_WRITE_RETRY_INTERVAL } else { deadline };
         self.next_deadline = self.deadlines(now).map(|(_, deadline)| later(deadline)).min();
         persisted_state
     }
 
-    /// Returns when to call [`records_for_timeouts_and_topic_changes`](ConsumerProtocolGroup::records_for_timeouts_and_topic_changes) next, unless a topic changes first. This may be earlier than
-    /// necessary, but never later.
+    /// Returns when to call `records_for_timeouts_and_topic_changes` next, unless a topic changes first. This may be
+    /// earlier than necessary, but never later.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.next_deadline
     }
 
-    /// Returns all timer deadlines of the group. A member's deadline is paired with its member id. The earliest time at
-    /// which a pending target assignment may be computed is paired with `None`.
+    /// Returns all timer deadlines of the group. A member's session or rebalance timeout is paired with its member id.
+    /// `None` is paired with the time at which the next target assignment may be computed, if one is needed.
     pub(super) fn deadlines(&self, now: EventTime) -> impl Iterator<Item = (Option<&str>, Instant)> {
         let members = self.timers.deadlines(&self.persisted_state, self.config.session_timeout);
         let wait = self.persisted_state.time_until_next_assignment(self.config.min_assignment_interval, now.timestamp);
@@ -190,7 +191,8 @@ impl ConsumerProtocolGroup {
                 _ => {}
             }
             let next = Reconciliation::new(&self.persisted_state, member_id, false, topics).next_assignment(current);
-            // A change of only `previous_epoch` does not count.
+            // Ignore `previous_epoch` in the comparison, because a change of only that field is no reason to wake the
+            // member.
             next.is_ok_and(|next| MemberAssignment { previous_epoch: current.previous_epoch, ..next } != *current)
         };
         let members = self.persisted_state.members.iter().map(|(member_id, member)| (member_id, &*member.assignment));
@@ -219,7 +221,7 @@ impl ConsumerProtocolGroup {
         self.persisted_state.topics()
     }
 
-    /// Returns whether the group has no records, so that it can be dropped.
+    /// Returns whether `__consumer_offsets` has no live record for this group, so that it can be dropped from memory.
     pub(crate) fn has_no_records(&self) -> bool {
         self.persisted_state.has_no_records()
     }
@@ -269,5 +271,6 @@ impl ConsumerProtocolGroup {
     }
 }
 
-/// The delay before `records_for_timeouts_and_topic_changes` returns records again that the caller did not apply.
+/// How long a group waits before it handles an expired timeout again, if the records from the first attempt could not
+/// be written.
 pub(super) const RECORD_WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(500);

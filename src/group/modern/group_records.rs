@@ -11,15 +11,16 @@ use crate::group::record::{
 };
 use crate::sync::Arc;
 
-/// The state of a group that its records determine. The last record of each key wins, independently of other keys,
-/// because compaction can change the order in which the keys appear.
+/// The state of a KIP-848 group, as built from its records in `__consumer_offsets`. For each record key, only the last
+/// record matters. The order of different keys does not, because compaction can change it.
 ///
-/// A clone copies only the maps, and shares their values.
+/// Cloning copies the maps but shares the values in them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PersistedGroupState {
     epoch: Option<GroupEpoch>,
     target_epoch: Option<TargetAssignmentEpoch>,
-    /// Whether the log has a legacy partition metadata record that needs a tombstone.
+    /// Whether `__consumer_offsets` still has a partition metadata record for this group, as Kafka wrote before version
+    /// 4.1. That record must be deleted with a tombstone.
     pub(super) has_legacy_partition_metadata_record: bool,
     /// The number of members that subscribe to each topic by name. It avoids scanning all members, which is slow with
     /// many members and topics.
@@ -214,7 +215,7 @@ fn insert_or_remove<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, key: String, value:
     }
 }
 
-/// The group epoch and target epoch of a group without records. It is not 0, because members join with epoch 0.
+/// The group epoch and target assignment epoch of a new group. It is not 0, because a member sends epoch 0 to join.
 const FIRST_EPOCH: i32 = 1;
 
 #[cfg(test)]

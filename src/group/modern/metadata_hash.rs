@@ -40,7 +40,7 @@ mod tests {
 
     /// The expected values come from the class `Utils` of Kafka 4.4.0.
     #[test]
-    fn hashes_match_kafka() {
+    fn topic_metadata_hashes_match_kafka() {
         let id = |last: u64| Uuid::from_u64_pair(0x0011_2233_4455_6677, 0x8899_aabb_ccdd_ee00 + last);
         for (name, topic, hash) in [
             ("t", TopicImage { id: id(1), partition_count: 1 }, -2858590301333835989),

@@ -30,8 +30,10 @@ pub(super) struct Reconciliation<'r> {
 }
 
 impl Reconciliation<'_> {
-    /// Collects the inputs for a member, with `owned` unset. The cost grows with the member's target and not with the
-    /// group's topics, which matters because each join runs this for all members.
+    /// Collects what is needed to compute the next assignment of `member_id`, leaving `owned` as `None`.
+    ///
+    /// This runs for all members whenever one joins. Its cost is therefore kept proportional to the size of the
+    /// member's target assignment, and not to the number of the group's topics.
     pub(super) fn new(
         group: &PersistedGroupState,
         member_id: &str,
@@ -41,7 +43,8 @@ impl Reconciliation<'_> {
         let member = group.member(member_id);
         let target_epoch = group.target_epoch().epoch;
         let target = group.target_assignment_by_member.get(member_id).into_iter().flat_map(|target| &**target).copied();
-        // A target assignment of the current group epoch already matches the current subscriptions.
+        // If the target assignment was computed for the current group epoch, it contains only subscribed topics and
+        // need not be filtered.
         let (subscribed, target): (_, BTreeSet<_>) = if !has_subscription_changed && target_epoch == group.epoch() {
             (BTreeSet::new(), target.collect())
         } else {
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn revocation_precedes_new_assignment() {
+    fn member_revokes_old_partitions_before_getting_new_ones() {
         let revoking = towards(&[2, 3]).next_assignment(&member()).unwrap();
         let expected = MemberAssignment {
             epoch: Some(10),
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_being_revoked_returns_to_the_member_if_a_newer_target_assignment_includes_it() {
+    fn revoked_partition_can_be_reassigned_to_the_same_member() {
         let revoking = towards(&[2]).next_assignment(&member()).unwrap();
         let gone = set(&[2]);
         let newer = Reconciliation { target_epoch: 12, owned: Some(&gone), ..towards(&[1, 2]) };
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn unsubscribed_topics_are_revoked_without_waiting_for_a_new_target_assignment() {
+    fn partitions_of_unsubscribed_topics_are_revoked_immediately() {
         let at_target =
             Reconciliation { target_epoch: 10, subscribed_topic_ids: BTreeSet::from([OTHER_TOPIC]), ..towards(&[]) };
         assert_eq!(at_target.next_assignment(&member()).unwrap(), member());
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_member_state_fences_the_member_until_it_rejoins() {
+    fn member_in_an_unrecognized_state_is_fenced_until_it_rejoins() {
         let unknown = MemberAssignment { state: MemberState::Unknown, ..member() };
         assert!(matches!(towards(&[1]).next_assignment(&unknown), Err(GroupError::FencedMemberEpoch)));
         let nothing = BTreeSet::new();

@@ -50,7 +50,8 @@ impl PendingGroupUpdate<'_> {
         member_ids.iter().for_each(|member_id| self.delete_member(member_id));
         self.maybe_bump_epoch(true);
         if self.group().members.is_empty() {
-            // Clear the target's timestamp, so that the next member need not wait for the assignment interval.
+            // The group is now empty. Clear the timestamp of its target assignment, so that the next member to join
+            // gets partitions without waiting for `group.consumer.assignment.interval.ms`.
             let epoch = TargetAssignmentEpoch { epoch: self.group().epoch(), timestamp: None };
             self.add_record(ConsumerGroupRecord::TargetAssignmentEpoch(Some(epoch)));
         }

@@ -26,12 +26,14 @@ pub(crate) struct TopicImage {
     pub(crate) partition_count: i32,
 }
 
-/// A live view of the broker's topics. A concurrent topic change may or may not be visible in this view, but the next
-/// view will have a higher change counter, so the change is not missed.
+/// A view of the broker's topics that is not a snapshot: a concurrent topic change may or may not be visible in it.
+/// Such a change is not missed, because the next view has a higher `metadata_version`, which makes the group check its
+/// topics again.
 #[derive(Debug)]
 pub(crate) struct BrokerTopics<'t> {
     topics: &'t Topics,
-    /// The change counter of the broker's topic list, read before any topic is looked up.
+    /// A counter that increases whenever a topic is created, altered or deleted. It is read before any topic is looked
+    /// up.
     metadata_version: u64,
 }
 

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_offsets_are_written_in_version_4_and_expiring_ones_in_version_1() {
+    fn committed_offset_uses_version_4_unless_it_has_an_expiry() {
         let current = CommittedOffset { leader_epoch: Some(7), ..committed() };
         assert_eq!(encoded(&commit_of(Some(current.clone()))), (bytes(COMMIT_KEY), Some(bytes(COMMIT_V4))));
         let topic_id = std::array::from_fn(|i| i as u8 * 0x11);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn topic_id_must_be_sixteen_bytes_and_zeros_mean_none() {
+    fn committed_offset_topic_id_is_validated_when_decoded() {
         let stem = COMMIT_V4.strip_suffix(" 00").unwrap();
         let zeros = format!("{stem} 01 00 10{}", " 00".repeat(16));
         let v4 = CommittedOffset { leader_epoch: Some(7), ..committed() };

@@ -43,7 +43,8 @@ pub(crate) struct GroupEpoch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TargetAssignmentEpoch {
     pub(crate) epoch: i32,
-    /// The time of the computation. `None` means that the next one need not wait for the assignment interval.
+    /// When the target assignment was computed. `None` means that the next target assignment may be computed without
+    /// waiting for `group.consumer.assignment.interval.ms`.
     pub(crate) timestamp: Option<Timestamp>,
 }
 
@@ -51,9 +52,10 @@ pub(crate) struct TargetAssignmentEpoch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResolvedPattern {
     pub(crate) topics: BTreeSet<String>,
-    /// The change counter of the broker's topic list when the pattern was matched.
+    /// The topic metadata version at which the pattern was matched. It increases whenever a topic is created, altered
+    /// or deleted.
     pub(crate) topic_metadata_version: i64,
-    /// The time of the match.
+    /// When the pattern was matched against the topic names.
     pub(crate) timestamp: Timestamp,
 }
 
@@ -277,5 +279,6 @@ const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 /// topic with only one assigned partition.
 const MAX_ENCODED_PARTITION_BYTES: usize = 40;
 
-/// The tag of the metadata hash (KIP-1101), and of the target assignment's timestamp (KIP-1263).
+/// The tag number of two tagged fields: the metadata hash in a group epoch record (KIP-1101), and the timestamp in a
+/// target assignment epoch record (KIP-1263).
 const HASH_OR_TIMESTAMP_FIELD_TAG: u32 = 0;

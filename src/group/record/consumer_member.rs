@@ -146,7 +146,7 @@ pub(super) fn max_encoded_topics_len(topics: &BTreeSet<String>) -> usize {
 /// An upper bound on the bytes for the length prefixes and tags of a small struct.
 const MAX_LENGTH_PREFIX_AND_TAG_BYTES: usize = 10;
 
-/// The tag of the classic member metadata.
+/// The tag number of the tagged field that holds the metadata of a classic-protocol member.
 const CLASSIC_MEMBER_FIELD_TAG: u32 = 0;
 
 // The first byte of a nullable struct.

@@ -12,7 +12,8 @@ pub(crate) enum RecordDecodeError {
     Key(Malformed),
     /// The value is malformed.
     Value(Malformed),
-    /// The value has an unknown version. Skipping it could resurrect an older commit, so it is an error.
+    /// The value has an unknown version. This is an error, because skipping the record would leave an older offset
+    /// commit in effect.
     UnknownVersion { record_type: i16, version: i16 },
 }
 
@@ -35,7 +36,7 @@ impl StdError for RecordDecodeError {}
 pub(crate) enum RecordEncodeError {
     /// A string, such as the group's id, is too long for the format.
     TooLong(TooLong),
-    /// The record's content was skipped during decoding, so it is unknown. See [`CoordinatorRecord::Skipped`].
+    /// The record is a `CoordinatorRecord::Skipped`. Its content was never decoded, so it cannot be encoded again.
     Skipped { record_type: i16 },
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct TopicIdPartition {
 pub(crate) struct MemberAssignment {
     /// The member epoch. `None` for a static member that has left temporarily.
     pub(crate) epoch: Option<i32>,
-    /// The previous member epoch. A member that lost the last response still sends it.
+    /// The member's previous epoch. A member that did not receive the last heartbeat response still sends this epoch.
     pub(crate) previous_epoch: Option<i32>,
     pub(crate) state: MemberState,
     /// The assigned partitions, each with the epoch in which it was assigned.
@@ -49,7 +49,7 @@ pub(crate) enum MemberState {
     UnrevokedPartitions,
     /// The member is waiting for other members to release partitions of its target.
     UnreleasedPartitions,
-    /// A state that only a newer version knows.
+    /// A state code that this release does not recognize, written by a newer release.
     Unknown,
 }
 

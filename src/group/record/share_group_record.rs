@@ -15,8 +15,8 @@ pub(crate) enum ShareGroupRecord {
     Epoch(Option<GroupEpoch>),
     /// The partitions that have share state.
     Topics(Option<ShareStatePartitionMetadata>),
-    /// A membership record that Kafka's coordinator wrote. The value is not decoded, and only tombstones are written.
-    /// Kafka cannot load a partition in which a group was deleted without these tombstones.
+    /// A share group membership record that a Kafka broker wrote. This crate does not decode its value, and writes it
+    /// only as a tombstone when the group is deleted. Without that tombstone, Kafka would fail to load the partition.
     Members { record_type: i16, member_id: Option<String>, has_value: bool },
 }
 
@@ -178,7 +178,7 @@ const TARGET_ASSIGNMENT_RECORD_TYPE: i16 = 13;
 const CURRENT_ASSIGNMENT_RECORD_TYPE: i16 = 14;
 pub(super) const STATE_PARTITION_METADATA_RECORD_TYPE: i16 = 15;
 
-/// The epoch and topics values both have only version 0.
+/// The supported value versions of share group records. Only version 0 exists.
 const VERSIONS: ValueVersions = ValueVersions { newest: 0, flexible_since: 0 };
 
 #[cfg(test)]

@@ -20,10 +20,11 @@ use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
 use crate::types::Offset;
 
-/// Maximum number of dead letters that are handled with one sync.
+/// The maximum number of dead letters that are redriven or discarded with one fsync.
 const DEAD_LETTERS_HANDLED_PER_SYNC: usize = 500;
 
-/// A membership in a redrive group, which keeps the group from being reset or deleted.
+/// A temporary membership in the share group that tracks which dead letters were redriven. While it exists, that group
+/// cannot be reset or deleted.
 struct RedriveGroupMemberGuard(Arc<ShareMember>);
 
 impl Drop for RedriveGroupMemberGuard {
@@ -33,7 +34,8 @@ impl Drop for RedriveGroupMemberGuard {
 }
 
 impl ShareGroups {
-    /// Returns a function that maps an offset of a dead-letter partition to the first unhandled offset from there on.
+    /// Returns a function that takes an offset in the dead-letter `partition`, and finds the first dead letter at or
+    /// after it that was neither redriven nor discarded.
     ///
     /// # Errors
     ///
@@ -84,8 +86,8 @@ impl ShareGroups {
         outcome
     }
 
-    /// Discards the dead letters of a deleted queue before its name is reused. Until then they can still be redriven
-    /// elsewhere.
+    /// Discards the dead letters of a deleted queue. This happens only when the queue's name is about to be reused,
+    /// so that until then they can still be redriven to another topic.
     pub(crate) fn discard_dead_letters_of_deleted_queue(&self, queue: &str) -> Result<()> {
         let topics = &self.context.topics;
         let is_deleted =
@@ -110,7 +112,7 @@ impl ShareGroups {
             if !has_letters {
                 continue;
             }
-            // Checked for each letter, because another thread may create the queue meanwhile.
+            // Check `is_deleted` again for each dead letter, because another thread may recreate the queue meanwhile.
             let select = |_: &Partition, letter: &Record<'_>| (belongs_to_queue(letter) && is_deleted()).then_some(());
             match self.handle_dead_letters(&name, select, |letters| vec![true; letters.len()]) {
                 Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
@@ -156,7 +158,8 @@ impl SharePartition {
                     continue;
                 }
             };
-            // Offsets that hold no record are marked as finished too, or they would block retention.
+            // Also collect the offsets that hold no record, in `gaps`. They must be marked as finished too, or
+            // retention could never delete past them.
             let (mut selected, mut gaps) = (Vec::new(), Vec::new());
             let page_end = records.next_offset().clamp(next + 1, end);
             for record in records.iter().take_while(|record| record.offset() < end) {
@@ -231,7 +234,7 @@ impl SharePartition {
         let end =
             writer.append_update(Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
         if writer.needs_snapshot() {
-            // A snapshot that fails is tried again with the next change.
+            // Ignore a failure to write the snapshot. It is attempted again after the next state update.
             let _ = self.write_snapshot(&mut writer, false);
         }
         let log = Arc::clone(&writer.log);

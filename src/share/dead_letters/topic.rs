@@ -26,7 +26,8 @@ fn dead_letter_settings() -> TopicConfig {
 pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     match topics.get(name) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-            // `Topics::create` can wait for a backup, which would stall this thread while producers depend on it.
+            // Do not use `Topics::create` here. It can block until a running backup ends, and producers may be waiting
+            // for this thread.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
             topics
                 .disk_space_reserve()
@@ -59,11 +60,13 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
     }
 }
 
-/// Appends `batch`, which holds one record, and returns the end offset. The caller syncs the partition.
+/// Appends `batch`, which holds one dead letter or redriven record, to `target`. Returns the offset after it. The
+/// caller syncs the partition.
 ///
-/// With `is_exempt_from_size_limit`, the record has already passed its source topic's size limit: `max.message.bytes` does not apply,
-/// and `segment.bytes` is raised if necessary. `store.max.bytes` never applies, because moving a record is what lets
-/// its source be freed.
+/// `is_exempt_from_size_limit` means that another topic has already accepted the record. `max.message.bytes` is then
+/// ignored, and `segment.bytes` is raised if necessary.
+///
+/// `store.max.bytes` is always ignored, because the original record can be deleted only after this append.
 pub(crate) fn append_dead_letter_or_redriven_record(
     topics: &Topics,
     target: &Arc<Partition>,

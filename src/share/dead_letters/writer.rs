@@ -22,7 +22,8 @@ use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 /// Prefix of the header names that a dead letter adds (Kafka's `ShareGroupDLQRecordHelper`).
 pub(crate) const HEADER_PREFIX: &str = "__dlq.";
 
-/// Header that marks the copy of a record with neither key nor value. An empty dead letter without it holds no copy.
+/// The name of the header that marks a dead letter as the copy of a record that had neither key nor value. Without it,
+/// a dead letter without key and value means that the original record was not copied.
 pub(crate) const EMPTY_ORIGINAL_RECORD_HEADER: &str = "__dlq.errors.empty";
 
 /// Maximum number of dead letters that are written with one sync.
@@ -31,8 +32,8 @@ const DEAD_LETTERS_PER_SYNC: i64 = 100;
 /// Delay before a failed dead-letter write is retried.
 const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Held by the one thread that is writing or redriving the dead letters of a partition. Dropping it schedules the timer
-/// for the remaining dead letters.
+/// A guard that makes its thread the only one that writes or redrives a partition's dead letters. When it is dropped,
+/// the share-partition's timer is scheduled to write any dead letters that are still pending.
 pub(in crate::share) struct DeadLetterWriterGuard<'a>(pub(in crate::share) &'a SharePartition);
 
 impl Drop for DeadLetterWriterGuard<'_> {
@@ -105,8 +106,8 @@ impl SharePartition {
         }
     }
 
-    /// Appends and syncs dead letters. Returns the source offset below which all of them are durable, and the first
-    /// error.
+    /// Appends and syncs a dead letter for each entry of `letters`, given as offset, delivery count and failure reason.
+    /// Returns the offset in the source partition below which all dead letters are durable, and the first error.
     fn append_dead_letters(
         &self,
         rules: &GroupRules,
@@ -165,8 +166,8 @@ impl SharePartition {
         for record in &records {
             let dead_letter =
                 |copied| self.build_dead_letter(record.offset(), record.timestamp(), delivery_count, reason, copied);
-            // The size limit of the dead-letter topic applies only to the added headers. The record itself has already
-            // passed the limit of its own topic.
+            // Check `max.message.bytes` of the dead-letter topic against the dead letter without the copied record. The
+            // record itself was already accepted by its own topic, so its size must not prevent the write.
             let is_accepted = dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
             let copied = rules.copies_record_into_dead_letter.then_some(&record);
             append_dead_letter_or_redriven_record(

@@ -39,8 +39,10 @@ pub(in crate::share) enum StateChange {
 }
 
 impl InFlightRecords {
-    /// Marks the end of a delivery as pending, and returns the change to write. Returns `None` and changes nothing
-    /// unless all records in `range` are still acquired by that delivery.
+    /// Starts to end the delivery of the records in `range`, by marking them as having a pending state change. `next`
+    /// chooses their new state. Returns the change, which the caller must write to the share state log.
+    ///
+    /// Returns `None` and changes nothing if some of the records are no longer acquired by that delivery.
     pub(in crate::share) fn end_delivery(
         &mut self,
         range: DeliveryRange,
@@ -67,8 +69,9 @@ impl InFlightRecords {
         Some(StateChange::DeliveryEnded { part: range, count, next })
     }
 
-    /// Returns the next range of at most `max` consecutive records that wait to be dead-lettered and archived: first
-    /// offset, last offset, delivery count, and whether their dead letters are already written.
+    /// Returns the next range of at most `max` consecutive records that must be written to the dead-letter topic and
+    /// archived. The tuple holds the first offset, the last offset, the delivery count, and whether the dead letters
+    /// were already written.
     pub(in crate::share) fn next_offsets_to_archive(&self, max: i64) -> Option<(Offset, Offset, i16, bool)> {
         let (first, dead) = self.archiving.iter().find(|(_, dead)| !dead.is_archive_write_pending)?;
         Some((first, dead.last.min(first + max - 1), dead.delivery_count, dead.is_dead_letter_written))

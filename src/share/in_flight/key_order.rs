@@ -12,9 +12,9 @@ use crate::types::Offset;
 #[derive(Clone, Debug, Default)]
 pub(super) struct PerKeyOrdering {
     queue_by_key_hash: HashMap<u64, KeyQueue>,
-    /// For each key's first unfinished record, the key hash, by the record's offset.
+    /// Maps the offset of each key's first unfinished record to the hash of that key.
     key_hash_by_first_unfinished_offset: HashMap<Offset, u64>,
-    /// The blocked records of all keys.
+    /// The records that wait for an earlier record with the same key, over all keys.
     blocked: OffsetRunMap<KeyBlockedOffsetRun>,
     /// The total number of blocked offset ranges in `queue_by_key_hash`.
     blocked_offset_run_count: usize,
@@ -27,7 +27,7 @@ struct KeyQueue {
     blocked_offset_runs: VecDeque<(Offset, Offset)>,
 }
 
-/// Consecutive blocked records.
+/// A range of consecutive records that each wait for an earlier record with the same key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyBlockedOffsetRun {
     pub(super) last: Offset,
@@ -50,7 +50,8 @@ impl ConsecutiveOffsets for KeyBlockedOffsetRun {
 }
 
 impl PerKeyOrdering {
-    /// Returns whether the record at `offset` may be delivered. If not, it is blocked until [`finish_and_unblock_next`](PerKeyOrdering::finish_and_unblock_next) returns it.
+    /// Returns true if the record at `offset` may be delivered, because no earlier record with its key is unfinished.
+    /// Otherwise stores the record as blocked until those records have finished.
     pub(super) fn admit_or_block_behind_same_key(&mut self, key: u64, offset: Offset, delivery_count: i16) -> bool {
         let Some(queue) = self.queue_by_key_hash.get_mut(&key) else {
             self.queue_by_key_hash
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_blocked_records_with_one_key_are_stored_as_a_single_offset_range() {
+    fn consecutive_records_with_one_key_are_stored_as_one_range() {
         let mut order = PerKeyOrdering::default();
         assert_eq!((0..100_000).filter(|offset| order.admit_or_block_behind_same_key(1, *offset, 0)).count(), 1);
         assert_eq!(
@@ -209,7 +210,7 @@ mod tests {
     /// Compares with a model that lists all unfinished records, in which only the first record of each key may be
     /// delivered.
     #[test]
-    fn random_completions_unblock_the_first_record_of_each_key() {
+    fn finishing_a_record_unblocks_the_next_one_with_its_key() {
         let mut seed = 1_u64;
         let mut random = |end: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

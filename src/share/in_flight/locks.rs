@@ -28,7 +28,8 @@ impl InFlightRecords {
         self.acquired.find(offset).map(|(_, acquired)| acquired.acquired_at)
     }
 
-    /// Returns how many of the deliveries of the acquired records in `range` count towards the delivery limit.
+    /// Returns how many delivery attempts the acquired records in `range` have used up, not counting deliveries that
+    /// are exempt from the delivery limit.
     pub(in crate::share) fn counted_delivery_attempts_of(&self, range: DeliveryRange) -> i16 {
         self.acquired
             .find(range.first)
@@ -58,7 +59,8 @@ impl InFlightRecords {
         0 < len && len == range.record_count
     }
 
-    /// Returns `range` without the records below the start offset, which may have been deleted since the delivery.
+    /// Returns `range` without the offsets below the share-partition start offset. Their records may have been deleted
+    /// from the log since they were delivered.
     pub(in crate::share) fn trim_to_start_offset(&self, range: DeliveryRange) -> DeliveryRange {
         let first = self.start();
         if first <= range.first {
@@ -134,8 +136,8 @@ impl InFlightRecords {
         due.filter_map(|(_, first)| Some(delivery_range(*first, self.acquired.find(*first)?.1))).collect()
     }
 
-    /// Returns the first offset of each stored range within `range` that is still acquired by the delivery that `range`
-    /// belongs to.
+    /// Acquired records are stored as runs of consecutive offsets. Returns the first offset of each run within `range`
+    /// that still belongs to the same delivery as `range`.
     pub(super) fn first_offsets_of_delivery_runs(&self, range: DeliveryRange) -> Vec<Offset> {
         let runs = self.acquired.runs_starting_within(range.first, range.last);
         runs.filter(|(_, acquired)| acquired.delivery_id == range.delivery_id).map(|(first, _)| first).collect()

@@ -38,8 +38,8 @@ pub(super) struct ClockReading {
     pub(super) wall: Timestamp,
 }
 
-/// The maximum number of offset ranges of records that wait for an earlier record with the same key, unless
-/// `share.partition.max.waiting.records` is larger. A range takes 16 to 64 bytes.
+/// Limits the memory for records that wait for an earlier record with the same key, as a number of offset ranges of 16
+/// to 64 bytes each. If `share.partition.max.waiting.records` is larger, it is the limit instead.
 const MAX_KEY_BLOCKED_OFFSET_RUNS: usize = 2_000_000;
 
 /// The delivery state of the records of one share-partition.
@@ -60,13 +60,14 @@ pub(super) struct InFlightRecords {
     /// entries for ranges that were removed.
     due_times: BinaryHeap<Reverse<(Micros, Offset)>>,
     acquired: OffsetRunMap<AcquiredOffsetRun>,
-    /// The lock expiry time and first offset of each acquired offset range, except ranges with a state change that is
-    /// being written.
+    /// The lock expiry time and first offset of each range of acquired records, earliest first. A range is not listed
+    /// while a change of its state is being written to the share state log.
     lock_expiries: BTreeSet<(Micros, Offset)>,
     archiving: OffsetRunMap<ArchivingOffsetRun>,
     key_ordering: PerKeyOrdering,
     annotations: AnnotationMap,
-    /// The number of records that will be finished once the pending changes are written.
+    /// The number of records that will become finished once their pending state changes are written to the share state
+    /// log.
     pending_finished_count: i64,
     last_delivery_id: u64,
 }
@@ -137,8 +138,8 @@ impl InFlightRecords {
         &mut self.annotations
     }
 
-    /// Records the current log end offset, which orders deliveries: a retry that becomes due from now on is delivered
-    /// after the never-delivered records below this offset.
+    /// Stores the partition's current log end offset. A retry that becomes due from now on is queued behind the records
+    /// below this offset that have never been delivered.
     pub(super) fn set_log_end_offset(&mut self, log_end: Offset) {
         self.log_end = log_end;
     }
@@ -158,8 +159,8 @@ impl InFlightRecords {
         self.acquired.offset_count()
     }
 
-    /// Returns the number of available records whose last delivery was interrupted, so that the state log does not
-    /// record its outcome.
+    /// Returns the number of available records whose last delivery was interrupted by a crash before its outcome was
+    /// stored.
     pub(super) fn crash_interrupted_count(&self) -> i64 {
         self.available
             .iter()
@@ -185,9 +186,11 @@ impl InFlightRecords {
         offset < self.end && self.first_unfinished_range_from(offset).is_none_or(|(first, _)| offset < first)
     }
 
-    /// Returns the offset ranges of delayed, key-blocked and available records, each as first offset, last offset, due
-    /// time and delivery count. The due time is 0 if the records can be delivered now, and `None` if an earlier record
-    /// with their key blocks them.
+    /// Returns the ranges of records that wait to be delivered. Each tuple holds the first offset, the last offset, the
+    /// due time and the delivery count.
+    ///
+    /// The due time is 0 if the records can be delivered now. It is `None` if they wait for an earlier record with the
+    /// same key.
     pub(super) fn offset_runs_awaiting_delivery(
         &self,
     ) -> impl Iterator<Item = (Offset, Offset, Option<Micros>, i16)> + '_ {
@@ -212,8 +215,8 @@ impl InFlightRecords {
         self.archiving.iter().map(|(first, archiving)| (first, archiving.last, archiving.delivery_count))
     }
 
-    /// Cleans up after the records from `first` to `last` have finished: drops their failure reasons and crash
-    /// exemptions, and unblocks later records with the same keys. Returns whether a record has become deliverable.
+    /// Cleans up after the records from `first` to `last` have finished. Drops their annotations, such as failure
+    /// reasons, and unblocks later records with the same keys. Returns whether any record was unblocked.
     fn finish_and_unblock_keys(&mut self, first: Offset, last: Offset) -> bool {
         self.annotations.remove_range(first, last);
         if self.key_ordering.has_no_unfinished_records() {
@@ -227,8 +230,9 @@ impl InFlightRecords {
         !heads.is_empty()
     }
 
-    /// Marks records as finished without delivering them, even beyond the end offset. None of them may be acquired or
-    /// blocked.
+    /// Marks the records from `first` to `last` as finished without delivering them. The range may extend beyond the
+    /// share-partition end offset. None of its records may be acquired, or waiting for an earlier record with the same
+    /// key.
     pub(super) fn finish_without_delivery(&mut self, first: Offset, last: Offset) {
         if self.end < first {
             self.available.insert(
@@ -269,7 +273,8 @@ impl InFlightRecords {
         self.delayed.find(first).is_some_and(|(at, delayed)| (at, delayed.available_at) == (first, until))
     }
 
-    /// Ends the wait of a record that was [deferred](InFlightRecords::defer_delivery) until `until`.
+    /// Makes the record at `offset` available early, if `defer_delivery` has delayed it until `until`. Returns whether
+    /// it did.
     pub(super) fn make_deferred_record_available(&mut self, offset: Offset, until: Micros) -> bool {
         let deferred = self.is_delayed_until(offset, until).then(|| self.delayed.remove(offset)).flatten();
         deferred

@@ -35,7 +35,7 @@ enum ReadPlanSource {
 }
 
 impl ReadPlan {
-    /// Returns whether the plan covers new records, from the end offset on.
+    /// Returns whether this plan reads records that have never been delivered, as opposed to redelivering earlier ones.
     pub(in crate::share) fn reads_new_records(&self) -> bool {
         self.source == ReadPlanSource::New
     }
@@ -63,7 +63,8 @@ impl InFlightRecords {
             .chain(self.available.iter().filter(|(_, free)| free.was_interrupted_by_crash))
             .collect();
         for (first, _) in interrupted {
-            // A range can be missing because an earlier iteration of this loop merged it into the preceding range.
+            // The range that started at `first` may no longer exist, because an earlier iteration of this loop can have
+            // merged it into the preceding range.
             let Some(free) = self.suspected_poison_records.remove(first).or_else(|| self.available.remove(first))
             else {
                 continue;
@@ -95,8 +96,9 @@ impl InFlightRecords {
 
     /// Returns how many of `delivery_count` deliveries of a range of records count towards the delivery limit.
     pub(in crate::share) fn counted_delivery_attempts(&self, first: Offset, last: Offset, delivery_count: i16) -> i16 {
-        // The delivery count stops at `i16::MAX`. From then on, stop subtracting the deliveries that crashes
-        // interrupted, or the record might never reach the delivery limit.
+        // Deliveries that a crash interrupted can be exempt from the delivery limit, and are then subtracted. But
+        // `delivery_count` saturates at `i16::MAX`. Subtract nothing at that point, or the record might never reach the
+        // limit.
         if delivery_count == i16::MAX {
             delivery_count
         } else {
@@ -105,8 +107,8 @@ impl InFlightRecords {
         }
     }
 
-    /// Returns the offset ranges whose last delivery was interrupted by a crash and has not yet been exempted from the
-    /// delivery limit.
+    /// Returns the ranges of available records whose last delivery was interrupted by a crash, and still counts towards
+    /// the delivery limit.
     fn unexempted_crash_interrupted_runs(&self) -> impl Iterator<Item = (Offset, AvailableOffsetRun)> + '_ {
         let interrupted = self.available.iter().filter(|(_, free)| free.was_interrupted_by_crash);
         interrupted.filter(|(first, free)| {
@@ -118,7 +120,8 @@ impl InFlightRecords {
         self.unexempted_crash_interrupted_runs().next().is_some()
     }
 
-    /// Exempts the interrupted deliveries from the delivery limit. Returns whether there were any.
+    /// Stops counting the deliveries that the last crash interrupted towards the delivery limit. Returns whether there
+    /// were any.
     pub(in crate::share) fn exempt_interrupted_from_delivery_limit(&mut self) -> bool {
         let offset_runs: Vec<_> = self.unexempted_crash_interrupted_runs().collect();
         for (first, free) in &offset_runs {
@@ -127,18 +130,20 @@ impl InFlightRecords {
         !offset_runs.is_empty()
     }
 
-    /// Returns the due time of the next retry, if the log end offset at that time is unknown. The caller must look that
-    /// offset up, because it orders the retry relative to new records.
+    /// Returns the due time of the first queued retry, if it is not known where the log ended at that time. The caller
+    /// must then look up that log end offset, which decides which new records are delivered before the retry.
     pub(in crate::share) fn retry_due_time_with_unknown_log_end(&self) -> Option<Timestamp> {
         self.due_retries_and_unblocked.retry_due_time_with_unknown_log_end()
     }
 
-    /// Sets the log end offset at the time that [`retry_due_time_with_unknown_log_end`](InFlightRecords::retry_due_time_with_unknown_log_end) returned.
+    /// Stores where the log ended when the first queued retry became due. The caller looks this offset up for the time
+    /// that `retry_due_time_with_unknown_log_end` returns.
     pub(in crate::share) fn set_log_end_at_retry_due_time(&mut self, log_end: Offset) {
         self.due_retries_and_unblocked.set_log_end_at_retry_due_time(log_end);
     }
 
-    /// Archives the unreadable record at `offset`. Earlier offsets of the plan hold no record and count as finished.
+    /// Archives the corrupt record at `offset`, which was hit while reading `plan`. The offsets in `plan` before it
+    /// hold no record, and are marked as finished.
     pub(in crate::share) fn archive_unreadable(
         &mut self,
         plan: &ReadPlan,
@@ -173,7 +178,8 @@ impl InFlightRecords {
         StateChange::DeliveryEnded { part: range, count: delivery_count, next }
     }
 
-    /// Chooses the next records to read. `may_have_new_records` is false if a read at the end offset has just returned nothing.
+    /// Chooses the offsets to read and deliver next. The caller passes false for `may_have_new_records` if it has just
+    /// found that the log has no never-delivered records.
     pub(in crate::share) fn plan_next_read(
         &self,
         rules: &GroupRules,
@@ -237,10 +243,10 @@ impl InFlightRecords {
         )
     }
 
-    /// Returns whether all records of a plan are still in the state in which the plan found them.
+    /// Returns whether the records that `plan` selected can still be acquired.
     ///
-    /// The caller reads the records without the state lock. Meanwhile the first ones may have been deleted, and a handler
-    /// whose delivery had already ended may have [accepted](InFlightRecords::reacquire_expired) any of them.
+    /// The caller reads the records from the log without holding the share-partition's state lock. Meanwhile, some of
+    /// them may have been deleted. A job handler whose acquisition lock had expired may also have accepted one of them.
     pub(in crate::share) fn is_plan_still_valid(&self, plan: &ReadPlan) -> bool {
         let last = match plan.source {
             ReadPlanSource::New => return plan.first == self.end,
@@ -273,9 +279,11 @@ impl InFlightRecords {
         self.acquired.iter().any(|(_, held)| held.is_poison_suspect)
     }
 
-    /// Handles offsets that `plan` covers but that hold no record, by unblocking later records with their keys. These
-    /// are the offsets below `next` that are outside `offset_runs`, the ranges that were actually read. Returns whether other
-    /// records have become available. Call it before [`acquire`](InFlightRecords::acquire).
+    /// Handles records that `plan` selected but that are no longer in the log, by unblocking later records with the
+    /// same keys. Returns whether any record was unblocked. Call this before `acquire`.
+    ///
+    /// `offset_runs` has the offset ranges that the read returned. Every other offset of `plan` below `next` is
+    /// missing.
     pub(in crate::share) fn skip_records_missing_from_log(
         &mut self,
         plan: &ReadPlan,
@@ -335,8 +343,9 @@ impl InFlightRecords {
         Some((range, plan.delivery_count.saturating_add(1)))
     }
 
-    /// Delays the single record read for a plan until `until`, without counting a delivery. Returns false and changes
-    /// nothing if its key blocks the record anyway.
+    /// Postpones the record at `offset`, which was read for `plan`, until the time `until`. Its delivery count is not
+    /// incremented. Returns false and changes nothing if the record must wait for an earlier record with its key
+    /// anyway.
     pub(in crate::share) fn defer_delivery(
         &mut self,
         plan: &ReadPlan,
@@ -360,9 +369,9 @@ impl InFlightRecords {
         true
     }
 
-    /// Acquires a record again on behalf of a delivery whose lock has expired, so that the delivery can still be
-    /// acknowledged. `delivery_count` is that delivery's delivery count. Returns false if the record has been redelivered or
-    /// archived since.
+    /// Restores the acquisition of a record whose acquisition lock has expired, so that the member that received it can
+    /// still acknowledge it. `delivery_count` is the record's delivery count when that member received it. Returns
+    /// false if the record has been redelivered or archived since.
     pub(in crate::share) fn reacquire_expired(
         &mut self,
         range: DeliveryRange,

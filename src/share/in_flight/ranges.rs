@@ -73,7 +73,8 @@ impl InFlightRecords {
         }
     }
 
-    /// Restores the stored failure reasons and crash exemptions, for the records that are still unfinished.
+    /// Restores the stored annotations of the records that are still unfinished. An annotation is a failure reason, or
+    /// a count of deliveries that are exempt from the delivery limit.
     pub(in crate::share) fn load_annotations(&mut self, annotations: Vec<Annotation>) {
         for note in annotations {
             if let Some((first, _)) =

@@ -45,20 +45,23 @@ struct DeliveryOrderEntry {
     first: Offset,
     last: Offset,
     sequence: u64,
-    /// The log end offset when these records became deliverable. `None` for a retry that became due while the broker
-    /// was closed, until the offset is looked up by timestamp.
+    /// The log end offset at the time when these records became deliverable. If a retry became due while the broker was
+    /// closed, this is `None` until that offset has been looked up by timestamp.
     log_end_when_ready: Option<Offset>,
 }
 
-/// Due retries and records whose key was unblocked, in delivery order. The deques may hold stale entries, but never at
-/// their front.
+/// The records that have become deliverable after waiting, in delivery order. They are either retries that are now due,
+/// or records whose predecessor with the same key has finished.
+///
+/// The two deques may contain entries for records that were removed since, but never at the front.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadyQueue {
     runs: OffsetRunMap<DeliverableOffsetRun>,
     retries: VecDeque<DeliveryOrderEntry>,
     unblocked_by_key: VecDeque<DeliveryOrderEntry>,
     last_sequence: u64,
-    /// Whether a successor (a record whose key was unblocked) was delivered since the last new record.
+    /// Whether the last delivery was of a record that had waited for an earlier record with its key. If so, a
+    /// never-delivered record may go before the next such record.
     should_deliver_new_record_next: bool,
 }
 
@@ -66,7 +69,7 @@ pub(super) struct ReadyQueue {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NextRecords {
     DeliverableOffsetRun(Offset, DeliverableOffsetRun),
-    /// New records below this offset.
+    /// Records that have never been delivered, up to but excluding this offset.
     NewBelow(Offset),
 }
 
@@ -131,18 +134,20 @@ impl ReadyQueue {
         first_offset_run_of_entry(&self.runs, entry).map(|(first, run)| NextRecords::DeliverableOffsetRun(first, run))
     }
 
-    /// Records whether the latest delivery was a successor (an unblocked record) or a new record.
+    /// Remembers whether the latest delivery was of a record that had waited for an earlier record with its key, or of
+    /// a never-delivered record. The two kinds take turns.
     pub(super) fn on_delivery(&mut self, was_unblocked_record: bool) {
         self.should_deliver_new_record_next = was_unblocked_record;
     }
 
-    /// Returns the due time of the first retry, if the end of the log at that time is unknown.
+    /// Returns the due time of the first queued retry, if it is not known where the log ended at that time.
     pub(super) fn retry_due_time_with_unknown_log_end(&self) -> Option<Timestamp> {
         let entry = self.retries.front().filter(|entry| entry.log_end_when_ready.is_none())?;
         first_offset_run_of_entry(&self.runs, entry).map(|(_, run)| run.due_at)
     }
 
-    /// Sets the log end offset at the time that [`retry_due_time_with_unknown_log_end`](ReadyQueue::retry_due_time_with_unknown_log_end) returned.
+    /// Stores where the log ended when the first queued retry became due. The caller looks this offset up for the time
+    /// that `retry_due_time_with_unknown_log_end` returns.
     pub(super) fn set_log_end_at_retry_due_time(&mut self, log_end: Offset) {
         if let Some(entry) = self.retries.front_mut() {
             entry.log_end_when_ready.get_or_insert(log_end);

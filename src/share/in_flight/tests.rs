@@ -664,7 +664,7 @@ impl Simulation {
 
 /// Defends D22.
 #[test]
-fn random_operations_match_per_offset_model() {
+fn in_flight_state_matches_a_simple_model_under_random_operations() {
     for seed in 0..search_size(6, SEEDS) {
         let mut world = Simulation::new(seed);
         for _ in 0..300 {
@@ -676,7 +676,7 @@ fn random_operations_match_per_offset_model() {
 /// A handler outlives the close of its workers, and accepts its record while another member is reading a run that
 /// contains it.
 #[test]
-fn accepting_a_record_after_lock_expiry_invalidates_a_read_plan_that_includes_it() {
+fn late_acknowledgement_invalidates_a_concurrent_read_of_the_record() {
     let rules = GroupRules::new(&ShareConsumerConfig::new().group_id("g"));
     let lock = LockRequest { member: 1, since: 0, until: 1000, has_handler: false };
     for accepted in 0..3 {

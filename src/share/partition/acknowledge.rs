@@ -19,19 +19,20 @@ pub(crate) enum AckAction {
     Fail(String),
     /// Redeliver after this delay. The delivery does not count towards the delivery limit.
     Postpone(Duration),
-    /// Redeliver immediately, at the record's previous position. The delivery does not count towards the delivery
-    /// limit.
+    /// Redeliver immediately, without moving the record behind other waiting records. The delivery does not count
+    /// towards the delivery limit.
     ReleaseUncounted,
     Reject(String),
 }
 
 impl SharePartition {
-    /// Marks acknowledgements as pending, either all or none. The caller must [write](SharePartition::write_state_changes) the
-    /// returned round.
+    /// Queues the state changes for these acknowledgements, either for all of them or for none. They take effect once
+    /// the caller has passed the returned value to `write_state_changes`.
     ///
     /// # Errors
     ///
-    /// `InvalidRecordState` if a record is no longer acquired by its delivery, `UnknownTopicOrPartition`, `Closed`.
+    /// `InvalidRecordState` if a record is no longer acquired by its delivery, `UnknownTopicOrPartition` if the topic
+    /// was deleted, and `Closed` if the broker was closed.
     pub(crate) fn end_deliveries(
         &self,
         actions: Vec<(DeliveryRange, AckAction)>,
@@ -39,10 +40,11 @@ impl SharePartition {
         self.end_deliveries_locked(&mut *self.lock_state_if_open()?, actions)
     }
 
-    /// Ends delivery number `delivery_count` of a single record, like [`end_deliveries`](SharePartition::end_deliveries).
+    /// Acknowledges a single record, like `end_deliveries`. `delivery_count` is the record's delivery count in the
+    /// delivery that is being acknowledged.
     ///
-    /// If the lock has expired, a handler's `Accept` still finishes the record, unless it has been redelivered or
-    /// archived since.
+    /// A job handler can still accept the record after its acquisition lock has expired, unless the record has been
+    /// redelivered or archived since.
     pub(crate) fn end_single_delivery(
         &self,
         range: DeliveryRange,

@@ -34,7 +34,8 @@ pub(crate) struct AcquireRequest {
     pub(crate) max_bytes: usize,
     /// Whether to acquire to the end of the last batch, even if that exceeds `max_records`.
     pub(crate) whole_batches: bool,
-    /// Whether the poll has no records yet, so that it may get a record that must be delivered on its own.
+    /// Whether the current poll has acquired no records yet. A record that must be delivered on its own is acquired
+    /// only in that case.
     pub(crate) is_first_record_of_poll: bool,
     /// The duration of the acquisition lock.
     pub(crate) lock_duration: Duration,
@@ -45,8 +46,9 @@ pub(crate) struct AcquireRequest {
 /// The maximum number of bytes that one fetch reads from a partition.
 const FETCH_BYTES: usize = 1 << 20;
 
-/// How long a record is delayed because a handler from an earlier delivery is still processing it, or another record
-/// with its key. Between two such delays, members that do not run handlers can acquire the record.
+/// How long to postpone a record if a job handler from an earlier delivery is still processing that record, or another
+/// record with the same key. When the delay ends, a member that does not run job handlers can acquire the record before
+/// it is postponed again.
 const HANDLER_CONFLICT_DELAY_MICROS: Micros = 1_000_000;
 
 impl SharePartition {
@@ -86,8 +88,8 @@ impl SharePartition {
         }
     }
 
-    /// Acquires records, if any are available. The acquisition is appended to the state log before the records are
-    /// returned, so that the delivery count reveals a record that crashes the process.
+    /// Acquires records, if any are available. Their incremented delivery count is appended to the share state log
+    /// before they are returned. A record that crashes the process therefore still reaches the delivery limit.
     pub(crate) fn acquire(self: &Arc<Self>, request: AcquireRequest) -> Result<Option<AcquiredRecords>> {
         loop {
             let held = {
@@ -103,8 +105,9 @@ impl SharePartition {
         }
     }
 
-    /// Acquires the next records in memory, or starts archiving an unreadable record. The change is pending until the
-    /// caller writes the returned [`BatchedStateWrite`] to the state log.
+    /// Marks the next records as acquired in memory. If the next record is corrupt, starts to archive it instead.
+    /// Either change takes effect only after the caller has passed the returned `BatchedStateWrite` to
+    /// `write_state_changes`.
     fn stage_acquisition(
         self: &Arc<Self>,
         rules: &GroupRules,
@@ -270,7 +273,8 @@ impl SharePartition {
         is_deferred
     }
 
-    /// Handles offsets that `plan` covers but that hold no record, by unblocking later records with the same keys.
+    /// Handles records that `plan` selected but that are no longer in the log, by unblocking later records with the
+    /// same keys.
     fn skip_records_missing_from_log(
         &self,
         state: &mut SharePartitionState,

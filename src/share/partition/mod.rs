@@ -44,10 +44,10 @@ pub(crate) struct SharePartition {
     pub(super) state: Mutex<SharePartitionState>,
     /// Notified when a thread stops writing or redriving this partition's dead letters.
     pub(super) dead_letter_writer_idle: Condvar,
-    /// The time for which the timer is scheduled, to avoid scheduling it again. Read and written under the `state`
-    /// lock.
+    /// The time at which this share-partition's timer is set to fire, kept to avoid scheduling it twice. Read and
+    /// written under the `state` lock.
     timer_deadline: AtomicU64,
-    /// Whether the initial start offset is durable. Set once.
+    /// Whether the start offset that this share-partition was created with is durable. It never changes back to false.
     is_initialized: AtomicBool,
 }
 
@@ -62,12 +62,14 @@ impl fmt::Debug for SharePartition {
 #[derive(Debug, Default)]
 pub(super) struct SharePartitionState {
     pub(super) in_flight: InFlightRecords,
-    /// The pending changes for the next append. `round` receives the result of that append.
+    /// The state changes that the next append to the share state log will contain. `next_write` receives the result of
+    /// that append.
     unwritten_changes: Vec<StateChange>,
     next_write: Arc<BatchedStateWrite>,
     handlers_outliving_delivery: HandlersOutlivingDelivery,
-    /// When the current pause for an [isolated delivery](super::poison_record_isolation) ends. Set if a suspected poison record of
-    /// this partition has paused the other groups, or is waiting for the pause of another group to end.
+    /// When the current pause of share groups ends. Groups are paused so that a suspected poison record can be
+    /// delivered in isolation. This field is set if such a record in this partition has started the pause, or is
+    /// waiting for another group's pause to end.
     other_groups_paused_until: Option<Micros>,
     /// The number of records that were deleted before they were finished.
     pub(super) deleted_unfinished_count: u64,
@@ -81,7 +83,8 @@ pub(super) struct SharePartitionState {
     must_wake_members: bool,
     /// The earliest time at which the timer runs again after a failed write.
     write_retry_at: Micros,
-    /// The time of the last activity. If the process was suspended, locks are extended by the time since then.
+    /// When this share-partition was last active. If the process turns out to have been suspended, acquisition locks
+    /// are extended by the time that has passed since then.
     last_activity: Micros,
     /// Whether this partition has claimed the right to deliver a suspected poison record, which only one partition of
     /// the group can hold at a time.
@@ -169,8 +172,11 @@ impl SharePartition {
         has_changes.then(|| Arc::clone(&state.next_write))
     }
 
-    /// Appends the pending changes of `round`, unless another thread already has, and returns the result. The caller
-    /// must not hold `reader`, `writer` or `state`, and should hold no other lock, because this runs wakers.
+    /// Appends the state changes that belong to `round` to the share state log, unless another thread already has.
+    /// Returns the result of that append.
+    ///
+    /// The caller must not hold the `reader`, `writer` or `state` lock. It should hold no other lock either, because
+    /// this function wakes waiting tasks, which runs application code.
     pub(crate) fn write_state_changes(&self, round: &Arc<BatchedStateWrite>) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();
@@ -182,8 +188,8 @@ impl SharePartition {
                 return outcome.clone();
             }
             let now = shared.clock.now();
-            // State log writes happen one at a time. `round` has no result yet, so it must be the one that is still
-            // collecting changes.
+            // This thread holds `writer`, so no other append is in progress. Since `round` has no result yet, it must
+            // be `state.next_write`, and its changes are in `unwritten_changes`.
             let (changes, update, ended) = {
                 let mut state = self.state.lock();
                 state.next_write = Arc::default();
@@ -206,7 +212,8 @@ impl SharePartition {
                     state.terminal_error.clone(),
                 )
             };
-            // No update may follow the tombstone that deletes the state.
+            // Do not write if the share-partition was closed or deleted. After a deletion, an update would follow the
+            // tombstone and bring the state back.
             let outcome = ended.map_or(Ok(()), Err).and_then(|()| self.check_exists());
             let outcome = outcome.and_then(|()| writer.append_update(update, now));
             let must_wake_members = {
@@ -229,7 +236,7 @@ impl SharePartition {
                 must_wake_members
             };
             if outcome.is_ok() && writer.needs_snapshot() {
-                // A failed snapshot is retried with the next change.
+                // Ignore a failure to write the snapshot. It is attempted again after the next state update.
                 let _ = self.write_snapshot(&mut writer, false);
             }
             let written =
@@ -296,8 +303,8 @@ impl SharePartition {
         writer.append_snapshot(content, is_reset, now.wall)
     }
 
-    /// Releases this partition's claim to deliver a suspected poison record, if that delivery has ended, so that the
-    /// group can deliver another. Returns whether the claim was released.
+    /// Gives back the group's permit for delivering a suspected poison record, if this partition holds it and that
+    /// delivery has ended. The group can then deliver another such record. Returns whether the permit was given back.
     fn release_poison_permit_if_unused(&self, state: &mut SharePartitionState) -> bool {
         let is_over = state.holds_poison_delivery_permit && !state.in_flight.has_suspected_poison_record_in_flight();
         if is_over {

@@ -6,7 +6,8 @@
 use crate::share::in_flight::Micros;
 use crate::types::Offset;
 
-/// The handlers that are still running after their delivery ended. There is at most one for each worker thread.
+/// The job handlers that are still running although their record's acquisition lock has expired or was released. There
+/// is at most one for each worker thread.
 #[derive(Debug, Default)]
 pub(super) struct HandlersOutlivingDelivery(Vec<HandlerOutlivingDelivery>);
 
@@ -50,7 +51,8 @@ impl HandlersOutlivingDelivery {
         self.0.iter().any(|overrun| overrun.delivery_id == delivery_id)
     }
 
-    /// Removes the handler of `delivery_id`, and returns the record that was deferred for it.
+    /// Forgets the job handler of `delivery_id`, which has returned. If a record was postponed because that handler was
+    /// still running, returns its offset and the time until which it was postponed.
     pub(super) fn remove(&mut self, delivery_id: u64) -> Option<(Offset, Micros)> {
         let index = self.0.iter().position(|overrun| overrun.delivery_id == delivery_id)?;
         self.0.swap_remove(index).deferred_offset_and_deadline

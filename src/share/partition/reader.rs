@@ -22,8 +22,9 @@ pub(in crate::share) struct BufferedRecordReader {
 }
 
 impl BufferedRecordReader {
-    /// Reads up to `count` records of a plan. With `whole_batches`, it continues to the end of the last record's batch.
-    /// The result covers all planned offsets below its [`next_offset`](Records::next_offset).
+    /// Reads up to `count` of the records that `plan` selects. With `whole_batches`, it continues to the end of the
+    /// last record's batch. A selected offset that is below the result's `next_offset` but missing from the result
+    /// holds no record.
     pub(in crate::share) fn read(
         &mut self,
         partition: &Partition,

@@ -67,7 +67,8 @@ impl TimerTask for SharePartition {
         if needs_wake {
             self.group.notify_available();
         }
-        // A failed write sets a retry time, which delays the next run.
+        // Errors can be ignored here. A failed write stores the time of its retry, and the timer is rescheduled for
+        // that time below.
         let _ = self.expire_locks(now).and_then(|()| self.write_dead_letters());
         let state = self.state.lock();
         let next = self.clamp_timer_deadline(self.next_timer_deadline(&state)?);

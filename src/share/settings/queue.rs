@@ -16,7 +16,8 @@ use crate::types::TopicPartition;
 
 pub(in crate::share) const QUEUE_SETTING_KEY_PREFIX: &str = "queue:";
 
-/// The key prefix under which the settings of a group's in-process members are stored when a remote member joins.
+/// The key prefix under which the settings of a group's in-process members are stored in the settings topic. They are
+/// stored when a remote member joins the group.
 pub(in crate::share) const IN_PROCESS_SETTING_KEY_PREFIX: &str = "local:";
 
 const QUEUE_SETTINGS_STORED_KEY: &str = "queue:stored";
@@ -86,8 +87,8 @@ impl ShareGroups {
         self.context.settings.store(&self.context, name, &settings)
     }
 
-    /// Returns whether this data directory has ever had a queue or share group called `name`. If not, dead letters that
-    /// name it must have been copied from another directory.
+    /// Returns whether this data directory has ever had a queue or share group called `name`. If it has not, any dead
+    /// letters for that name must have been copied here from another data directory.
     pub(crate) fn has_ever_had_queue(&self, name: &str) -> bool {
         let has_settings = || {
             self.context
@@ -158,7 +159,7 @@ mod tests {
 
     /// A waker that opened a queue under that lock would deadlock.
     #[test]
-    fn opening_a_queue_wakes_its_workers_without_holding_the_settings_lock() {
+    fn opening_a_queue_wakes_workers_outside_the_settings_lock() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let queue = broker.queue("mails").unwrap();

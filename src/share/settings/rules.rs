@@ -73,8 +73,8 @@ impl GroupRules {
         }
     }
 
-    /// Returns whether a record with this delivery count is delivered on its own, because it may be the record that
-    /// makes its batch fail.
+    /// Returns whether a record with this delivery count must be delivered without other records. After repeated
+    /// failures, this keeps one bad record from failing the records that were delivered with it.
     pub(in crate::share) fn requires_unbatched_delivery(&self, delivery_count: i16) -> bool {
         0 < delivery_count && self.delivery_limit <= delivery_count.saturating_mul(2)
     }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn record_is_delivered_alone_after_using_half_of_its_delivery_limit() {
+    fn record_is_delivered_alone_after_half_of_its_attempts() {
         let is_unbatched = |limit, delivery_count| {
             GroupRules::new(&ShareConsumerConfig::new().share_delivery_count_limit(limit))
                 .requires_unbatched_delivery(delivery_count)

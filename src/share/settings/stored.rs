@@ -28,7 +28,8 @@ pub(in crate::share) struct StoredSettings {
 pub(in crate::share) struct SettingsCache {
     next_offset: Offset,
     by_group: BTreeMap<String, String>,
-    /// The first corrupt batch. It may have held the settings of any group that has no readable record.
+    /// The error for the first corrupt batch in the settings topic. Any group without readable settings may have had
+    /// them in that batch.
     corruption: Option<Error>,
 }
 
@@ -55,7 +56,7 @@ impl StoredSettings {
         batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
         let end = partition.append(batch, Durability::Fsync, true)?.end_offset;
-        // The caller holds `alter_lock`, so wakers must not run on this thread.
+        // Sync without waking waiters on this thread. Waking runs application code, and the caller holds `alter_lock`.
         partition.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)
     }
 }
@@ -84,7 +85,8 @@ impl Replay for SettingsCache {
         partition.fetch(offset, &FetchOptions::new().max_bytes(1))
     }
 
-    /// Logs and skips the batch, so that it does not stop the queues whose settings are in other batches.
+    /// Logs and skips a corrupt batch of the settings topic, so that queues whose settings are in other batches keep
+    /// working.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
         if self.corruption.is_none() {
             tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");

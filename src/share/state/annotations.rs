@@ -13,7 +13,8 @@ const MAX_FAILURE_REASON_BYTES: usize = 4096;
 const MAX_FULL_LENGTH_FAILURE_REASONS: usize = 1024;
 const TRUNCATED_FAILURE_REASON_BYTES: usize = 200;
 
-/// A failure reason or crash exemption for a range of offsets, as the state log stores it.
+/// Extra information about a range of records, as stored in the share state log: a failure reason, or a count of
+/// deliveries that are exempt from the delivery limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Annotation {
     pub(crate) first: Offset,
@@ -29,13 +30,14 @@ pub(crate) enum AnnotationKind {
     DeliveryLimitExemption(DeliveryLimitExemption),
 }
 
-/// The deliveries of a record that do not count as attempts, because the process crashed while other groups had records in flight.
+/// Counts a record's deliveries that are exempt from the delivery limit. A delivery is exempt if a crash interrupted it
+/// while other groups also had records in flight, so that the cause of the crash is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryLimitExemption {
     /// The number of exempted deliveries.
     pub(crate) exempted_delivery_count: i16,
-    /// The delivery count of the last delivery that was exempted from the delivery limit, so that another broker
-    /// restart does not exempt the same delivery again.
+    /// The record's delivery count at the most recent exempted delivery. It keeps a second broker restart from
+    /// exempting that delivery again.
     pub(crate) last_exempted_delivery: i16,
 }
 
@@ -59,7 +61,7 @@ impl<T: Clone + PartialEq> ConsecutiveOffsets for AnnotatedOffsetRun<T> {
     }
 }
 
-/// The failure reasons and crash exemptions of one share-partition.
+/// The failure reasons and delivery limit exemptions of the unfinished records in one share-partition.
 #[derive(Clone, Debug, Default)]
 pub(in crate::share) struct AnnotationMap {
     reasons: OffsetRunMap<AnnotatedOffsetRun<Arc<str>>>,
@@ -116,8 +118,8 @@ impl AnnotationMap {
         self.reasons.find(offset).map(|(_, run)| run.value)
     }
 
-    /// Returns the largest number of crash-interrupted deliveries that do not count as attempts, among the records from
-    /// `first` to `last`. Records that are delivered together all get this exemption.
+    /// Returns the largest delivery limit exemption among the records from `first` to `last`. Records that are
+    /// delivered together share one delivery count, so this exemption is applied to all of them.
     pub(in crate::share) fn largest_exemption_within(&self, first: Offset, last: Offset) -> DeliveryLimitExemption {
         let from = self.exemptions.find(first).map_or(first, |(from, _)| from);
         let exemptions = self.exemptions.runs_starting_within(from, last).map(|(_, run)| run.value);

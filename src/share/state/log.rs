@@ -41,13 +41,15 @@ pub(in crate::share) struct StateLog {
     pub(in crate::share) durability: Durability,
     /// The partitions of the state topic that could not be read completely.
     corrupt: Mutex<HashMap<i32, CorruptStatePartition>>,
-    /// States that Kafka has initialized without a start offset or ranges. The group's reset policy decides where they
-    /// start.
+    /// The share-partitions for which a Kafka broker wrote an initial state without a start offset or ranges.
+    /// `share.auto.offset.reset` decides where they start.
     unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
-    /// The states that `__consumer_offsets` lists but corruption has destroyed, with the names of their topics. `None`
-    /// if both internal topics are corrupt, so that any state may be lost.
+    /// The share-partitions whose state was lost to corruption, each with its topic name. They are known because
+    /// `__consumer_offsets` lists them. `None` if both that topic and `__share_group_state` are corrupt, so that any
+    /// state may be lost.
     lost_states: Mutex<Option<BTreeMap<StateKey, String>>>,
-    /// The states of topics whose metadata files cannot be read. They are preserved for use after a repair.
+    /// The share states that may belong to topics whose metadata files cannot be read. They are kept so that they still
+    /// apply once those files are repaired.
     orphans: Mutex<Vec<(StateKey, StoredState)>>,
     share_groups: OnceLock<Weak<ShareGroups>>,
 }
@@ -56,7 +58,8 @@ pub(in crate::share) struct StateLog {
 #[derive(Debug)]
 struct CorruptStatePartition {
     error: Error,
-    /// The states that have a snapshot after the corruption. Any other state in this partition is lost.
+    /// The share-partitions that have a snapshot after the corrupt data, so that their state is known. All other state
+    /// in this partition of the state topic is lost.
     intact_states: BTreeSet<StateKey>,
 }
 
@@ -65,8 +68,8 @@ struct CorruptStatePartition {
 pub(in crate::share) struct StoredState {
     pub(in crate::share) start: Option<Offset>,
     ranges: OffsetRunMap<StateRange>,
-    /// Sorted ranges that follow all of `ranges`. A snapshot can have millions, so they are inserted into `ranges` in
-    /// bulk.
+    /// A buffer of sorted offset ranges that all come after those in `ranges`. A snapshot can have millions of ranges,
+    /// so they are collected here and then inserted into `ranges` in bulk.
     tail: Vec<StateRange>,
     annotations: AnnotationMap,
     /// The longest redelivery delay that any range had when it was written, in milliseconds. After a restart, remaining
@@ -78,7 +81,8 @@ pub(in crate::share) struct StoredState {
     incomplete_snapshot: Option<(Box<StoredState>, i32)>,
 }
 
-/// The epochs and sizes that a writer needs to continue the state of one share-partition.
+/// What a `StateWriter` must know about a share-partition's earlier state records in order to append more: their epochs
+/// and their sizes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::share) struct SnapshotEpochsAndSizes {
     snapshot_epoch: i32,
@@ -252,7 +256,8 @@ impl StateLog {
         self.unused.get(key).copied().unwrap_or_default()
     }
 
-    /// Allows the state of `key` to be overwritten, even if its partition of the state topic is corrupt.
+    /// Allows new state to be written for `key`, even if the partition of the state topic that stores it is corrupt.
+    /// The lost state is thereby given up.
     pub(in crate::share) fn allow_overwrite_despite_corruption(&self, key: &StateKey) {
         for corrupt in self.corrupt.lock().values_mut() {
             corrupt.intact_states.insert(key.clone());
@@ -279,7 +284,8 @@ impl StateLog {
         Ok(self.existing_topic()?.map(|topic| partition_for_group(&key.partitioning_key(), topic.partition_count())))
     }
 
-    /// Returns the corruption that has destroyed the state of `key`, assuming that it had a state.
+    /// Returns the corruption error of the state topic partition that stores `key`. Returns `None` if that partition is
+    /// intact, or if it has a snapshot for `key` after the corrupt data.
     fn corruption_affecting(&self, key: &StateKey) -> Option<Error> {
         let number = match self.partition_number_of(key) {
             Ok(number) => number?,
@@ -329,7 +335,8 @@ impl StateLog {
         lost.len() < count
     }
 
-    /// Adds the partitions for which a group has lost its state to `topics`, so that the next open detects the loss again.
+    /// Adds to `topics` the partitions for which `group` has lost its state to corruption. They must stay listed in
+    /// `__consumer_offsets`, so that the next broker start detects the loss again.
     pub(in crate::share) fn add_topics_with_lost_state(&self, group: &str, topics: &mut Vec<TopicWithShareState>) {
         for (key, name) in self.lost_states().into_iter().flatten().filter(|(key, _)| key.group == group) {
             match topics.iter_mut().find(|topic| topic.topic_id == key.topic_id) {
@@ -357,8 +364,8 @@ impl StateLog {
         self.orphans.lock().push((key, stored));
     }
 
-    /// Returns the size in bytes of the states in state topic partition `number` that are preserved for topics whose
-    /// metadata files cannot be read.
+    /// Some share states are kept only because their topics' metadata files cannot be read. Returns their total size in
+    /// bytes within partition `number` of the state topic.
     pub(in crate::share) fn unreadable_topic_state_bytes(&self, number: i32) -> u64 {
         let orphans = self.orphans.lock();
         let here =
@@ -366,8 +373,8 @@ impl StateLog {
         here.map(|(_, stored)| stored.progress.snapshot_and_update_bytes()).sum()
     }
 
-    /// Appends new snapshots of the states in `log` that are preserved for topics whose metadata files cannot be read,
-    /// so that all earlier records can be deleted.
+    /// Some share states are kept only because their topics' metadata files cannot be read. Appends a new snapshot for
+    /// each of them that is stored in `log`, so that they survive when the older records are deleted.
     pub(in crate::share) fn rewrite_states_of_unreadable_topics(
         &self,
         log: &Arc<Partition>,
@@ -553,8 +560,10 @@ impl StateWriter {
     }
 }
 
-/// Splits an update into records of bounded size. Only the last one advances the start offset, because a reader
-/// discards the ranges below it, and a later part may fail to be written.
+/// Splits a state update into several records of bounded size.
+///
+/// Only the last record advances the start offset. Replay discards all ranges below the start offset, so it must not
+/// advance unless all the other records were written.
 fn split_update(mut update: Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
     let annotations =
@@ -616,14 +625,14 @@ impl Replay for ReplayedStates {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let key = record.key().unwrap_or_default();
         match StateRecord::decode(key, record.value()).map_err(|malformed| malformed.to_string())? {
-            // The snapshot that this update changes was lost.
+            // Ignore an update whose preceding snapshot was lost to corruption.
             StateRecord::Update(key, _) if self.corruption.is_some() && !self.states.contains_key(&key) => {}
             decoded => apply(&mut self.states, decoded, record.value().map_or(0, <[u8]>::len), record.timestamp()),
         }
         Ok(())
     }
 
-    /// Discards all states, because the corrupt record may have changed any of them.
+    /// Forgets all share states that were replayed so far, because the corrupt record may have changed any of them.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
         self.states.clear();
         self.skipped_corrupt_offsets += 1;
@@ -631,8 +640,8 @@ impl Replay for ReplayedStates {
         if self.skipped_corrupt_offsets < MAX_SKIPPED_CORRUPT_OFFSETS { Ok(()) } else { Err(first.clone()) }
     }
 
-    /// Restarts the replay after concurrent pruning has deleted the log's start. That is safe, because records are
-    /// deleted only after every state has a later snapshot.
+    /// Restarts the replay, because another process has deleted old records of the state topic during the read. Nothing
+    /// is lost: records are deleted only after every share-partition has a newer snapshot.
     fn on_log_start_moved(&mut self) {
         *self = ReplayedStates::default();
     }
@@ -656,7 +665,8 @@ fn apply(states: &mut BTreeMap<StateKey, StoredState>, record: StateRecord, len:
                 Some(previous) if 0 < snapshot.continuation_update_count => {
                     previous.incomplete_snapshot = Some((Box::new(stored), snapshot.continuation_update_count));
                 }
-                // Without a previous state, even an incomplete snapshot is better than nothing.
+                // Use the snapshot right away if it is complete. Also use an incomplete one if there is no previous
+                // state to fall back on.
                 _ => _ = states.insert(key, stored),
             }
         }

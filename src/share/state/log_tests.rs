@@ -35,7 +35,7 @@ fn partly_written_update_does_not_advance_the_start_offset() {
 
 /// Uses so many ranges that the snapshot spans several records.
 #[test]
-fn truncated_snapshot_loads_as_either_the_old_or_the_new_state() {
+fn partly_written_snapshot_never_loads_as_a_mixed_state() {
     const NAME: &str = "00000000000000000000.log";
     let ranges = |step| {
         let firsts = (0..60_000).step_by(step);

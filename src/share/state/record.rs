@@ -366,10 +366,10 @@ pub(in crate::share) const SNAPSHOT_RECORD_TYPE: i16 = 0;
 pub(in crate::share) const UPDATE_RECORD_TYPE: i16 = 1;
 const VERSION: i16 = 0;
 const DELIVERY_COMPLETE_COUNT_TAG: u32 = 0;
-/// The tag of this crate's extension fields, which Kafka ignores.
+/// The tag number of the tagged fields that this crate adds to Kafka's format. Kafka ignores them.
 const NON_KAFKA_FIELDS_TAG: u32 = 100;
 const ANNOTATIONS_TAG: u32 = 101;
-/// The kinds of annotations.
+/// The code that marks a stored annotation as a failure reason.
 const FAILURE_REASON_ANNOTATION_KIND: i8 = 0;
 const CRASH_EXEMPTION_ANNOTATION_KIND: i8 = 1;
 
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_records_are_rejected_and_unknown_types_are_skipped() {
+    fn malformed_share_state_records_are_rejected() {
         assert_eq!(StateRecord::decode(&[0, 2, 9], Some(&[1])), Ok(StateRecord::Skipped));
         let (key, value) = encoded(&StateRecord::Update(key(), sample_update(None)));
         let value = value.unwrap();
@@ -489,7 +489,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn records_round_trip_and_corrupt_bytes_never_panic(
+        fn random_share_state_records_round_trip(
             ranges in vec(any_range(), 0..5),
             start in prop::option::of(0..i64::MAX),
             numbers in any::<[i32; 3]>(),

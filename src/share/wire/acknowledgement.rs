@@ -42,8 +42,9 @@ impl Acknowledgement {
 }
 
 impl SharePartition {
-    /// Applies the acknowledgements of the session `lock_owner`, and appends the change to the state log. Deliveries end
-    /// either all or none. Lock renewals are applied first, and are not undone if a later step fails.
+    /// Applies the acknowledgements of the share session that holds its acquisition locks as `lock_owner`, and appends
+    /// the state changes to the share state log. The accepts, releases and rejects take effect together or not at all.
+    /// Lock renewals are applied first, and stay in effect even if the rest fails.
     ///
     /// # Errors
     ///

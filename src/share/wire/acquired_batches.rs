@@ -49,8 +49,10 @@ impl AcquiredBatches {
         Ok(())
     }
 
-    /// Adds the batch that contains `offset`, and returns the offset after it. Batches are fetched one at a time,
-    /// because on an unmapped log a batch keeps its whole fetch buffer in memory.
+    /// Adds the batch that contains `offset`, and returns the offset after that batch.
+    ///
+    /// Only this one batch is fetched. If the log is not memory-mapped, a batch from a larger fetch would keep the
+    /// whole fetch buffer in memory.
     fn add_batch(&mut self, partition: &Partition, offset: Offset) -> Result<Offset> {
         if let Some((_, (end, _))) = self.batches.range(..=offset).next_back().filter(|(_, (end, _))| offset < *end) {
             return Ok(*end);

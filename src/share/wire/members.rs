@@ -19,12 +19,11 @@ use crate::share::settings::rules::GroupRules;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::wait::TimerTask;
 
-/// The member epochs with which a heartbeat requests to join or to leave.
+/// The member epoch that a heartbeat sends to join the group.
 const JOIN_EPOCH: i32 = 0;
 const LEAVE_EPOCH: i32 = -1;
 
-/// The memory limit in bytes for the members of all groups. The next two constants estimate the overhead of a member
-/// and of a subscribed topic, excluding strings.
+/// The most memory that the remote members of all share groups may use together, in bytes.
 const MAX_TOTAL_MEMBER_MEMORY_BYTES: usize = 32 << 20;
 const MEMBER_OVERHEAD_BYTES: usize = 1024;
 const TOPIC_OVERHEAD_BYTES: usize = 128;
@@ -44,7 +43,8 @@ pub(crate) struct RemoteMembers {
 
 struct ActiveMember {
     member: Arc<ShareMember>,
-    /// Incremented with each new assignment. The previous epoch is accepted too, because a response may have been lost.
+    /// The member epoch, which is incremented with each new assignment. A heartbeat with the previous epoch is accepted
+    /// too, because the member may have missed a response.
     epoch: i32,
     assignment: PartitionCountByAssignedTopic,
     rack: Option<String>,
@@ -195,8 +195,8 @@ impl RemoteMembers {
         let (config, timing) = self.groups.config_for_remote_member(&request.member_key.group, self.timing)?;
         let mut wakeups = DeferredWakeups::default();
         let member = match self.find(&request.member_key) {
-            // Apply the settings for remote members again, because the last in-process member, whose settings took
-            // precedence, may have left.
+            // Apply the remote members' settings again. They are overridden while the group has an in-process member,
+            // and the last such member may have left by now.
             Some(member) => member
                 .group
                 .apply_rules_if_all_members_remote(GroupRules::new(&config), &mut wakeups)
@@ -232,8 +232,9 @@ fn join_error(error: Error) -> GroupError {
 
 fn assign(member: &ShareMember, topics: Option<&[String]>) -> Result<PartitionCountByAssignedTopic, Error> {
     if let Some(topics) = topics {
-        // Resolve the old subscription first, so that topics created since the last heartbeat start at their first
-        // record. Errors are ignored, because the member may be unsubscribing from the failing topic.
+        // Before replacing the subscription, create the share-partitions for the old one. Topics that were created
+        // since the last heartbeat are then read from their first record. Ignore errors, because the member may be
+        // unsubscribing from the topic that causes them.
         let _ = member.share_partitions();
         member.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
     }

@@ -62,13 +62,12 @@ impl SessionRegistry {
 pub(crate) struct ShareSession {
     members: Arc<RemoteMembers>,
     member_key: MemberKey,
-    /// The member number that owns this session's acquisition locks.
+    /// The number that identifies this session as the owner of its acquisition locks.
     lock_owner_member_number: u32,
     next_epoch: Mutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
     partitions: Mutex<BTreeMap<PartitionKey, Arc<Partition>>>,
-    /// The partitions that the last fetch skipped because their topic failed the `check_topic` passed to
-    /// [`acquire`](ShareSession::acquire).
+    /// The partitions that the last fetch skipped, because the caller's `check_topic` callback rejected their topic.
     partitions_rejected_in_last_fetch: Mutex<BTreeSet<PartitionKey>>,
     /// The index of the partition that the next fetch tries first, for round-robin order.
     next_partition: AtomicUsize,
@@ -133,8 +132,8 @@ impl ShareSession {
         self.partitions_rejected_in_last_fetch.lock().remove(&key);
     }
 
-    /// Returns the partitions that the last fetch skipped because their topic failed the `check_topic` passed to
-    /// [`acquire`](ShareSession::acquire).
+    /// Returns the partitions that the last fetch skipped, because the caller's `check_topic` callback rejected their
+    /// topic.
     pub(crate) fn partitions_rejected_in_last_fetch(&self) -> BTreeSet<PartitionKey> {
         self.partitions_rejected_in_last_fetch.lock().clone()
     }
@@ -244,7 +243,8 @@ fn acquire_from_partition(
         if let Err(error) = batches.add(&acquired) {
             let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)])?;
             round.map(|round| share.write_state_changes(&round)).transpose()?;
-            // Share consumers have no position that could be out of range: these records were just deleted.
+            // `OffsetOutOfRange` means that the records were deleted right after they were acquired. Do not report
+            // that, because a share consumer has no position that it could reset.
             return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };
         }
         request.max_records = if acquired.must_be_delivered_alone {

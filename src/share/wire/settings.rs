@@ -130,8 +130,8 @@ impl ShareGroups {
         let altering = self.context.settings.alter_lock.try_lock();
         let stored = self.context.settings.for_group(&self.context, name)?;
         let merged = self.merge_in_process_member_settings(name, &stored).0;
-        // A failure is only logged and the next heartbeat retries, because a full disk must not stop the consumers that
-        // would free space.
+        // Store the merged settings if they have changed. A failure is only logged, and the next heartbeat tries again.
+        // A full disk must not keep consumers from joining, because their progress frees space.
         if altering.is_some()
             && merged != stored
             && let Err(error) = self.store_settings_within_size_limit(name, &merged)

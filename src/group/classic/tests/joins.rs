@@ -8,7 +8,7 @@ use crate::group::event::{JoinGroup, SyncGroup};
 use crate::sync::Arc;
 
 #[test]
-fn second_member_triggers_rebalance_and_both_get_assignments() {
+fn second_member_triggers_a_rebalance_that_assigns_both_members() {
     let mut group = TestGroup::stable(&["a"]);
     let second = group.join(new_member("b"));
     assert_eq!(group.notified, ["a"]);
@@ -57,7 +57,7 @@ fn session_timeout_outside_bounds_is_rejected() {
 }
 
 #[test]
-fn join_requires_same_protocol_type_and_a_common_assignor() {
+fn join_with_incompatible_protocols_is_rejected() {
     let offering = |names: &[&str]| JoinGroup { protocols: protocols(names), ..new_member("d") };
     let mut group = TestGroup::new();
     for request in [offering(&[]), JoinGroup { protocol_type: String::new(), ..new_member("d") }] {
@@ -78,7 +78,7 @@ fn join_requires_same_protocol_type_and_a_common_assignor() {
 }
 
 #[test]
-fn most_preferred_assignor_wins_and_leader_breaks_ties() {
+fn assignor_with_the_most_member_votes_is_chosen() {
     for (offers, expected) in [
         (&[&["range", "coop"][..], &["coop", "range"], &["coop"]][..], "coop"),
         (&[&["range", "rr"], &["rr", "range"], &["rr", "range"]], "rr"),
@@ -110,7 +110,7 @@ fn first_member_stays_leader_until_it_leaves() {
 }
 
 #[test]
-fn join_beyond_max_size_is_rejected() {
+fn join_is_rejected_when_the_group_is_full() {
     let mut group = group_with_max_size(2);
     let request_ids = ["a", "b", "c"].map(|id| group.join(new_member(id)));
     assert_eq!(request_ids.map(|request_id| group.outcome(request_id)), ["waits", "waits", "GroupMaxSizeReached"]);
@@ -135,7 +135,7 @@ fn static_member_can_rejoin_a_full_group() {
 }
 
 #[test]
-fn group_above_lowered_max_size_keeps_the_members_that_rejoin_first() {
+fn oversized_group_keeps_the_members_that_rejoin_first() {
     let mut group = TestGroup::stable(&["a", "b", "c"]);
     let config = Arc::new(ClassicConfig { size_max: 2, ..(*group.config).clone() });
     let recorded = group.recorded.clone().unwrap();
@@ -152,7 +152,7 @@ fn group_with_max_size(size_max: usize) -> TestGroup {
 }
 
 #[test]
-fn repeated_join_or_sync_supersedes_the_waiting_request() {
+fn repeated_request_replaces_the_members_waiting_request() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let request_ids = group.join_all(&["a", "a"]);
     assert_eq!(
@@ -178,7 +178,7 @@ fn leaving_fails_the_members_waiting_requests() {
 }
 
 #[test]
-fn batch_leave_triggers_a_single_rebalance() {
+fn removing_several_members_at_once_triggers_one_rebalance() {
     let mut group = TestGroup::stable(&["a", "b", "c"]);
     let results = group.leave(&[leaving("a"), leaving("z"), leaving("b"), leaving("a")]);
     let names: Vec<_> = results.iter().map(name).collect();
@@ -189,7 +189,7 @@ fn batch_leave_triggers_a_single_rebalance() {
 }
 
 #[test]
-fn member_that_has_an_id_but_has_not_joined_leaves_without_a_rebalance() {
+fn leave_before_completing_the_join_causes_no_rebalance() {
     let pending_member = JoinGroup { requires_known_member_id: true, ..new_member("b") };
     let mut group = TestGroup::new();
     group.join(pending_member.clone());
@@ -258,7 +258,7 @@ fn closing_the_group_fails_waiting_requests() {
 }
 
 #[test]
-fn join_exceeding_subscription_size_limit_fails_only_that_member() {
+fn oversized_subscription_fails_only_the_joining_member() {
     let config = ClassicConfig { subscriptions_len_max: 2 * "range".len(), ..(*TestGroup::new().config).clone() };
     let mut group = TestGroup::with_config(config);
     let request_ids = ["a", "b", "c"].map(|id| group.join(new_member(id)));

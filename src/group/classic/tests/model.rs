@@ -96,27 +96,27 @@ fn assert_model_holds(kinds: &[ClientKind], reopens: usize, limit: usize) {
 }
 
 #[test]
-fn three_members_keep_invariants_and_converge_in_all_interleavings() {
+fn three_members_reach_a_stable_group_in_every_interleaving() {
     assert_model_holds(&[Dynamic; 3], 0, search_size(1500, usize::MAX));
 }
 
 #[test]
-fn members_converge_after_a_restart_at_any_point() {
+fn group_becomes_stable_after_a_restart_at_any_point() {
     assert_model_holds(&[Dynamic; 2], 1, search_size(1500, usize::MAX));
 }
 
 #[test]
-fn later_of_two_clients_with_the_same_instance_id_ends_up_as_the_member() {
+fn newer_client_wins_when_two_share_an_instance_id() {
     assert_model_holds(&[Static; 2], 1, search_size(1500, usize::MAX));
 }
 
 #[test]
-fn pending_members_do_not_prevent_convergence() {
+fn group_becomes_stable_when_joins_require_a_member_id() {
     assert_model_holds(&[Dynamic, TwoStepJoin], 0, usize::MAX);
 }
 
 #[test]
-fn larger_groups_become_stable_in_bounded_model_check() {
+fn groups_of_up_to_four_members_become_stable() {
     let limit = std::env::var(STATE_LIMIT_VARIABLE).map_or(300, |worlds| worlds.parse().unwrap());
     assert_model_holds(&[Dynamic, Static, Static], 0, limit);
     assert_model_holds(&[Dynamic, TwoStepJoin], 1, limit);

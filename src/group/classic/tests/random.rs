@@ -18,7 +18,7 @@ proptest! {
 
     /// [`GroupModel`] checks the invariants after every step.
     #[test]
-    fn many_members_keep_invariants_and_converge(steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8), 0..150)) {
+    fn large_group_becomes_stable_after_random_events(steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8), 0..150)) {
         let mut world = GroupModel::new(&[Dynamic, Dynamic, Dynamic, TwoStepJoin, TwoStepJoin, Static, Static], 1000, None);
         for (choice, luck) in steps {
             let action = *choice.get(&world.actions());

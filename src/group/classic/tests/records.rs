@@ -16,7 +16,7 @@ fn restart(group: &mut TestGroup, gone: &[&str]) {
 }
 
 #[test]
-fn group_metadata_record_is_written_when_group_becomes_stable() {
+fn group_metadata_is_written_when_the_group_becomes_stable() {
     let mut group = TestGroup::completing(&["a", "b"]);
     assert_eq!(group.recorded, None);
     group.advance_time(SECOND);
@@ -67,7 +67,7 @@ fn in_process_members_are_removed_after_restart() {
 }
 
 #[test]
-fn failed_assignment_write_fails_sync_requests_and_starts_a_rebalance() {
+fn failure_to_write_the_assignment_starts_a_new_rebalance() {
     let mut group = TestGroup::completing(&["a", "b"]);
     group.is_failing = true;
     let request_ids = group.sync_all(&["b", "a"]);
@@ -82,7 +82,7 @@ fn failed_assignment_write_fails_sync_requests_and_starts_a_rebalance() {
 }
 
 #[test]
-fn group_becomes_empty_even_if_writing_its_metadata_record_fails() {
+fn group_becomes_empty_even_if_its_metadata_write_fails() {
     let mut group = TestGroup::stable(&["a"]);
     group.is_failing = true;
     group.leave(&[leaving("a")]);
@@ -95,7 +95,7 @@ fn group_becomes_empty_even_if_writing_its_metadata_record_fails() {
 
 /// The record may have been written by another coordinator, or be corrupt.
 #[test]
-fn inconsistent_record_restores_to_a_working_group() {
+fn group_restored_from_inconsistent_metadata_still_works() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let recorded = (**group.recorded.as_ref().unwrap()).clone();
     let mut twice = recorded.clone();
@@ -128,7 +128,7 @@ fn inconsistent_record_restores_to_a_working_group() {
 }
 
 #[test]
-fn group_counts_as_unused_only_before_its_first_generation() {
+fn group_is_unused_only_until_its_first_generation() {
     let group = TestGroup::new();
     assert!(group.group.is_unused());
     assert_eq!((group.group.generation(), group.group.state_timestamp(), group.group.next_deadline()), (0, None, None));
@@ -150,7 +150,7 @@ fn state_names_match_kafka() {
 
 /// A static member's new id must be in the log before any member learns of it.
 #[test]
-fn rejoining_static_member_keeps_its_old_id_if_writing_the_new_id_fails() {
+fn failed_rejoin_write_restores_the_static_members_old_id() {
     let mut group = TestGroup::new();
     group.join(static_member("i", "a"));
     group.advance_time(DELAY);

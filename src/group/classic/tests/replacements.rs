@@ -42,7 +42,7 @@ fn static_follower_rejoins_without_a_rebalance() {
 }
 
 #[test]
-fn rejoining_static_leader_skips_the_assignment() {
+fn rejoining_static_leader_is_told_to_skip_the_assignment() {
     let mut group = stable();
     let request_id = group.join(static_member("i", "c"));
     let joined = group.joined(request_id);
@@ -65,7 +65,7 @@ fn rejoining_static_leader_skips_the_assignment() {
 }
 
 #[test]
-fn replaced_member_is_fenced_in_every_request() {
+fn replaced_static_member_is_fenced_in_every_request() {
     let mut group = stable();
     group.join(static_member("j", "c"));
     let old = with_instance(&group, "b", "j");
@@ -86,7 +86,7 @@ fn replaced_member_is_fenced_in_every_request() {
 }
 
 #[test]
-fn waiting_requests_of_a_replaced_member_are_fenced() {
+fn waiting_requests_of_a_replaced_static_member_are_fenced() {
     let mut group = stable();
     group.join(new_member("d"));
     let join = group.join_all(&["b"])[0];
@@ -102,7 +102,7 @@ fn waiting_requests_of_a_replaced_member_are_fenced() {
 }
 
 #[test]
-fn static_rejoin_rebalances_if_the_chosen_assignor_changes() {
+fn static_member_rejoin_rebalances_if_the_assignor_changes() {
     let offering = |names, request| JoinGroup { protocols: protocols(names), ..request };
     let mut group = TestGroup::new();
     group.join(offering(&["range", "sticky"], static_member("i", "a")));

@@ -49,7 +49,7 @@ fn join(request: JoinGroup) -> impl Fn(&mut TestGroup) -> String {
 }
 
 #[test]
-fn join_group_gets_the_expected_response_in_each_group_state() {
+fn join_response_depends_on_the_group_state() {
     let cells = [
         (Empty, "waits", PreparingRebalance),
         (PreparingRebalance, "waits", PreparingRebalance),
@@ -98,7 +98,7 @@ fn join_group_gets_the_expected_response_in_each_group_state() {
 }
 
 #[test]
-fn sync_group_gets_the_expected_response_in_each_group_state() {
+fn sync_response_depends_on_the_group_state() {
     let sync = |id: &'static str| {
         move |group: &mut TestGroup| {
             let request_id = group.sync(sync_request(&group.identity(id)));
@@ -119,7 +119,7 @@ fn sync_group_gets_the_expected_response_in_each_group_state() {
 }
 
 #[test]
-fn heartbeat_gets_the_expected_response_in_each_group_state() {
+fn heartbeat_response_depends_on_the_group_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "RebalanceInProgress", PreparingRebalance),
@@ -131,7 +131,7 @@ fn heartbeat_gets_the_expected_response_in_each_group_state() {
 }
 
 #[test]
-fn leave_group_gets_the_expected_response_in_each_group_state() {
+fn leave_response_depends_on_the_group_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "ok", PreparingRebalance),
@@ -143,7 +143,7 @@ fn leave_group_gets_the_expected_response_in_each_group_state() {
 }
 
 #[test]
-fn commit_by_member_gets_the_expected_response_in_each_group_state() {
+fn member_commit_response_depends_on_the_group_state() {
     let cells = [
         (Empty, "UnknownMemberId", Empty),
         (PreparingRebalance, "ok", PreparingRebalance),
@@ -158,7 +158,7 @@ fn commit_by_member_gets_the_expected_response_in_each_group_state() {
 }
 
 #[test]
-fn commit_by_non_member_gets_the_expected_response_in_each_group_state() {
+fn non_member_commit_response_depends_on_the_group_state() {
     let cells = [
         (Empty, "ok", Empty),
         (PreparingRebalance, "UnknownMemberId", PreparingRebalance),
@@ -177,7 +177,7 @@ fn commit_by_non_member_gets_the_expected_response_in_each_group_state() {
 
 /// Each request gets the error of its first failing check, in Kafka's order.
 #[test]
-fn request_validation_checks_instance_id_then_member_id_then_generation() {
+fn instance_id_is_validated_before_member_id_and_generation() {
     let mut group = TestGroup::completing(&["a"]);
     group.join(static_member("i", "s"));
     group.join_all(&["a"]);

@@ -19,7 +19,7 @@ fn new_group_waits_for_the_initial_rebalance_delay() {
 }
 
 #[test]
-fn initial_delay_is_extended_while_members_join() {
+fn initial_rebalance_delay_is_extended_while_members_join() {
     let mut group = TestGroup::new();
     let request_id = group.join(new_member("a"));
     group.advance_time(DELAY - MILLISECOND);
@@ -31,7 +31,7 @@ fn initial_delay_is_extended_while_members_join() {
 }
 
 #[test]
-fn initial_delay_is_capped_by_the_first_members_rebalance_timeout() {
+fn initial_rebalance_delay_is_capped_by_the_rebalance_timeout() {
     let mut group = TestGroup::new();
     let request_id = group.join(JoinGroup { rebalance_timeout: 3 * DELAY - SECOND, ..new_member("a") });
     for id in ["b", "c", "d"] {
@@ -84,7 +84,7 @@ fn commits_keep_a_session_alive_without_heartbeats() {
 }
 
 #[test]
-fn expiry_of_the_last_member_records_an_empty_group() {
+fn group_is_stored_as_empty_when_its_last_member_expires() {
     let mut group = TestGroup::stable(&["a"]);
     group.advance_time(SESSION);
     let recorded = group.recorded.as_deref().unwrap();
@@ -97,7 +97,7 @@ fn expiry_of_the_last_member_records_an_empty_group() {
 }
 
 #[test]
-fn session_does_not_expire_while_a_request_is_waiting() {
+fn session_does_not_expire_while_the_member_awaits_a_response() {
     let mut group = TestGroup::stable(&["a", "b"]);
     let join = group.join_all(&["a"])[0];
     for _ in 0..2 {
@@ -135,7 +135,7 @@ fn new_member_join_times_out_after_five_minutes() {
 }
 
 #[test]
-fn rebalance_waits_for_a_pending_member_until_its_session_expires() {
+fn rebalance_waits_for_a_member_that_was_issued_an_id() {
     let pending_member = JoinGroup { requires_known_member_id: true, session_timeout: 10 * SECOND, ..new_member("b") };
     let mut group = TestGroup::stable(&["a"]);
     group.join(pending_member.clone());
@@ -175,7 +175,7 @@ fn members_that_miss_the_join_timeout_are_removed() {
 }
 
 #[test]
-fn static_members_that_miss_the_join_timeout_stay_in_the_group() {
+fn static_members_are_kept_despite_missing_the_join_timeout() {
     let mut group = TestGroup::new();
     let long_timeout = |request| JoinGroup { session_timeout: 5 * REBALANCE, ..request };
     group.join(long_timeout(static_member("i", "a")));
@@ -229,7 +229,7 @@ fn sync_timeout_does_not_remove_members_that_have_synced() {
 
 /// If the join timeout and a new member's timeout expire together, the member gets its response and is not removed.
 #[test]
-fn new_member_is_not_removed_if_its_timeout_coincides_with_the_end_of_the_join_phase() {
+fn new_member_survives_a_timeout_just_as_the_join_completes() {
     let mut group = TestGroup::stable(&["a"]);
     let long_timeout = JoinGroup { rebalance_timeout: 300 * SECOND, ..new_member("b") };
     let request_id = group.join(long_timeout);

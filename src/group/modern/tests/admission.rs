@@ -37,7 +37,7 @@ fn malformed_heartbeats_are_rejected() {
 }
 
 #[test]
-fn heartbeat_and_leave_of_an_unknown_member_are_rejected() {
+fn requests_from_an_unknown_member_are_rejected() {
     let mut group = TestGroup::new(&[("t", 2)]);
     assert!(matches!(expect_rejection(&mut group, &plain_heartbeat("a", 1)), GroupError::UnknownMemberId));
     assert!(matches!(group.leave("a", None, false).unwrap_err(), GroupError::UnknownMemberId));
@@ -58,7 +58,7 @@ fn heartbeat_with_wrong_member_epoch_is_fenced() {
 }
 
 #[test]
-fn previous_epoch_is_accepted_after_a_lost_response() {
+fn previous_member_epoch_is_accepted_after_a_lost_response() {
     let mut group = TestGroup::new(&[("t", 2)]);
     let first = group.heartbeat(&join_request("a", &["t"])).unwrap();
     let all = first.assignment.unwrap();

@@ -90,7 +90,7 @@ fn member_is_removed_exactly_when_its_session_expires() {
 }
 
 #[test]
-fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
+fn member_that_revokes_partitions_too_slowly_is_removed() {
     let mut group = TestGroup::new(&[("t", 4)]);
     let all = group.heartbeat(&join_request("a", &["t"])).unwrap().assignment.unwrap();
     group.heartbeat(&join_request("b", &["t"])).unwrap();
@@ -107,7 +107,7 @@ fn member_that_does_not_revoke_within_the_rebalance_timeout_is_removed() {
 }
 
 #[test]
-fn member_expiry_is_retried_after_a_delay_if_its_records_were_not_written() {
+fn removing_an_expired_member_is_retried_after_a_failed_write() {
     let (mut group, ..) = stable_pair();
     group.now.instant += 45 * SECOND;
     let records = group.group.records_for_timeouts_and_topic_changes(&group.topics, group.now);
@@ -125,7 +125,7 @@ fn member_expiry_is_retried_after_a_delay_if_its_records_were_not_written() {
 }
 
 #[test]
-fn topic_change_is_detected_again_after_a_failed_write() {
+fn added_partitions_are_assigned_even_after_a_failed_write() {
     let (mut group, ..) = stable_pair();
     group.topics.set("t", 6);
     group.now.instant += 45 * SECOND;
@@ -139,7 +139,7 @@ fn topic_change_is_detected_again_after_a_failed_write() {
 }
 
 #[test]
-fn heartbeat_changes_nothing_until_its_records_are_applied() {
+fn heartbeat_changes_the_group_only_when_its_records_are_applied() {
     let (mut group, ..) = stable_pair();
     let before = group.group.describe();
     group.group.heartbeat(&join_request("c", &["t"]), &group.topics, group.now).unwrap();
@@ -148,7 +148,7 @@ fn heartbeat_changes_nothing_until_its_records_are_applied() {
 }
 
 #[test]
-fn target_assignment_is_computed_at_most_once_per_assignment_interval() {
+fn target_assignment_is_computed_at_most_once_per_interval() {
     let mut group = TestGroup::new(&[("t", 4)]);
     group.heartbeat(&join_request("a", &["t"])).unwrap();
     let targets = |group: &TestGroup| group.group.describe().target_assignment_epoch;
@@ -278,7 +278,7 @@ fn pattern_subscription_tracks_matching_topics() {
 }
 
 #[test]
-fn replayed_pattern_is_resolved_again_after_restart() {
+fn subscription_pattern_is_matched_again_after_a_restart() {
     let mut group = TestGroup::new(&[("t1", 1)]);
     let request = ConsumerHeartbeat { topics: None, pattern: Some("t.".to_owned()), ..join_request("a", &[]) };
     group.heartbeat(&request).unwrap();
@@ -289,7 +289,7 @@ fn replayed_pattern_is_resolved_again_after_restart() {
 }
 
 #[test]
-fn commit_with_an_older_epoch_is_accepted_for_partitions_owned_since_then() {
+fn stale_member_epoch_can_commit_only_continuously_owned_partitions() {
     let (mut group, of_a, of_b) = stable_pair();
     let identity = |group: &TestGroup, member_id: &str, epochs_ago| MemberIdentity {
         member_id: member_id.to_owned(),
@@ -338,7 +338,7 @@ fn group_tombstones_remove_all_state() {
 }
 
 #[test]
-fn legacy_partition_metadata_record_is_tombstoned_when_the_group_epoch_increases() {
+fn group_epoch_bump_deletes_the_legacy_partition_metadata_record() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for record in [
         ConsumerGroupRecord::PartitionMetadata { has_value: true },
@@ -351,7 +351,7 @@ fn legacy_partition_metadata_record_is_tombstoned_when_the_group_epoch_increases
 }
 
 #[test]
-fn first_member_of_an_emptied_group_is_assigned_immediately() {
+fn first_member_of_an_emptied_group_gets_partitions_immediately() {
     let mut group = TestGroup::new(&[("t", 4)]);
     for member_id in ["a", "b"] {
         assert_eq!(group.heartbeat(&join_request(member_id, &["t"])).unwrap().assignment.unwrap().len(), 4);

@@ -252,7 +252,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: search_size(20, 100), ..ProptestConfig::default() })]
 
     #[test]
-    fn partitions_never_have_two_owners_and_members_converge(
+    fn partition_never_has_two_owners_in_simulated_rebalances(
         events in prop::collection::vec(any_event(), 1..150),
     ) {
         let mut world = Simulation::new();

@@ -167,7 +167,7 @@ fn legacy_partition_metadata_decodes_but_cannot_be_encoded() {
 }
 
 #[test]
-fn partitions_without_assignment_epochs_get_the_member_epoch() {
+fn missing_assignment_epochs_default_to_the_member_epoch() {
     // The cases are: no tag (Kafka before 4.3), a null list of epochs, a list that is too short, and an unknown tag.
     for (tags, epoch) in [("00", 7), ("01 00 01 00", 7), ("01 00 05 02 00 00 00 03", 7), ("01 05 01 ff", 7)] {
         let value = format!("00 00 00 00 00 07 00 00 00 06 00 02 {TOPIC_1} 03 00 00 00 00 00 00 00 02 {tags} 01 00");
@@ -180,7 +180,7 @@ fn partitions_without_assignment_epochs_get_the_member_epoch() {
 }
 
 #[test]
-fn member_record_without_classic_metadata_tag_decodes_with_default_classic_metadata() {
+fn missing_classic_member_metadata_decodes_as_the_default() {
     let value = "00 00 00 00 02 63 01 01 00 ff ff ff ff 00 00";
     let Ok(CoordinatorRecord::ConsumerGroup { record, .. }) = decoded(&format!("00 05 {MEMBER_KEY}"), value) else {
         panic!("the member record must decode");

@@ -54,7 +54,7 @@ fn trailing_bytes_are_rejected() {
 }
 
 #[test]
-fn every_truncation_is_rejected() {
+fn record_truncated_at_any_byte_is_rejected() {
     let id = format!("{} {TOPIC_ID}", COMMIT_V4.strip_suffix(" 00").unwrap());
     let mut whole =
         [COMMIT_V0, COMMIT_V1, COMMIT_V3, COMMIT_V4, &id].map(|value| (bytes(COMMIT_KEY), bytes(value))).to_vec();
@@ -74,7 +74,7 @@ fn every_truncation_is_rejected() {
 }
 
 #[test]
-fn huge_declared_count_fails_without_allocating() {
+fn decoding_a_huge_array_length_fails_without_allocating() {
     let huge = EMPTY_GROUP_V3.strip_suffix("00 00 00 00").unwrap().to_owned() + "7f ff ff ff";
     let malformed = Malformed::UnexpectedEnd { needed: 2, left: 0 };
     assert_eq!(decoded(GROUP_KEY, &huge), Err(RecordDecodeError::Value(malformed)));
@@ -88,7 +88,7 @@ fn invalid_utf_8_is_rejected() {
 }
 
 #[test]
-fn overlong_string_fails_to_encode_and_leaves_buffers_unchanged() {
+fn overlong_string_is_rejected_without_writing_to_the_buffers() {
     let record = CoordinatorRecord::OffsetCommit {
         group: "g".to_owned(),
         topic: "t".to_owned(),
@@ -105,7 +105,7 @@ fn overlong_string_fails_to_encode_and_leaves_buffers_unchanged() {
 }
 
 #[test]
-fn decode_errors_name_key_or_value_and_the_offending_length_or_version() {
+fn decode_error_messages_say_what_is_malformed() {
     let error = decoded("00 02 00 03 67 31", EMPTY_GROUP_V3).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -129,7 +129,7 @@ const RECORD_OVERHEAD: usize = 37;
 
 proptest! {
     #[test]
-    fn records_round_trip_and_fit_their_estimated_maximum_size(record in any_record()) {
+    fn records_round_trip_within_their_estimated_size(record in any_record()) {
         let (key, value) = encoded(&record);
         let len_in_batch = RECORD_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
         prop_assert!(len_in_batch <= record.max_encoded_len());
@@ -146,7 +146,7 @@ proptest! {
     }
 
     #[test]
-    fn corrupted_byte_does_not_panic(
+    fn decoding_a_corrupted_record_does_not_panic(
         record in any_record(),
         at in any::<prop::sample::Index>(),
         flip in 1..=u8::MAX,
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_do_not_panic(
+    fn decoding_random_bytes_does_not_panic(
         key in proptest::collection::vec(any::<u8>(), 0..40),
         known in 0..20_u8,
         version in 0..6_u8,
