@@ -64,7 +64,8 @@ impl Log {
         self.back_up_with_retry(self.view.load_full(), recovery_point, target)
     }
 
-    /// Verifies every batch of the copy of a log in `dir`. `source` is the directory of the original, which the error names.
+    /// Verifies every batch of the backed-up log in `dir`. `source` is the directory of the original log, and is used
+    /// only to name the corrupt segment in an error.
     ///
     /// # Errors
     ///
@@ -110,8 +111,8 @@ impl Log {
         Ok(())
     }
 
-    /// Backs up the segments of `view`, and retries with the current list if retention has deleted some of them. Each
-    /// retry starts at a later offset, so the loop terminates.
+    /// Backs up the segments of `view`. If retention deletes some of them meanwhile, starts over with the log's current
+    /// segment list. Each retry starts at a later offset, so the loop terminates.
     fn back_up_with_retry(
         &self,
         mut view: Arc<SegmentList>,
@@ -188,10 +189,15 @@ impl Log {
         Ok(())
     }
 
-    /// Copies the newest producer snapshot within the backup's offsets. The producer state after that snapshot is later
-    /// rebuilt by replaying the batches. If the log has producers but no such snapshot, this writes an empty snapshot
-    /// at `first_base`, which forces a replay of the whole log. The snapshot is not synced: its directory entry becomes
-    /// durable with the backup's checkpoint, and its checksum detects torn content.
+    /// Copies the newest producer state snapshot whose offset is in `first_base..=end` into the backup directory
+    /// `target`. Opening the backup later rebuilds the rest of the producer state by replaying the batches after the
+    /// snapshot.
+    ///
+    /// If the log has producers but no such snapshot, this writes an empty snapshot at `first_base`. That forces a
+    /// replay of the whole log.
+    ///
+    /// The snapshot file is not synced. Its directory entry becomes durable when the backup's checkpoint is written,
+    /// and its checksum detects torn content.
     fn copy_producer_snapshot(&self, target: &Path, first_base: Offset, end: Offset) -> io::Result<()> {
         let disk = &*self.context.disk;
         let (newest, is_needed) = self.writer.lock().producers().backup_snapshot_offset_and_is_needed(first_base, end);
@@ -225,8 +231,8 @@ impl Log {
 
 /// Returns the base offset of the backup's last segment, and the end of the visible data in that segment.
 ///
-/// If an empty segment starts at the high watermark, it becomes the last one: after an offset gap, only its file name
-/// records the log end offset.
+/// If an empty segment starts at the high watermark, the backup ends with that empty segment. It is needed if an offset
+/// gap precedes it, because only its file name then records the log end offset.
 fn last_backup_segment_and_end(view: &SegmentList) -> (Offset, SegmentEnd) {
     let (base, end) = view.high_watermark_segment_and_end();
     let has_next = view.segments().iter().any(|segment| base < segment.base() && segment.base() == end.offset);

@@ -24,7 +24,8 @@ impl Log {
         self.group_commit.sync_to(self, target)
     }
 
-    /// Joins or leads a group commit, and waits for its fsync.
+    /// Waits for the next fsync of the log, which all waiting threads share (group commit). The calling thread may be
+    /// the one that performs it.
     ///
     /// See [`GroupCommit::join_and_wait_for_sync`](super::flush::group_commit::GroupCommit::join_and_wait_for_sync).
     #[inline]
@@ -37,13 +38,15 @@ impl Log {
         self.group_commit.join_and_wait_for_sync(self, target, write, try_hand_off_next_sync)
     }
 
-    /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
+    /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
+    /// run, or if the log has failed.
     #[inline]
     pub(crate) fn try_become_sync_leader(&self) -> Option<SyncLeader<'_>> {
         self.group_commit.try_become_sync_leader(self)
     }
 
-    /// Becomes the sync leader of the group that is waiting for the next fsync, if there is one.
+    /// Acquires the exclusive right to perform the fsync that other threads are waiting for. Returns `None` if no
+    /// thread is waiting for the next fsync.
     #[inline]
     pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
         self.group_commit.take_over_as_sync_leader(self)
@@ -83,13 +86,15 @@ impl Log {
         self.checkpointer.checkpoint_if_due(self)
     }
 
-    /// Returns whether the log has data from a killed process that has not yet been verified to be on disk.
+    /// Returns whether the log has data that an earlier process wrote before it was killed, and that has not yet been
+    /// verified to be on disk.
     #[inline]
     pub(crate) fn has_unverified_tail(&self) -> bool {
         self.unverified_tail.is_verification_pending()
     }
 
-    /// Returns whether another thread is verifying the data from a killed process, which can take seconds.
+    /// Returns whether another thread is verifying that the data written by an earlier, killed process is on disk. That
+    /// can take seconds.
     #[inline]
     pub(crate) fn is_verifying_tail(&self) -> bool {
         self.unverified_tail.is_verifying()
@@ -109,7 +114,7 @@ impl Log {
         self.retention.enforce_retention(self, now, expire_by_age)
     }
 
-    /// Returns the first segment if it may be evicted.
+    /// Returns the oldest segment, if the topic's settings allow deleting it to free disk space.
     ///
     /// See [`Retention::oldest_evictable_segment`](super::retention::delete_segments::Retention::oldest_evictable_segment).
     #[inline]
@@ -192,7 +197,7 @@ impl Log {
         self.writer.lock().producers().producers(self, now)
     }
 
-    /// Returns the producer state as the entries that a snapshot would contain.
+    /// Returns the state of all producers, in the form in which a producer snapshot file stores it.
     #[cfg(test)]
     pub(crate) fn producer_snapshot_entries(&self) -> Vec<super::ProducerEntry> {
         self.writer.lock().producers().snapshot_entries(self)
@@ -204,7 +209,8 @@ impl Log {
         self.open_transactions.resume_transaction(producer_id, first);
     }
 
-    /// Returns the first offset of the producer's transaction, unless its marker has been appended.
+    /// Returns the first offset of the producer's open transaction. Returns `None` if there is none, or if its commit
+    /// or abort marker has already been appended.
     #[inline]
     pub(crate) fn open_transaction_first_offset(&self, producer_id: i64) -> Option<Offset> {
         self.open_transactions.open_transaction_first_offset(producer_id)

@@ -1,17 +1,18 @@
 //! Read-only access to a log that another process writes.
 //!
-//! The reader takes no file lock and modifies nothing. It finds new data by listing the directory again, and accepts a
-//! batch once it is complete and its checksum is valid. With durability `fsync`, it syncs a batch before exposing it,
-//! as the owner does, so that no reader sees data that a power cut could lose. Slices of a segment stay readable after
-//! the owner deletes it.
+//! The reading process takes no file lock and modifies nothing. It finds new data by listing the directory again, and
+//! accepts a batch once the batch is complete and its checksum is valid. With durability `fsync`, it syncs a batch
+//! before exposing it, so that no reader sees data that a power cut could lose. Fetched data stays readable after the
+//! writing process deletes its segment.
 //!
-//! A segment file can have a preallocated tail after its batches, which the owner later truncates, so the reader must
-//! never access a byte of it. Segments that the checkpoint does not declare sealed are therefore scanned to find where
-//! their batches end.
+//! A segment file can have preallocated zeros after its batches. The writing process later truncates them, so the
+//! reading process must never access those bytes. Segments that the checkpoint does not declare sealed are therefore
+//! scanned to find where their batches end.
 //!
-//! Compaction by the owner replaces the file behind a segment's name. Each segment is therefore identified by its
-//! inode, and is opened only if it is still the same file; otherwise the directory is listed again. A replacement that
-//! is in progress, or was when the owner stopped, takes precedence over the segments that it covers, as in recovery.
+//! Compaction in the writing process replaces a segment file with a new file of the same name. Each segment is
+//! therefore identified by its inode. If the inode has changed when the segment is opened, the directory is listed
+//! again. If compaction has not finished replacing some segments, its `.swap` files are read instead of those segments,
+//! as in recovery.
 //!
 //! The topic settings are those from the time when the partition was opened in this process.
 
@@ -52,7 +53,8 @@ struct ListedSegment {
 struct SegmentFileId {
     base: Offset,
     inode: u64,
-    /// Whether the file has the `.swap` suffix of a replacement.
+    /// Whether the file name ends in `.swap`, which marks a new segment that compaction is putting in place of old
+    /// ones.
     has_swap_suffix: bool,
 }
 
@@ -87,19 +89,21 @@ impl Log {
         Ok(log)
     }
 
-    /// Raises the log start offset for readers to `offset`, for a log whose start is recorded outside its checkpoint.
+    /// Raises the log start offset that readers see to `offset`, without changing any file. Used if the log start
+    /// offset is stored somewhere other than in this log's checkpoint.
     pub(crate) fn hide_records_below(&self, offset: Offset) {
         self.view.raise_log_start(offset.min(self.high_watermark()));
     }
 
-    /// Returns the base offset of the active segment as of the last refresh. Compaction does not touch later offsets.
+    /// Returns the base offset of the active segment, as of the last time that the directory was listed. Compaction
+    /// never changes records from this offset on.
     pub(crate) fn active_segment_base_offset(&self) -> Offset {
         self.view.load().active().base()
     }
 
-    /// Fails if the log ends at corrupt data or before its recovery point, for callers that need all records. A last
-    /// batch that is still being written, or that its process never finished, is not an error. Does nothing for a log
-    /// that this process owns.
+    /// Checks that a read-only log is complete, for callers that need all records. Fails if the readable batches end at
+    /// corrupt data, or before the checkpoint's recovery point. An incomplete last batch is not an error, because its
+    /// write may be in progress or may have been interrupted. Does nothing if this process writes the log.
     pub(crate) fn check_log_end_intact(&self) -> Result<()> {
         let Some(follower_state) = &self.read_only_state else { return Ok(()) };
         let durable = load_checkpoint(&self.context).map_or(0, |checkpoint| checkpoint.recovery_point);
@@ -122,8 +126,8 @@ impl Log {
         Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).at_file(&path).in_partition(self.partition()))
     }
 
-    /// Picks up the changes that the owning process has made since the last refresh. Does nothing for a log that this
-    /// process owns.
+    /// Picks up the appends and other changes that the writing process has made since the last call. Does nothing if
+    /// this process is the one that writes the log.
     ///
     /// # Errors
     ///
@@ -143,8 +147,8 @@ impl Log {
         } else {
             let ((view, follower), known_files, gaps_below) =
                 DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)))?;
-            // Check the directory's identity before applying any change, so that either all changes are applied or
-            // none. The directory name may now belong to another log.
+            // The topic may have been deleted and recreated, so that the directory belongs to another log. Check for
+            // that before updating any state, so that a failure leaves the state unchanged.
             check_partition_metadata_unchanged(&self.context, follower_state)?;
             follower_state.known_files = known_files;
             match follower {
@@ -176,7 +180,7 @@ impl ReadOnlyLogState {
         same.filter(|_| self.known_files.contains(&listed.id)).map(Arc::clone)
     }
 
-    /// Returns whether the last file has outgrown its memory map.
+    /// Returns whether the last segment file in `listed` has grown larger than the memory map through which it is read.
     fn has_last_file_outgrown_map(&self, listed: &[ListedSegment]) -> bool {
         listed.last().is_some_and(|last| self.active_segment_follower.is_too_small_for(last.len))
     }
@@ -190,13 +194,16 @@ struct DirectoryScan<'a> {
     checkpoint: Option<Checkpoint>,
 }
 
-/// The segment list, and a new follower for the last segment if the previous follower cannot be reused.
+/// The result of scanning the directory of a read-only log: the segment list, and a new `SegmentFollower` to track
+/// appends to the last segment. The second value is `None` if the existing `SegmentFollower` can be reused.
 type ScannedSegments = (SegmentList, Option<SegmentFollower>);
 
 impl DirectoryScan<'_> {
-    /// Builds the segment list from a directory listing, and starts over if a new file has meanwhile appeared before
-    /// the last listed segment. This is needed because a listing takes several system calls, and can miss files that
-    /// are renamed concurrently. Also returns the listed files, and the offset below which there may be offset gaps.
+    /// Builds the segment list from a directory listing. Also returns the listed files, and the offset below which
+    /// there may be offset gaps.
+    ///
+    /// A listing takes several system calls, so it can miss a file that is being renamed. This function therefore lists
+    /// the directory again afterwards, and starts over if it finds a new file at or before the last segment.
     fn scan_until_listing_is_stable(
         context: &LogContext,
         previous: Option<(&SegmentList, &ReadOnlyLogState)>,
@@ -204,8 +211,9 @@ impl DirectoryScan<'_> {
         loop {
             let checkpoint = load_checkpoint(context);
             let listed = list_segment_files(context)?;
-            // Read `gaps_below` after listing the directory. The writing process raises it in the checkpoint before
-            // compaction creates an offset gap, so this value covers all listed segments.
+            // Read the checkpoint again after listing the directory, to get the offset below which offset gaps are
+            // allowed. The writing process raises that offset before compaction creates a gap, so it covers the gaps in
+            // all listed segments.
             let gaps_below =
                 load_checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
             let context = LogContext { offset_gaps_allowed_below: gaps_below, ..context.clone() };
@@ -250,7 +258,8 @@ impl DirectoryScan<'_> {
         if let Some(active) = followed {
             return Ok((SegmentList::new(sealed, active), None));
         }
-        // Map twice the size of a file that exceeds `segment.bytes`, so that it is not remapped after every append.
+        // Make the memory map at least twice as large as the file. Otherwise a file that exceeds `segment.bytes` would
+        // have to be mapped again after every append.
         let capacity = self.context.segment_bytes().max(last.len.saturating_mul(2).min(i32::MAX as FilePos));
         let durable_below = self.checkpoint.map_or(0, |checkpoint| checkpoint.recovery_point);
         let mut follower = SegmentFollower::new(self.context.segment_context(last.id.base), capacity, durable_below)
@@ -259,7 +268,8 @@ impl DirectoryScan<'_> {
         Ok((SegmentList::new(sealed, Arc::clone(follower.segment())), Some(follower)))
     }
 
-    /// Opens a segment that has a successor. It was completely written before the successor was created.
+    /// Opens a segment other than the last one. Its batches are complete, because the writing process created the next
+    /// segment only after writing them.
     fn open_sealed_segment(&self, listed: &ListedSegment, next_base: Offset) -> Result<Arc<Segment>> {
         let SegmentFileId { base, inode, has_swap_suffix } = listed.id;
         let segment_context = self.context.segment_context(base);
@@ -299,7 +309,8 @@ impl DirectoryScan<'_> {
     }
 }
 
-/// Exposes the batches that the owner has appended so far. With durability `fsync`, syncs them first.
+/// Makes the batches that the writing process has appended so far visible to readers in this process. With durability
+/// `fsync`, syncs them first.
 fn catch_up_with_writer(
     context: &LogContext,
     follower: &mut SegmentFollower,
@@ -341,7 +352,8 @@ fn read_partition_metadata(context: &LogContext) -> Result<Vec<u8>> {
         Ok(content)
     };
     match read() {
-        // An imported partition may lack the file, whereas a deleted partition has no directory either.
+        // A missing `partition.metadata` is normal for an imported partition. List the directory to distinguish that
+        // case from a deleted partition, whose directory is missing too.
         Err(error) if error.kind() == io::ErrorKind::NotFound => context.disk.list(&context.dir).map(|_| Vec::new()),
         content => content,
     }
@@ -382,7 +394,8 @@ fn list_segment_files(context: &LogContext) -> Result<Vec<ListedSegment>> {
     Ok(listed)
 }
 
-/// Returns the files that recovery would keep as segments, or `None` if the owner has renamed or removed one meanwhile.
+/// Filters `listed` down to the segment files that are current, as recovery would, if compaction has not finished
+/// replacing some segments. Returns `None` if the writing process has renamed or deleted a listed file meanwhile.
 fn without_replaced_segments(
     context: &LogContext,
     listed: &[ListedSegment],
@@ -393,8 +406,8 @@ fn without_replaced_segments(
     }
     let entries = context.disk.list(&context.dir).map_err(|error| directory_error(context, error))?;
     let names: Vec<_> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
-    // The decision which files are replaced must be based on the same files as the directory listing, so check that
-    // they are unchanged.
+    // `names` comes from a second directory listing, and determines which segments count as replaced. Check that it
+    // still contains every file of the first listing, `listed`.
     let is_listed = |file: &ListedSegment| {
         let name = format!("{:020}.log{}", file.id.base, if file.id.has_swap_suffix { SWAP_SUFFIX } else { "" });
         names.binary_search(&name).is_ok()

@@ -14,7 +14,7 @@ use crate::types::Offset;
 /// Name of the leader epoch file in a partition's directory.
 pub(crate) const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 
-/// Maximum number of bytes to read, which suffices for hundreds of thousands of truncations.
+/// Maximum number of bytes that are read from the leader epoch file. It is enough for hundreds of thousands of epochs.
 const FILE_BYTES_MAX: usize = 1 << 24;
 
 /// The leader epochs and the first offset of each. Both strictly increase, as in Kafka's `LeaderEpochCheckpointFile`.
@@ -30,12 +30,14 @@ pub(crate) struct LeaderEpochs {
     entries: Vec<(i32, Offset)>,
 }
 
-/// The problem reported for an empty file, which Kafka creates before the first epoch.
+/// The description of the problem with an empty leader epoch file. Kafka leaves the file empty until the first epoch
+/// starts.
 pub(super) const EMPTY_FILE_MESSAGE: &str = "it is empty";
 
 impl LeaderEpochs {
-    /// Reads the leader epoch file. If it is missing or invalid, returns the default epochs, because no record is lost
-    /// without the file. The second value describes the problem with an invalid file.
+    /// Reads the leader epoch file in `dir`. If the file is missing or invalid, returns an empty list of epochs instead
+    /// of failing, because the records are readable without it. The second value describes why the file is invalid, if
+    /// it is.
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<(Self, Option<String>)> {
         let file = match disk.open(&path(dir), OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((LeaderEpochs::default(), None)),
@@ -113,8 +115,9 @@ impl LeaderEpochs {
         self.entries.iter().rev().find(|(_, start)| *start <= offset).map(|(epoch, _)| *epoch)
     }
 
-    /// Returns the latest epoch up to `epoch`, and the offset at which it ends. A reader that has read records of that
-    /// epoch beyond this offset has read truncated data. Returns `None` if `epoch` is later than all epochs of the log.
+    /// Returns the largest leader epoch that is at most `epoch`, and the offset at which that epoch ends. Returns
+    /// `None` if `epoch` is larger than all epochs of the log. A consumer whose position in that epoch is beyond the
+    /// returned offset has read records that were later truncated.
     ///
     /// Follows KIP-320 and Kafka's `LeaderEpochFileCache.endOffsetFor`.
     pub(crate) fn end_offset_for_epoch(&self, epoch: i32, log_end: Offset) -> Option<(i32, Offset)> {
@@ -126,8 +129,8 @@ impl LeaderEpochs {
         Some((known, self.entries.get(later).map_or(log_end, |(_, start)| *start)))
     }
 
-    /// Returns the epochs after a truncation to `log_end`. Epochs from that offset on are dropped, and a new one starts
-    /// there that is larger than all earlier ones.
+    /// Returns the leader epochs that result from truncating the log to `log_end`. Epochs that start at or after
+    /// `log_end` are dropped. A new epoch, with a higher number than all earlier ones, starts at `log_end`.
     pub(crate) fn after_truncation(&self, log_end: Offset) -> Self {
         let mut entries = self.entries.clone();
         if entries.is_empty() {
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn epochs_round_trip_through_text_and_resolve_by_offset() {
+    fn parsed_epoch_file_gives_leader_epoch_of_each_offset() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.to_text(), "0\n2\n0 0\n3 100\n");
         assert_eq!([0, 99, 100, 500].map(|offset| epochs.epoch_at(offset)), [Some(0), Some(0), Some(3), Some(3)]);
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn log_truncation_starts_leader_epoch_higher_than_all_earlier_ones() {
+    fn log_truncation_starts_higher_leader_epoch() {
         let epochs = LeaderEpochs::from_text("0\n2\n0 0\n3 100\n").unwrap();
         assert_eq!(epochs.after_truncation(150).to_text(), "0\n3\n0 0\n3 100\n4 150\n");
         assert_eq!(epochs.after_truncation(100).to_text(), "0\n2\n0 0\n4 100\n");
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn was_truncated_at_is_true_only_for_epoch_started_by_truncation() {
+    fn only_truncation_marks_leader_epoch_as_truncated() {
         let epochs = LeaderEpochs::from_text("0\n1\n0 0\n").unwrap();
         assert!(!epochs.was_truncated_at(0) && !LeaderEpochs::default().was_truncated_at(0));
         for log_end in [0, 7] {

@@ -1,7 +1,9 @@
 //! The order in which the locks of a log must be taken.
 //!
-//! A thread that holds a ranked lock never waits for an earlier one, which rules out deadlocks among them. With debug
-//! assertions, as in all tests, every acquisition is checked against the ranked locks that the thread already holds.
+//! Each `RankedMutex` has a `LockRank`. A thread that holds one never waits for another of the same or an earlier rank,
+//! which rules out deadlocks among them. With debug assertions, as in all tests, every acquisition is checked against
+//! the ranked locks that the thread already holds.
+//!
 //! Plain mutexes, such as those of a segment's files and of the open transactions, have no rank and are not checked.
 
 use std::ops::{Deref, DerefMut};

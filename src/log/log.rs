@@ -33,8 +33,8 @@ use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(super) context: LogContext,
-    /// The topic's settings. Replaced under the writer lock. A reader that sees a stale value behaves as if it had run
-    /// earlier.
+    /// The topic's current settings. They are replaced under the writer lock. A stale value is harmless to a reader,
+    /// which then behaves as if it had run just before the settings changed.
     pub(super) config: ArcSwap<TopicConfig>,
     pub(super) writer: RankedMutex<LogWriter>,
     pub(super) view: ReaderView,
@@ -46,9 +46,11 @@ pub(crate) struct Log {
     pub(super) backup_lock: RankedMutex<()>,
     /// The leader epochs. Appended batches get the latest one.
     pub(super) leader_epochs: LeaderEpochs,
-    /// Data that a killed process wrote, and that may be only in the page cache.
+    /// The end of the log that an earlier process wrote before it was killed. It may be only in the page cache, and not
+    /// on disk.
     pub(super) unverified_tail: UnverifiedLogTail,
-    /// The state for following the owning process, if this process only reads the log.
+    /// The state for tracking the appends of another process. It is `Some` only if this process opened the log
+    /// read-only.
     pub(super) read_only_state: Option<Mutex<ReadOnlyLogState>>,
     /// The uncommitted transactions, built when a reader first needs them.
     pub(super) aborted_transactions: TransactionTracker,
@@ -72,9 +74,11 @@ pub(crate) struct LogContext {
     /// Whether appends to this log may use the disk space reserve when the disk is full.
     pub(crate) may_use_disk_space_reserve: bool,
     pub(crate) config: TopicConfig,
-    /// The value of [`Checkpoint::offset_gaps_allowed_below`](super::Checkpoint) when the log was opened, or `Offset::MAX` until the
-    /// checkpoint has been read. Data imported from another writer, such as a Kafka broker, can exist only below this
-    /// offset. Such data can include transactions that never end.
+    /// The offset below which the checkpoint allowed offset gaps when the log was opened. It is `Offset::MAX` until the
+    /// [checkpoint](super::Checkpoint) has been read.
+    ///
+    /// It also bounds the data that was imported from another writer, such as a Kafka broker. A transaction that starts
+    /// below this offset may therefore never get a commit or abort marker.
     pub(crate) offset_gaps_allowed_below: Offset,
 }
 
@@ -112,14 +116,16 @@ impl RecoveredState {
 #[derive(Debug)]
 pub(super) struct DamagedRange {
     pub(super) from: Offset,
-    /// End (exclusive): the base offset of the next segment, or the end that the checkpoint declared durable.
+    /// The end of the damaged offsets (exclusive). It is the base offset of the next segment or, in the last segment,
+    /// the offset up to which the checkpoint declared the log durable.
     pub(super) to: Offset,
     pub(super) error: Error,
 }
 
 impl Log {
     /// Creates a log from recovered segments. They are treated as intact and durable, except for the damaged ranges in
-    /// `recovered`. After a process kill, the caller must still register the unverified tail.
+    /// `recovered`. If the previous process was killed, the caller must then call `set_unverified_tail` with the data
+    /// that may be only in the page cache.
     pub(super) fn new(
         context: LogContext,
         sealed: Vec<Arc<Segment>>,
@@ -181,7 +187,8 @@ impl Log {
         self.skip_past_damaged_ranges(self.view.load().log_end())
     }
 
-    /// Raises `end` past all damaged ranges. Their records were durable once, so their offsets count as used.
+    /// Returns `end`, or the end of the last damaged offset range if that is higher. The records in a damaged range
+    /// were durable once, so their offsets still count as part of the log.
     pub(super) fn skip_past_damaged_ranges(&self, end: Offset) -> Offset {
         self.view.damaged_ranges().iter().map(|damaged| damaged.to).fold(end, Offset::max)
     }
@@ -191,7 +198,8 @@ impl Log {
         self.group_commit.durable_offset()
     }
 
-    /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
+    /// Returns the offset below which compaction may have left offset gaps. Call this after loading the segment list,
+    /// so that the result covers the gaps in those segments.
     pub(super) fn offset_gaps_allowed_below(&self) -> Offset {
         self.view.offset_gaps_allowed_below()
     }
@@ -201,8 +209,8 @@ impl Log {
         self.leader_epochs.epoch_at(offset)
     }
 
-    /// Returns the latest leader epoch up to `epoch`, and the offset at which it ends. Returns `None` if the log has
-    /// not reached `epoch`.
+    /// Returns the largest leader epoch that is at most `epoch`, and the offset at which that epoch ends. Returns
+    /// `None` if `epoch` is larger than the log's current leader epoch.
     pub(crate) fn end_offset_for_epoch(&self, epoch: i32) -> Option<(i32, Offset)> {
         self.leader_epochs.end_offset_for_epoch(epoch, self.log_end())
     }
@@ -227,8 +235,8 @@ impl Log {
         self.fatal_error.get_or_init(|| error.in_partition(self.partition())).clone()
     }
 
-    /// Tells a running compaction to stop and prevents later ones, without waiting. Its throttle should return promptly
-    /// from now on.
+    /// Tells a running compaction to stop and prevents later ones, without waiting. If compaction is sleeping in its
+    /// `CleanerThrottle` callback, it stops only after that callback has returned.
     pub(crate) fn request_cleaner_stop(&self) {
         self.cleaner_state.request_stop();
     }
@@ -247,9 +255,11 @@ impl Log {
         self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::All)
     }
 
-    /// Stops all access to the log's directory by path, because the directory is about to be deleted and another log
-    /// may then get its name. Later operations fail with `reason`, and running ones have finished on return. Existing
-    /// slices stay readable. Must be called only once.
+    /// Prepares the log for the deletion of its directory. Afterwards the log never opens a file by path again, because
+    /// a new log may get the same directory name.
+    ///
+    /// Waits for running operations to finish, and makes later ones fail with `reason`. Data that was already fetched
+    /// stays readable. Must be called only once.
     pub(crate) fn abandon_before_deletion(&self, reason: Error, now: Timestamp) {
         self.reject_appends(reason);
         self.retention.close();
@@ -285,7 +295,8 @@ impl Log {
         }
     }
 
-    /// Converts the error of a segment sync. Fails the log, unless the cause is only a lack of file descriptors.
+    /// Converts the I/O error from syncing `segment` into an `Error`. Also marks the log as failed so that it rejects
+    /// appends, unless the process merely ran out of file descriptors.
     pub(super) fn on_sync_error(&self, segment: &Segment, error: io::Error) -> Error {
         if is_out_of_handles(&error) {
             return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());

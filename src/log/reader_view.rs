@@ -9,8 +9,8 @@ use crate::types::Offset;
 /// The current segment list of a log, and the bounds on what can be read from it. Readers take no lock.
 #[derive(Debug)]
 pub(super) struct ReaderView {
-    /// The segment list, loaded once per fetch. A stale one lacks the newest segments, and may contain deleted or
-    /// replaced ones. A fetch that cannot open such a segment retries with the current list.
+    /// The current segment list. A fetch loads it once, and may then work with an outdated list that still contains
+    /// deleted or replaced segments. If the fetch cannot open such a segment, it loads the list again and retries.
     segments: ArcSwap<SegmentList>,
     /// The first offset that clients may read. Raised after it has been written to the checkpoint. A stale value lets a
     /// reader see records that are being deleted.
@@ -33,13 +33,14 @@ impl ReaderView {
         }
     }
 
-    /// Returns the segment list for brief use. Holding the guard slows down the next replacement.
+    /// Returns the current segment list behind an `ArcSwap` guard. Hold the guard only briefly, because it slows down
+    /// publishing a new list.
     #[inline]
     pub(super) fn load(&self) -> Guard<Arc<SegmentList>> {
         self.segments.load()
     }
 
-    /// Returns the segment list for longer use.
+    /// Returns the current segment list as an `Arc`, which may be held for a long time.
     #[inline]
     pub(super) fn load_full(&self) -> Arc<SegmentList> {
         self.segments.load_full()
@@ -62,7 +63,8 @@ impl ReaderView {
         self.log_start.fetch_max(to, Ordering::AcqRel);
     }
 
-    /// Returns the offset below which there may be offset gaps. Must be called after the segment list is loaded.
+    /// Returns the offset below which compaction may have left offset gaps. Call this after loading the segment list,
+    /// so that the result covers the gaps in those segments.
     #[inline]
     pub(super) fn offset_gaps_allowed_below(&self) -> Offset {
         self.offset_gaps_allowed_below.load(Ordering::Acquire)
@@ -73,8 +75,8 @@ impl ReaderView {
         self.offset_gaps_allowed_below.fetch_max(end, Ordering::AcqRel)
     }
 
-    /// Restores the limit that [`allow_offset_gaps_below`](ReaderView::allow_offset_gaps_below) returned. No gap may have been
-    /// created since.
+    /// Undoes a call of [`allow_offset_gaps_below`](ReaderView::allow_offset_gaps_below), which returned
+    /// `previous_limit`. Compaction must not have created an offset gap since that call.
     pub(super) fn forbid_offset_gaps_from(&self, previous_limit: Offset) {
         self.offset_gaps_allowed_below.store(previous_limit, Ordering::Release);
     }

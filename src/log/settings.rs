@@ -1,8 +1,8 @@
 //! The settings of a log, which can change while it is in use.
 //!
-//! They are replaced under the writer lock, so they cannot change while an append holds it. Only the timestamp type is
-//! read before an append takes the lock. A segment keeps the capacity and index interval that it was created with, but
-//! a smaller `segment.bytes` takes effect immediately.
+//! The settings are replaced under the writer lock, so they cannot change during an append. The exception is the
+//! timestamp type, which an append reads before it takes the lock. A segment keeps the capacity and index interval that
+//! it was created with, but a smaller `segment.bytes` takes effect immediately.
 
 use super::log::{Log, LogContext};
 use super::retention::usage::DiskUsage;
@@ -28,8 +28,9 @@ impl Log {
     /// a change from `fsync`, records that were waiting for a sync become visible immediately, unless a sync has
     /// failed.
     pub(crate) fn alter_config(&self, config: &Arc<TopicConfig>) {
-        // Publish all segments under the lock, before the next append. A segment must not expose any record until all
-        // earlier segments are fully visible.
+        // Hold the writer lock throughout. When durability changes from `fsync`, all unsynced records must become
+        // visible before the next append, because a later segment must not have visible records while an earlier one
+        // has hidden ones.
         let mut writer = self.writer.lock();
         writer.close_write_map();
         self.config.store(Arc::clone(config));
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn records_whose_sync_failed_stay_invisible_after_fsync_mode_is_turned_off() {
+    fn leaving_fsync_mode_does_not_expose_records_whose_sync_failed() {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open(dir.path(), config_with(Durability::Fsync));
         append(&log, 50).unwrap();
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_log_writes_nothing_to_its_directory() {
+    fn log_marked_for_deletion_writes_no_more_files() {
         let dir = tempfile::tempdir().unwrap();
         let (log, _) = open(dir.path(), config_with(Durability::Fsync));
         (0..20).for_each(|_| append(&log, 50).unwrap());

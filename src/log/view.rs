@@ -39,7 +39,8 @@ impl SegmentList {
         SegmentList::with_active_byte_position(position, self.segments.clone(), active)
     }
 
-    /// Returns a list with other `sealed` segments. `active` must start where the current active segment does.
+    /// Returns a new segment list that consists of `sealed` followed by `active`, as after deletion or compaction.
+    /// `active` must have the same base offset as the current active segment.
     pub(super) fn with_segments(&self, sealed: Vec<Arc<Segment>>, active: Arc<Segment>) -> Self {
         SegmentList::with_active_byte_position(self.active_start_byte_position, sealed, active)
     }
@@ -61,8 +62,8 @@ impl SegmentList {
         &self.active
     }
 
-    /// Returns the segments from the last one whose base offset is at most `offset`, or all segments if there is no
-    /// such one.
+    /// Returns the segments from the one that contains `offset` to the end of the log. If `offset` is below the first
+    /// segment, returns all segments.
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
         let index = self.segments.partition_point(|segment| segment.base() <= offset);
         self.segments.get(index.saturating_sub(1)..).unwrap_or_default()
@@ -75,8 +76,8 @@ impl SegmentList {
 
     /// Returns the base offset of the segment that contains the high watermark, and the end of its visible data.
     ///
-    /// A segment has visible data only if all earlier ones are fully visible, so the last segment with visible data
-    /// determines it.
+    /// That is the last segment with visible data, because a segment has visible data only if all earlier ones are
+    /// fully visible.
     pub(super) fn high_watermark_segment_and_end(&self) -> (Offset, SegmentEnd) {
         let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible_end());
         self.segments

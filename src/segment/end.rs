@@ -1,4 +1,4 @@
-//! The end of a segment, published without a lock.
+//! The end offset and file position of a segment, in a form that readers can load without a lock.
 //!
 //! `tests/long/loom` checks this file under all thread interleavings.
 
@@ -44,8 +44,10 @@ impl AtomicSegmentEnd {
     }
 }
 
-/// Packs `end` into one word. The relative offset is clamped to 32 bits, because in a log from another writer the next
-/// segment can start further away than that. The offsets in between are a gap.
+/// Packs `end` into one word: the offset relative to `base` in the high half, and the file position in the low half.
+///
+/// The relative offset is clamped to 32 bits. It can be larger in an imported log, where a segment ends at the base
+/// offset of a distant next segment. No record is lost by clamping, because the offsets in between are unused.
 fn pack(base: Offset, end: SegmentEnd) -> u64 {
     let relative = (end.offset - base).clamp(0, Offset::from(u32::MAX)) as u64;
     (relative << 32) | u64::from(end.file_pos)

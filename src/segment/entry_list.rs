@@ -12,8 +12,9 @@ const CHUNK_COUNT: usize = 24;
 #[derive(Debug, Default)]
 pub(super) struct AppendOnlyEntryList {
     chunks: [OnceLock<Box<[AtomicU64]>>; CHUNK_COUNT],
-    /// Number of readable entries. The writer stores it with release ordering after writing the entry, and readers load
-    /// it with acquire ordering. A stale value only hides the newest entries, so a lookup starts earlier in the file.
+    /// Number of entries that readers may access. The writer stores it with release ordering after writing an entry,
+    /// and readers load it with acquire ordering. A reader with a stale value misses only the newest index entries, and
+    /// merely scans a little more of the segment.
     len: AtomicUsize,
 }
 
@@ -33,8 +34,8 @@ impl AppendOnlyEntryList {
         Some(chunk.get(slot)?.load(Ordering::Relaxed))
     }
 
-    /// Appends an entry. Only one thread may call this at a time. A full list drops the entry, which is harmless
-    /// because the index is sparse.
+    /// Appends an entry. Only one thread may call this at a time. If the list is full, the entry is dropped. That is
+    /// harmless, because the list backs a sparse segment index, which works without it.
     pub(super) fn push(&self, entry: u64) {
         let index = self.len.load(Ordering::Relaxed);
         let (chunk, slot) = chunk_and_index_of(index);
@@ -81,7 +82,8 @@ impl AppendOnlyEntryList {
     }
 }
 
-/// Returns the chunk and slot of an entry. Chunk `k` starts at entry `FIRST_CHUNK * (2^k - 1)`.
+/// Returns the number of the chunk that holds entry `index`, and the entry's position within that chunk. Chunk `k`
+/// starts at entry `FIRST_CHUNK_LEN * (2^k - 1)`.
 #[inline]
 fn chunk_and_index_of(index: usize) -> (usize, usize) {
     let chunk = (index / FIRST_CHUNK_LEN + 1).ilog2() as usize;
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_cover_consecutive_indexes() {
+    fn consecutive_list_indexes_map_to_consecutive_chunk_slots() {
         let mut expected = (0, 0);
         for index in 0..100_000 {
             assert_eq!(chunk_and_index_of(index), expected, "{index}");
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_point_matches_slice_partition_point() {
+    fn partition_point_agrees_with_standard_library() {
         let list = AppendOnlyEntryList::default();
         let reference: Vec<u64> = (0..1000).map(|index| index * 2).collect();
         reference.iter().for_each(|entry| list.push(*entry));

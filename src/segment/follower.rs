@@ -22,20 +22,22 @@ pub(crate) struct SegmentFollower {
     reader: Arc<SegmentReader>,
     file: FollowedFile,
     indexer: Indexer,
-    /// The end of the indexed batches. It can be ahead of the visible end if an error occurred after indexing.
+    /// The end of the batches that have been added to the in-memory indexes. After an error, it can be ahead of the
+    /// batches that readers can see.
     indexed_end: SegmentEnd,
     /// Whether the file's directory entry is known to be durable.
     is_dir_entry_synced: bool,
-    /// The offset below which the owning process has made the records durable.
+    /// The offset below which the process that writes the segment has made the records durable.
     durable_offset: Offset,
-    /// The boundary up to which the owning process has synced the file. An invalid batch before it is corrupt, not
-    /// merely incomplete.
+    /// The position up to which the writing process has synced the segment, according to its checkpoint. An invalid
+    /// batch before this position is corrupt, and cannot be a write in progress.
     durable_end: Option<SegmentEnd>,
 }
 
 impl SegmentFollower {
-    /// Starts following a segment that can grow to `capacity` bytes, with no batches visible yet. The owning process
-    /// has made the records below `durable_offset` durable.
+    /// Creates a follower for a segment that another process appends to, and that can grow to `capacity` bytes. No
+    /// batch is visible until `catch_up_with_writer` is called. The writing process has made the records below
+    /// `durable_offset` durable.
     pub(crate) fn new(context: SegmentContext, capacity: FilePos, durable_offset: Offset) -> io::Result<Self> {
         let file = FollowedFile::open(
             &*context.disk,
@@ -65,8 +67,9 @@ impl SegmentFollower {
         })
     }
 
-    /// Sets the durable end from the owning process's checkpoint. Corruption before that end does not hide the batches
-    /// after it.
+    /// Sets the position up to which the writing process has synced the segment, according to its checkpoint. If a
+    /// batch before that position is corrupt, the follower resumes at the position, so that later batches still become
+    /// visible.
     pub(crate) fn set_durable_end(&mut self, end: Option<SegmentEnd>) {
         self.durable_end = end;
     }
@@ -76,13 +79,13 @@ impl SegmentFollower {
         &self.segment
     }
 
-    /// Returns whether a file of `len` bytes exceeds this follower's capacity.
+    /// Returns whether a segment file of `len` bytes is larger than the capacity that this follower was created with.
     pub(crate) fn is_too_small_for(&self, len: FilePos) -> bool {
         self.file.bytes().capacity() < len
     }
 
-    /// Returns whether the batch after the known end is corrupt. An invalid batch that is followed by valid ones cannot
-    /// be a write in progress.
+    /// Returns whether the follower is stuck at a corrupt batch, rather than at the end of the data or at a batch that
+    /// is still being written. An invalid batch counts as corrupt if valid batches follow it.
     pub(crate) fn ends_in_corrupt_batch(&mut self, durable: bool) -> io::Result<bool> {
         let (end, base, file) = (self.segment.written_end(), self.segment.base(), self.file.file());
         let len = FilePos::try_from(file.len()?).unwrap_or(FilePos::MAX).min(self.file.bytes().capacity());
@@ -114,7 +117,8 @@ impl SegmentFollower {
         if let Some(end) =
             durable_end.filter(|end| scanned.valid_end < end.file_pos && scanned.next_offset < end.offset)
         {
-            // Expose the corrupt batches as the owning process does: reading them fails.
+            // A batch that the writing process has already synced is corrupt. Skip to the end of the synced data and
+            // continue there. Reading the corrupt batch then fails, as it does in the writing process.
             scanned = scan_valid_prefix(
                 file,
                 end.file_pos..len,
@@ -137,14 +141,16 @@ impl SegmentFollower {
         }
         self.file.publish_up_to(scanned.valid_end)?;
         let end = SegmentEnd { offset: scanned.next_offset, file_pos: scanned.valid_end };
-        // Do this last, so that an earlier error leaves no partial state. If indexing fails, the next call resumes it.
+        // Update the indexes only after syncing has succeeded, so that an earlier error leaves them unchanged. If
+        // indexing itself fails, the next call continues where it stopped.
         self.index_up_to(end)?;
         self.segment.written_end.advance_to(self.segment.base(), end);
         self.segment.advance_visible_end(end);
         Ok(())
     }
 
-    /// Indexes the batches before `end`. After a damaged header, it continues at the next known batch boundary.
+    /// Adds the batches before `end` to the in-memory indexes. If a batch header is corrupt, skips to the next batch
+    /// whose position is known from the index file or the checkpoint.
     fn index_up_to(&mut self, end: SegmentEnd) -> io::Result<()> {
         let context = &self.segment.context;
         let (indexes, mut headers) = (self.reader.indexes()?, self.reader.headers(end));
@@ -173,7 +179,8 @@ impl SegmentFollower {
             let known = indexed.into_iter().chain(self.durable_end);
             self.indexed_end =
                 known.filter(|known| file_pos < known.file_pos).min_by_key(|known| known.file_pos).unwrap_or(end);
-            // Lookups cannot scan across the corruption, so the next batch needs an index entry.
+            // Force an index entry for the first batch after the corruption. A lookup that started at an earlier entry
+            // could not scan across the corrupt bytes.
             self.indexer.add_time_entry(indexes);
             self.indexer = Indexer::resume(context.index_interval, indexes, FilePos::MAX);
         }
@@ -181,7 +188,8 @@ impl SegmentFollower {
     }
 }
 
-/// Reads the owning process's offset index, if it is valid for a segment of `len` bytes.
+/// Reads the offset index file that the writing process maintains. Returns `None` unless it is valid for a segment of
+/// `len` bytes.
 fn load_offset_index(context: &SegmentContext, len: FilePos) -> Option<OffsetIndex> {
     let file = context.disk.open(&context.path(SegmentFile::OffsetIndex), OpenMode::Read).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?.min(u64::from(len))).ok()?];

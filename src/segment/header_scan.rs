@@ -18,17 +18,17 @@ use crate::types::{FilePos, ReadMode};
 /// check.
 #[derive(Debug)]
 pub(crate) struct HeaderScan {
-    /// The boundary before the last batch.
+    /// The offset and file position at which the segment's last batch starts.
     pub(crate) last_batch_start: SegmentEnd,
     indexer: Indexer,
     indexes: Indexes,
-    /// How much of the indexes has been written to the index files, or `None` if the in-memory indexes are not a
-    /// continuation of those files.
+    /// Tracks which index entries are already in the index files. It is `None` if the scan did not resume from those
+    /// files and did not start at the first batch, so that its entries cannot be appended to them.
     index_files: Option<IndexFiles>,
 }
 
-/// Scans the batch headers in `file` up to byte `len`. Starts at `from`, or at the last indexed batch if that is later.
-/// Like [`scan`](super::scan()), it uses `pread` instead of a map.
+/// Scans the batch headers in `file` up to byte `len`. Starts at `from`, or at the last batch in the index files if
+/// that is later. Like [`scan`](super::scan()), it reads with `pread` instead of a memory map.
 pub(crate) fn scan_headers(
     context: &SegmentContext,
     file: &Arc<dyn DiskFile>,
@@ -63,7 +63,8 @@ pub(crate) fn scan_headers(
 }
 
 impl HeaderScan {
-    /// Adds a batch at or after `last` to the indexes.
+    /// Adds a batch that the header scan did not index to the indexes. The batch must be at or after
+    /// `last_batch_start`.
     pub(crate) fn index_batch(&mut self, context: &SegmentContext, file_pos: FilePos, batch: &BatchHeader) {
         self.indexer.index_batch(context.base, file_pos, batch, &self.indexes);
     }

@@ -7,8 +7,9 @@ use crate::record::{BatchHeader, HEADER_LEN, Malformed};
 use crate::sys::FileBytes;
 use crate::types::{FilePos, Offset};
 
-/// A reader of the batch headers before a given end. Mapped headers are read in place. Otherwise one buffer holds a
-/// window of the file, so that adjacent headers do not each need a system call.
+/// A reader of the batch headers of a segment, up to a given file position. If the file is memory-mapped, headers are
+/// read in place. Otherwise it reads the file through a buffer, so that adjacent headers do not each need a system
+/// call.
 #[derive(Debug)]
 pub(crate) struct HeaderReader<'a> {
     source: HeaderSource<'a>,
@@ -17,7 +18,7 @@ pub(crate) struct HeaderReader<'a> {
 
 #[derive(Debug)]
 enum HeaderSource<'a> {
-    /// All mapped bytes before the end.
+    /// The memory-mapped bytes of the segment, up to the position at which the `HeaderReader` stops.
     Mapped(&'a [u8]),
     Read(HeaderBuffer<'a>),
 }
@@ -32,7 +33,8 @@ struct HeaderBuffer<'a> {
     last_read_len: FilePos,
 }
 
-/// Size of the first read: the default distance between two index entries.
+/// Size in bytes of the first read when batch headers are scanned with `pread`. It equals the default
+/// `index.interval.bytes`.
 const READ_WINDOW_BYTES_MIN: FilePos = 4096;
 
 /// Maximum size of a read during a long sequential scan.
@@ -91,9 +93,9 @@ impl<'a> HeaderReader<'a> {
         HeaderReader { source, end }
     }
 
-    /// Skips the batches that contain only offsets below `offset`, as long as they are contiguous and their headers are
-    /// valid. Returns the boundary reached and the position of the last skipped batch. Skips nothing if the file is not
-    /// mapped.
+    /// Quickly skips the batches from `boundary` on that end before `offset`. Stops early at an offset gap or an
+    /// invalid header. Returns the start of the first batch that was not skipped, and the file position of the last one
+    /// that was. Skips nothing if the file is not memory-mapped.
     pub(super) fn skip_to(&self, mut boundary: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
         let mut last_skipped = None;
         let HeaderSource::Mapped(bytes) = &self.source else { return (boundary, last_skipped) };
@@ -134,8 +136,8 @@ impl HeaderBuffer<'_> {
         let needed_end = end.min(file_pos.saturating_add(HEADER_LEN as FilePos));
         let window_end = self.start_position + self.bytes.len() as FilePos;
         if file_pos < self.start_position || window_end < needed_end {
-            // If the header starts within or right after the window, the batches are small and more will follow, so
-            // read more.
+            // If the requested header starts within or right after the buffered bytes, the caller is scanning small
+            // batches sequentially. Double the read size in that case.
             let is_sequential = self.start_position <= file_pos && file_pos <= window_end && self.last_read_len > 0;
             self.last_read_len =
                 if is_sequential { (self.last_read_len * 2).min(READ_WINDOW_BYTES_MAX) } else { READ_WINDOW_BYTES_MIN };

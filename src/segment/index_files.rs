@@ -22,8 +22,8 @@ use crate::types::{FilePos, Offset, ReadMode};
 /// Tracks how much of the in-memory indexes has been written to the index files.
 #[derive(Debug)]
 pub(super) struct IndexFiles {
-    /// The number of entries in the index files after the last write. `in_memory` has the counts of the in-memory
-    /// indexes at that time, which may lack the earliest entries.
+    /// The number of entries in the index files after the last write. It can be larger than `in_memory`, the number of
+    /// entries in the in-memory indexes at that time, because recovery loads only the end of each file.
     in_files: EntryCounts,
     in_memory: EntryCounts,
     /// The segment size in bytes at which the next write is due.
@@ -45,7 +45,7 @@ const WRITE_INTERVAL_BYTES: FilePos = 16 << 20;
 const TAIL_ENTRIES_TO_READ: usize = 4096;
 
 impl Default for IndexFiles {
-    /// Assumes nothing about the files, so the first write recreates them.
+    /// Returns a state in which the index files count as empty, so that the first write recreates them.
     fn default() -> Self {
         IndexFiles {
             in_files: EntryCounts::default(),
@@ -100,8 +100,9 @@ fn append_missing_entries(
     Ok(())
 }
 
-/// Finds the last batch listed in the index files of a `.log` file of `len` bytes. Returns the boundary before that
-/// batch and the state needed to continue indexing, or `None` if the files are missing or do not match the log.
+/// Loads the end of a segment's index files, so that a scan can start at the last indexed batch. `len` is the length of
+/// the `.log` file. Returns the start of that batch and the state needed to continue indexing. Returns `None` if the
+/// index files are missing or do not match the batches.
 pub(super) fn resume_from_last_indexed_batch(
     context: &SegmentContext,
     headers: &mut HeaderReader<'_>,

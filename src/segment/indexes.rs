@@ -19,7 +19,8 @@ pub(crate) struct Indexer {
     index_interval_bytes: u32,
     /// Bytes since the start of the last indexed batch, or since the start of the file.
     bytes_since_last_entry: u64,
-    /// The segment's largest timestamp so far, and the relative last offset of the first batch that has it.
+    /// The segment's largest timestamp so far, and the last offset of the first batch with that timestamp. The offset
+    /// is relative to the segment's base offset.
     max_timestamp_and_offset: (Timestamp, u32),
 }
 
@@ -52,8 +53,8 @@ impl Indexer {
         let relative = relative_last_offset(base, batch);
         self.update_largest_timestamp(base, batch);
         if self.bytes_since_last_entry > u64::from(self.index_interval_bytes) {
-            // Add the time entry first: readers load the offset index first, and must then find a time index that is at
-            // least as recent.
+            // Add the time index entry before the offset index entry. Readers load the offset index first, and rely on
+            // the time index being at least as up to date.
             self.add_time_entry(indexes);
             indexes.offsets.push(relative, file_pos);
             self.bytes_since_last_entry = 0;
@@ -68,7 +69,8 @@ impl Indexer {
         }
     }
 
-    /// Returns the largest timestamp so far, if any, and the relative last offset of the first batch that has it.
+    /// Returns the segment's largest timestamp so far, and the last offset of the first batch with that timestamp,
+    /// relative to the segment's base offset. Returns `None` if no batch has a timestamp.
     pub(super) fn max_timestamp_and_offset(&self) -> Option<(Timestamp, u32)> {
         Some(self.max_timestamp_and_offset).filter(|(timestamp, _)| NO_TIMESTAMP < *timestamp)
     }
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn index_interval_of_zero_indexes_every_batch_except_the_first() {
+    fn zero_index_interval_indexes_all_batches_after_the_first() {
         let (indexes, size) = index_batches(0, &[10, 20, 30]);
         assert_eq!(indexes.offsets.to_bytes().len(), 2 * 8);
         let position_of = |offset| indexes.offsets.lookup(offset).0.map(|entry| entry.file_pos);
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_is_added_only_when_interval_is_exceeded() {
+    fn index_entry_is_added_only_after_index_interval_bytes() {
         let (_, size) = index_batches(0, &[1]);
         let (exactly, _) = index_batches(size, &[1, 2, 3]);
         assert_eq!(
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn time_index_records_largest_timestamp_so_far_and_gets_a_final_entry() {
+    fn time_index_ends_with_largest_timestamp_of_segment() {
         let (indexes, _) = index_batches(0, &[10, 30, 20, 25]);
         assert_eq!(indexes.times.last(), Some((30, 1)));
         let (one, _) = index_batches(1 << 20, &[10, 30, 20]);

@@ -24,7 +24,8 @@ pub(super) struct OffsetIndex {
 }
 
 impl OffsetIndex {
-    /// Appends an entry, or skips it if it does not exceed the last one. The index may be sparse, but must stay sorted.
+    /// Appends an entry, unless its offset or file position is not greater than that of the last entry. Skipping an
+    /// entry is harmless in a sparse index, but the entries must stay sorted.
     pub(super) fn push(&self, relative_offset: u32, file_pos: FilePos) {
         let last = self.entries.len().checked_sub(1).and_then(|index| self.entries.get(index));
         if last.is_none_or(|last| offset_of(last) < relative_offset && file_pos_of(last) < file_pos) {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_before_finds_last_batch_at_or_before_position() {
+    fn index_lookup_by_file_position_finds_preceding_entry() {
         let index = index_of(&[(9, 100), (19, 5000), (29, 9000)]);
         let found = |pos| index.entry_at_or_before(pos).map_or(0, |entry| entry.file_pos);
         assert_eq!([0, 99, 100, 4999, 5000, 8999, 9000, 20_000].map(found), [0, 0, 100, 100, 5000, 5000, 9000, 9000]);
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn lookup_tolerates_concurrent_push_of_first_entry() {
+    fn index_lookup_is_safe_while_first_entry_is_added() {
         let indexes: Vec<OffsetIndex> = (0..200).map(|_| OffsetIndex::default()).collect();
         std::thread::scope(|scope| {
             scope.spawn(|| {

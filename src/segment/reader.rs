@@ -17,16 +17,18 @@ use crate::sync::{Arc, Mutex, OnceLock};
 use crate::sys::{FileBytes, OpenMode, prefetch};
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// The bytes and indexes of an open segment. Created on the first read and evicted when other segments are used more
-/// recently. Every slice that a caller holds keeps it alive.
+/// The bytes and indexes of a segment that is open for reading. It is created on the first read, and the segment drops
+/// it when too many segments are open. It stays alive as long as a fetch result refers to its bytes.
 #[derive(Debug)]
 pub(crate) struct SegmentReader {
     context: Arc<SegmentContext>,
     bytes: Arc<FileBytes>,
-    /// The segment's end when this reader was created. It stays accurate for a sealed segment. It can be outdated for
-    /// an active segment, which passes its in-memory indexes to the constructor.
+    /// The end of the segment when this reader was created. It is used to load or rebuild the indexes of a sealed
+    /// segment. For an active segment it becomes outdated, which is harmless, because the indexes are then already in
+    /// memory.
     end: SegmentEnd,
-    /// Loaded on the first lookup. An active segment passes its indexes to the constructor instead.
+    /// The segment's offset index and time index. For a sealed segment, they are loaded on the first lookup. For an
+    /// active segment, they are shared with the writer from the start.
     indexes: OnceLock<Arc<Indexes>>,
     /// Held by the thread that loads or rebuilds the indexes.
     index_load_lock: Mutex<()>,
@@ -35,7 +37,7 @@ pub(crate) struct SegmentReader {
     _liveness_token: Arc<ReaderLivenessToken>,
 }
 
-/// Maps of at least this many bytes are unmapped on a background thread.
+/// Memory maps of at least this many bytes are unmapped on a background thread, because unmapping them is slow.
 const BACKGROUND_UNMAP_BYTES_MIN: FilePos = 16 << 20;
 
 impl Drop for SegmentReader {
@@ -48,8 +50,9 @@ impl Drop for SegmentReader {
     }
 }
 
-/// A token that exists as long as any reader of a segment does. A segment can have several readers, if one was evicted
-/// while slices of it were still held.
+/// A token that all `SegmentReader`s of one segment share through an `Arc`, so that a `Weak` can tell whether any of
+/// them is still alive. A segment can have several readers if it was closed and reopened while fetch results still held
+/// the old one.
 #[derive(Debug)]
 pub(crate) struct ReaderLivenessToken;
 
@@ -97,7 +100,7 @@ impl SegmentReader {
         self.bytes.is_map_of(file)
     }
 
-    /// Returns whether one byte in every `step` bytes of `range` is known to be in the page cache.
+    /// Returns whether `range` seems to be in the page cache. It tests only one byte in every `step` bytes.
     #[cfg(feature = "server")]
     pub(crate) fn are_sampled_pages_cached(&self, range: Range<FilePos>, step: usize) -> bool {
         self.bytes.are_sampled_pages_cached(range, step)
@@ -144,8 +147,9 @@ impl SegmentReader {
         Ok(self.find_batch_from_entry(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
     }
 
-    /// Prefetches the headers between the index entry below `offset` and its batch, so that their cache misses overlap
-    /// instead of occurring one by one. Does nothing if batches are large, because there are few headers to scan then.
+    /// Prefetches into the CPU cache the batch headers that a lookup of `offset` will scan, starting at the index entry
+    /// `below`. Their cache misses then overlap instead of occurring one by one. Does nothing if the index entries
+    /// `below` and `above` are far apart, because the batches are then large and few.
     #[inline]
     fn prefetch_headers(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
         const PREFETCH_BYTES_MAX: FilePos = 8192;
@@ -164,8 +168,8 @@ impl SegmentReader {
 
     /// Returns the position and header of the first batch before `end` that contains `offset` or a larger offset.
     ///
-    /// The CRC does not cover base offsets, so a base offset that does not follow from the previous batch counts as
-    /// corruption. Such a batch does not hide later ones, because its size still leads to the next batch.
+    /// A batch whose base offset does not continue from the previous batch is treated as corrupt, because the CRC does
+    /// not cover base offsets. Batches after it can still be found, because its size field still gives their position.
     pub(crate) fn find_batch(
         &self,
         offset: Offset,
@@ -193,8 +197,8 @@ impl SegmentReader {
     ) -> Result<Option<(FilePos, BatchHeader)>, ReadFailure> {
         let relative = self.to_relative_offset(offset);
         let mut headers = self.headers(end);
-        // The entry may belong to a batch that is not visible yet. In that case, start from the last entry before
-        // `end`.
+        // The index entry `below` may point to a batch at or after `end`, which is not visible yet. In that case, start
+        // from the last index entry before `end`.
         let entry = below.filter(|entry| entry.file_pos < end.file_pos);
         let entry = entry.or_else(|| index.entry_at_or_before(end.file_pos.checked_sub(1)?));
         let entry = entry.filter(|entry| entry.relative_offset <= relative);
@@ -232,8 +236,9 @@ impl SegmentReader {
         Ok(None)
     }
 
-    /// Verifies the CRC of the batch at `file_pos`, which precedes an offset that no batch contains. In a compacted
-    /// log, only the CRC distinguishes a real gap from a corrupt last offset delta that hides the offset.
+    /// Verifies the CRC of the batch at `file_pos`, which is the last batch before an apparent offset gap. The gap may
+    /// be real, left by compaction. It may also be caused by a corrupt last offset delta in that batch, which only the
+    /// CRC reveals.
     #[cold]
     fn verify_batch_before_offset_gap(
         &self,
@@ -269,8 +274,9 @@ impl SegmentReader {
         Ok(batch.filter(|_| offset <= indexed_offset).map(|batch| (above.file_pos, *batch)))
     }
 
-    /// Returns the last batch boundary at most `limit` bytes after the start of the batch `first`, which is at
-    /// `file_pos`. The result always includes `first`, and never extends past `end` or a visibly corrupt header.
+    /// Finds where a fetch of at most `limit` bytes must end, if it starts with the batch `first` at `file_pos`.
+    /// Returns the end of the last whole batch that fits. `first` is always included, even if it exceeds `limit`. The
+    /// result never lies beyond `end` or beyond a corrupt batch header.
     pub(crate) fn last_batch_boundary_within(
         &self,
         file_pos: FilePos,
@@ -301,25 +307,27 @@ impl SegmentReader {
         Ok(position)
     }
 
-    /// Checks, without any device I/O, whether the `len` bytes from `offset` and the headers needed to find them are in
-    /// the page cache. If so, returns how many of the `len` bytes lie beyond `end`.
+    /// Checks whether a fetch of `len` bytes from `offset` would find everything that it reads from this segment in the
+    /// page cache. Does no device I/O. Returns `None` if not. Otherwise returns how many of the `len` bytes remain to
+    /// be fetched from later segments.
     pub(crate) fn bytes_past_end_if_cached(&self, offset: Offset, len: usize, end: SegmentEnd) -> Option<usize> {
         let (range, beyond_end) = self.file_range_and_bytes_past_end(self.indexes_if_loaded()?, offset, len, end);
         self.bytes.is_cached(range).then_some(beyond_end)
     }
 
-    /// Loads the `len` bytes from `offset`, and the headers needed to find them, into the page cache. Returns how many
-    /// of the `len` bytes lie beyond `end`.
+    /// Loads everything that a fetch of `len` bytes from `offset` would read from this segment into the page cache.
+    /// Returns how many of the `len` bytes remain to be fetched from later segments.
     pub(crate) fn load_into_page_cache(&self, offset: Offset, len: usize, end: SegmentEnd) -> io::Result<usize> {
         let (range, beyond_end) = self.file_range_and_bytes_past_end(self.indexes()?, offset, len, end);
         self.bytes.load_into_page_cache(range)?;
         Ok(beyond_end)
     }
 
-    /// Returns a file range that, according to the index, covers the `len` bytes from `offset` and the whole batch that
-    /// contains `offset`. Also returns how many of the `len` bytes lie beyond `end`.
+    /// Estimates from the offset index which part of the file a fetch of `len` bytes from `offset` would read. Also
+    /// returns how many of the `len` bytes remain to be fetched from later segments.
     ///
-    /// That batch starts between the index entries below and above `offset`, and ends before the entry after those.
+    /// The index is sparse, so the range may be larger than necessary. It always includes the whole batch that contains
+    /// `offset`.
     fn file_range_and_bytes_past_end(
         &self,
         indexes: &Indexes,
@@ -352,13 +360,14 @@ impl SegmentReader {
         offset.saturating_sub(self.base()).clamp(0, Offset::from(i32::MAX)) as u32
     }
 
-    /// Returns the boundary before the first batch.
+    /// Returns the offset and file position of the start of the segment.
     fn start_boundary(&self) -> SegmentEnd {
         SegmentEnd { offset: self.base(), file_pos: 0 }
     }
 
-    /// Returns the boundary before the batch that `entry` points to, if that batch really has the entry's offset. Index
-    /// entries are only hints and must be verified.
+    /// Checks an offset index entry against the batch header that it points to, because the index file may be wrong.
+    /// Returns the base offset and file position of that batch if its last offset matches the entry, and `None`
+    /// otherwise.
     #[inline]
     fn verify_index_entry(
         &self,
@@ -386,8 +395,8 @@ impl SegmentReader {
         Some(first).filter(|timestamp| 0 <= *timestamp)
     }
 
-    /// Returns the largest timestamp before `end`, if any record has one, and the relative last offset of the first
-    /// batch that has it.
+    /// Returns the largest timestamp of the batches before `end`, and the last offset of the first batch with that
+    /// timestamp, relative to the segment's base offset. Returns `None` if no record has a timestamp.
     pub(super) fn largest_timestamp(&self, end: SegmentEnd) -> io::Result<Option<(Timestamp, u32)>> {
         let indexes = self.indexes()?;
         // The time index of an active segment does not cover its newest batches, so also scan the batches after the
@@ -403,8 +412,8 @@ impl SegmentReader {
         Ok(indexer.max_timestamp_and_offset())
     }
 
-    /// Returns a position from which a forward scan finds the first batch with a timestamp of at least `timestamp` and
-    /// with records at or after `offset`.
+    /// Returns the file position at which to start scanning for the first record that has at least the given
+    /// `timestamp` and `offset`. No earlier batch contains such a record.
     pub(crate) fn scan_start_for_timestamp(
         &self,
         timestamp: Timestamp,
@@ -541,7 +550,8 @@ impl SegmentReader {
             }
         }
         indexer.add_time_entry(&indexes);
-        // Retention deletes the segment based on the last time entry, so verify it.
+        // Verify the last time index entry against the batches, because retention uses its timestamp to decide when to
+        // delete the segment.
         let is_valid = match last_time {
             Some(entry) => self.is_valid_last_time_index_entry(&indexes.offsets, entry, end)?,
             None => true,
@@ -559,8 +569,8 @@ impl SegmentReader {
         Some(Indexes { offsets, times })
     }
 
-    /// Builds the indexes from the batch headers. Stops at the first invalid header: a lookup beyond it scans from the
-    /// last entry and reports the corruption itself.
+    /// Rebuilds the indexes from the batch headers, up to the first invalid header. A later lookup of an offset beyond
+    /// that header scans forward from the last index entry, reaches the header, and reports the corruption.
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
         let (mut file_pos, mut expected, mut headers) = (0, self.base(), self.headers(self.end));

@@ -52,17 +52,17 @@ fn assert_spans(len: usize, budget: impl Fn(&BatchHeader) -> usize) {
 }
 
 #[test]
-fn estimated_file_range_covers_all_bytes_fetched_from_small_batches() {
+fn page_cache_check_covers_fetch_of_small_batches() {
     assert_spans(100, |batch| batch.size());
 }
 
 #[test]
-fn estimated_file_range_covers_all_bytes_fetched_from_large_batches() {
+fn page_cache_check_covers_fetch_of_large_batches() {
     assert_spans(1 << 20, |batch| batch.size());
 }
 
 /// A fetch returns the whole first batch, however few bytes were requested.
 #[test]
-fn estimated_file_range_covers_whole_first_batch_of_a_one_byte_fetch() {
+fn page_cache_check_covers_batch_larger_than_fetch_size() {
     assert_spans(6000, |_| 1);
 }

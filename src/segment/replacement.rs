@@ -26,7 +26,8 @@ const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 #[derive(Debug)]
 pub(crate) struct ReplacementSegment {
     context: SegmentContext,
-    /// On a full disk the segment may use reserved space, because replacing the old segments frees more.
+    /// The disk space reserve, which writes to this segment may use on a full disk. That is allowed because deleting
+    /// the replaced segments frees more space than the new one takes.
     disk_space_reserve: Arc<DiskSpaceReserve>,
     file: Arc<dyn DiskFile>,
     /// Batches that have not been written yet.
@@ -104,8 +105,9 @@ impl ReplacementSegment {
         Ok(())
     }
 
-    /// Flushes and syncs the file. `modified` is the modification time of the replaced segments, which retention uses
-    /// if no record has a timestamp. If `drop_from_page_cache` is set, also evicts the file from the page cache.
+    /// Flushes and syncs the file, and sets its modification time to `modified`. That should be the time of the
+    /// replaced segments, because retention uses it if no record has a timestamp. If `drop_from_page_cache` is set,
+    /// also evicts the file from the page cache.
     pub(crate) fn finish(&mut self, modified: Timestamp, drop_from_page_cache: bool) -> io::Result<()> {
         self.flush_buffer()?;
         self.indexer.add_time_entry(&self.indexes);
@@ -117,7 +119,8 @@ impl ReplacementSegment {
         Ok(())
     }
 
-    /// Deletes the `.cleaned` file, which has not superseded any segment yet.
+    /// Deletes the unfinished `.cleaned` file of this segment. The segments that it was meant to replace are not
+    /// affected.
     pub(crate) fn discard(self) {
         let path = with_suffix(&self.context.path(SegmentFile::Log), CLEANED_SUFFIX);
         let _ = self.context.disk.remove_file(&path); // on failure, the next open deletes it

@@ -11,7 +11,8 @@ use crate::types::{FilePos, Offset, resize_with_zeros};
 /// Size of a read: large enough for sequential throughput, and small enough to stay in the CPU cache.
 const READ_CHUNK_BYTES: usize = 256 * 1024;
 
-/// Maximum size of a batch that is appended through a writable map. For larger batches a system call is cheaper.
+/// Maximum size in bytes of a batch that is appended by copying it into a writable memory map. For larger batches, a
+/// `pwrite` call is cheaper.
 pub(crate) const MAPPED_APPEND_BYTES_MAX: FilePos = 16 * 1024;
 
 /// The result of a scan.
@@ -66,8 +67,8 @@ impl std::fmt::Display for Damage {
 /// Scans the batches in a byte range of `file`, validates their size, CRC and offsets, and calls `visit` with each
 /// batch and its position. Uses `pread` instead of a map, so that a failing device causes an error and not a signal.
 ///
-/// Offsets must lie in `base ..= base + i32::MAX`, start at `offsets.from`, and be contiguous, except where `offsets`
-/// allows gaps.
+/// The first batch must start at `offsets.first_batch_offset`, and each batch must start where the previous one ends,
+/// except where `offsets` allows gaps. No offset may be more than `i32::MAX` above the segment's base offset.
 pub(crate) fn scan(
     file: &dyn DiskFile,
     range: Range<FilePos>,
@@ -169,8 +170,8 @@ fn scan_chunk(
     ControlFlow::Continue(())
 }
 
-/// Returns whether a complete batch with a valid CRC starts anywhere in `range` after its first byte. If so, the damage
-/// at the start of the range is more than a torn tail.
+/// Returns whether a complete batch with a valid CRC starts anywhere in `range` after its first byte. `range` starts at
+/// an invalid batch. If a valid one follows, the invalid batch is corrupt, and not just an interrupted last write.
 pub(crate) fn has_valid_batch_after_damage(
     file: &dyn DiskFile,
     range: Range<FilePos>,
@@ -183,8 +184,9 @@ pub(crate) fn has_valid_batch_after_damage(
     ))
 }
 
-/// Limit on the bytes read to verify candidate batches. Producers control record content, and could make every position
-/// in a torn batch look like a batch header. If the limit is reached, valid batches are assumed to follow.
+/// Maximum number of bytes that are read to verify CRCs while searching for a valid batch after a corrupt one. Without
+/// a limit, a producer could make the search very slow with record data that looks like batch headers. If the limit is
+/// reached, the search assumes that a valid batch follows.
 const BATCH_SEARCH_READ_BYTES_MAX: u64 = 64 << 20;
 
 /// The result of a search for a valid batch.
@@ -246,8 +248,9 @@ fn search_for_valid_batch(
     Ok(BatchSearchResult::Nothing)
 }
 
-/// Returns the batch size from `header`, if all its fields are plausible for this segment. The checks are strict,
-/// because reading a whole candidate batch at millions of positions would take too long.
+/// Returns the batch size that `header` declares, if the bytes look like a batch header of the segment at `base` with
+/// offsets from `expected` on. It rejects as many false matches as possible, because the caller reads and checksums a
+/// whole batch for each match.
 fn batch_size_if_header_plausible(header: &[u8], base: Offset, expected: Offset) -> Option<FilePos> {
     if header.get(16) != Some(&2) {
         return None;
@@ -308,9 +311,9 @@ pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos)
     Ok(from)
 }
 
-/// Returns whether the invalid batch at which a scan stopped extends into the file's trailing zeros, past a sector
-/// boundary. Writes are torn between sectors, not within one. A complete but corrupt batch can also end in zeros, but
-/// is unlikely to match this pattern.
+/// Returns whether the invalid batch at which a scan stopped looks like an interrupted write into preallocated space.
+/// That is the case if the batch consists of zeros from some sector boundary to its end, because a device writes whole
+/// sectors. A fully written but corrupt batch is unlikely to look like that.
 fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Result<bool> {
     let mut header = ChunkBuffer::default();
     header.fill(file, result.valid_end, HEADER_LEN as FilePos)?;
@@ -373,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_stops_before_last_batch_torn_at_any_length() {
+    fn scan_stops_before_partly_written_last_batch() {
         let first = batch(0, b"first");
         let bytes = [first.clone(), batch(1, b"second")].concat();
         for len in first.len() + 1..bytes.len() {
@@ -385,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_batch_larger_than_a_chunk_is_reported_as_torn() {
+    fn scan_reports_large_truncated_batch_as_torn() {
         let bytes = batch(0, &vec![7; 3 * READ_CHUNK_BYTES]);
         assert_eq!(scan_bytes(&bytes[..2 * READ_CHUNK_BYTES]).damage, Some(Damage::Torn));
     }
@@ -402,7 +405,7 @@ mod tests {
 
     /// Simulates a process that is killed at various points of a mapped append.
     #[test]
-    fn interrupted_mapped_append_is_reported_as_torn() {
+    fn scan_reports_interrupted_mmap_append_as_torn() {
         let (first, second) = (batch(0, b"first"), batch(1, b"second"));
         let mut stored = vec![0; second.len()];
         crate::record::copy_batch_writing_size_last(&mut stored, &second);
@@ -438,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_reports_end_of_data_right_after_last_nonzero_byte() {
+    fn end_of_data_is_found_after_last_nonzero_byte() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let len = 3 * READ_CHUNK_BYTES as FilePos;
@@ -488,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn search_for_valid_batch_after_damage_gives_up_after_too_many_false_headers() {
+    fn search_for_valid_batch_stops_at_read_limit() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk::default().open(&dir.path().join("x"), OpenMode::Create).unwrap();
         let mut header = [0; HEADER_LEN];
@@ -518,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_detects_a_flipped_bit_in_any_checksummed_byte_of_a_batch() {
+    fn scan_detects_bit_flip_in_any_checksummed_byte() {
         let good = batch(0, b"value");
         for position in 17..good.len() {
             let mut bytes = good.clone();

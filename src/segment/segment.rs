@@ -26,14 +26,17 @@ pub(crate) struct Segment {
     pub(super) context: SegmentContext,
     /// The end of the written batches. The writer advances it after writing the bytes and their index entries.
     pub(super) written_end: CachePadded<AtomicSegmentEnd>,
-    /// The end of the batches that readers may see. It equals `written`, or lags behind while a sync is pending, and is
-    /// advanced by the thread that moves the high watermark. `visible_end` and `written` are on separate cache lines,
-    /// because readers poll `visible_end` while the writer updates `written`.
+    /// The end of the batches that readers may see. It equals `written_end`, or lags behind while batches wait for an
+    /// fsync. The thread that moves the high watermark advances it.
+    ///
+    /// The two fields are on separate cache lines, because readers poll `visible_end` while the writer updates
+    /// `written_end`.
     visible_end: CachePadded<AtomicSegmentEnd>,
-    /// The bytes and indexes, while the segment is open. Changed under the `files` lock. A stale value is harmless,
-    /// because it shows the same bytes.
+    /// The reader with the segment's bytes and indexes, or `None` while the segment is not open for reading. It is
+    /// changed under the `files` lock. A thread that loads a stale reader still sees the same bytes.
     pub(super) reader: ArcSwapOption<SegmentReader>,
-    /// Whether the segment was read since the last eviction attempt.
+    /// Whether the segment has been read since the cache of open segments last tried to close it. If so, it is kept
+    /// open once more.
     is_recently_read: AtomicBool,
     pub(super) files: Mutex<SegmentFiles>,
     /// Whether the `.log` file still has the `.swap` suffix of a [replacement segment](super::ReplacementSegment).
@@ -47,9 +50,11 @@ pub(crate) struct Segment {
 /// The state of a segment's files.
 #[derive(Debug, Default)]
 pub(super) struct SegmentFiles {
-    /// The writer state of an unsealed segment. `None` means that this process has no unsynced writes to the file.
+    /// The open file and in-memory indexes of a segment that this process has appended to and not yet sealed. `None`
+    /// means that this process has no unsynced writes to the file.
     active: Option<Arc<ActiveFile>>,
-    /// Whether another process may be appending. The map then has spare capacity and is never evicted.
+    /// Whether another process may be appending to the segment. If so, the segment is mapped with room to grow, and is
+    /// never closed to make room for other segments.
     pub(super) is_written_by_other_process: bool,
     /// The cached largest timestamp of a sealed segment.
     largest_timestamp: Option<Option<(Timestamp, u32)>>,
@@ -57,15 +62,17 @@ pub(super) struct SegmentFiles {
     inode: Option<u64>,
     /// Whether the segment was removed. Its file names may now belong to another segment.
     removed: bool,
-    /// A copy of the `removed` flag that is shared with the segment's file handle. The handle checks it before it
-    /// reopens the `.log` file after an eviction.
+    /// A copy of `removed` that is shared with the segment's `AppendFile`. If the `AppendFile` had to close its file
+    /// descriptor, it checks this flag before it reopens the file by name.
     shared_removed_flag: Arc<AtomicBool>,
-    /// The token shared by all live readers of the segment.
+    /// A weak reference to the token that all `SegmentReader`s of this segment hold. It tells whether any of them is
+    /// still alive.
     reader_token: Weak<ReaderLivenessToken>,
 }
 
 impl SegmentFiles {
-    /// Returns the token that all readers of the segment share, and creates it if no reader exists.
+    /// Returns the token that every `SegmentReader` of this segment must hold, so that a deleted segment can be
+    /// reported as still in use. Creates a new token if no reader is alive.
     pub(super) fn reader_token(&mut self) -> Arc<ReaderLivenessToken> {
         self.reader_token.upgrade().unwrap_or_else(|| {
             let readers = Arc::new(ReaderLivenessToken);
@@ -92,7 +99,8 @@ pub(crate) struct SegmentWriter {
     first_timestamp: Option<Timestamp>,
     /// Whether the file must be preallocated before the next append.
     needs_preallocation: bool,
-    /// The writable map for small batches. Used only with durability `os`, and if the file system supports it.
+    /// The writable memory map through which small batches are appended. Used only with durability `os`, and only if
+    /// the file system supports it.
     write_map: Option<WriteMap>,
     /// How much of the indexes has been written to the index files.
     index_files: IndexFiles,
@@ -120,15 +128,19 @@ pub(crate) struct AppendOptions {
     pub(crate) capacity: FilePos,
     /// The `preallocate` setting: whether the file is allocated at its full capacity from the start.
     pub(crate) preallocate: bool,
-    /// Whether the topic requires syncs, that is, guarantees more than surviving a process crash.
+    /// Whether appended data must eventually be synced to disk. It is `false` for durability `os`, which only promises
+    /// to survive a process crash.
     pub(crate) requires_sync: bool,
 }
 
 impl Segment {
     /// Creates an empty segment and its writer.
     ///
-    /// An existing `.log` file of that name is truncated. It cannot belong to a live segment, because a new segment's
-    /// base offset is the log end. On error the file is removed; [`io::ErrorKind::Other`] means that this failed too.
+    /// An existing `.log` file of that name is truncated. It cannot belong to a segment that is in use, because a new
+    /// segment starts at the log end offset.
+    ///
+    /// If creation fails, the file is deleted again. An error of kind [`io::ErrorKind::Other`] means that deleting it
+    /// failed too.
     pub(crate) fn create(context: SegmentContext, options: AppendOptions) -> io::Result<(Arc<Self>, SegmentWriter)> {
         let path = context.path(SegmentFile::Log);
         let disk = Arc::clone(&context.disk);
@@ -168,9 +180,11 @@ impl Segment {
         Ok((segment, writer))
     }
 
-    /// Creates a sealed segment whose `.log` file holds complete batches up to `end`. Does not open any file yet.
-    /// [`sync`](Segment::sync) does nothing for a sealed segment, so the batches must be durable, or the caller must
-    /// make them durable by other means.
+    /// Creates a sealed `Segment` for an existing `.log` file that holds complete batches up to `end`. The file is not
+    /// opened until it is read.
+    ///
+    /// [`sync`](Segment::sync) does nothing for a sealed segment. The batches must therefore be durable already, or the
+    /// caller must make them durable by other means.
     pub(crate) fn open(context: SegmentContext, end: SegmentEnd) -> Self {
         Segment {
             written_end: AtomicSegmentEnd::new(context.base, end).into(),
@@ -184,8 +198,9 @@ impl Segment {
         }
     }
 
-    /// Like [`open`](Segment::open), for a file that another process may replace. Reads fail to open it once its inode
-    /// differs from `inode`. `is_swap` says that the file name has the `.swap` suffix.
+    /// Like [`open`](Segment::open), for a file that another process may replace. If the file's inode is no longer
+    /// `inode` when it is opened for reading, the read fails. `is_swap` is whether the file name has the `.swap`
+    /// suffix.
     pub(crate) fn open_with_expected_inode(
         context: SegmentContext,
         end: SegmentEnd,
@@ -209,8 +224,9 @@ impl Segment {
         if self.has_swap_suffix() { with_suffix(&path, SWAP_SUFFIX) } else { path }
     }
 
-    /// Returns whether the file still has the `.swap` suffix, so that the segments it replaces may still exist.
-    /// [`finish_swap`](Segment::finish_swap) is called once they are deleted.
+    /// Returns whether this segment replaces older ones and its file still has the `.swap` suffix. The files of the
+    /// older segments may then still exist. [`finish_swap`](Segment::finish_swap) removes the suffix once they are
+    /// deleted.
     pub(crate) fn has_swap_suffix(&self) -> bool {
         self.has_swap_suffix.load(Ordering::Acquire)
     }
@@ -334,7 +350,7 @@ impl Segment {
         self.context.open_files.active_segment_maps.register(weak);
     }
 
-    /// Installs the writer state, which makes the segment active.
+    /// Makes the segment writable by storing its open `file` and in-memory `indexes`, and opens it for reading.
     fn activate(
         self: &Arc<Self>,
         files: &mut SegmentFiles,
@@ -403,8 +419,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Appends one finished batch by copying it into the writable map, and makes it visible immediately. Returns false
-    /// if the map has no space for it.
+    /// Appends one complete batch by copying it into the writable memory map, and makes it visible to readers
+    /// immediately. Returns `false` without appending if no map is open or the batch does not fit into it.
     #[inline]
     pub(crate) fn append_mapped(&self, writer: &mut SegmentWriter, batch: &[u8], header: &BatchHeader) -> bool {
         let SegmentWriter { active: written, indexer, write_map, .. } = writer;
@@ -418,8 +434,8 @@ impl Segment {
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish_up_to(end.file_pos);
         self.written_end.set(self.base(), end);
-        // Storing the visible end unconditionally is safe, because a concurrent sync can only publish an end that is
-        // not beyond this one.
+        // A plain store cannot move `visible_end` backward here. The only other thread that updates it is one that has
+        // finished an fsync, and that thread never sets it beyond the end of this batch.
         self.visible_end.set(self.base(), end);
         true
     }
@@ -468,7 +484,8 @@ impl Segment {
         .collect()
     }
 
-    /// Completes a sync by making the file's directory entry durable too.
+    /// Finishes an fsync of the segment's data, whose result is `synced`, by also syncing the directory if the file's
+    /// entry is not durable yet.
     fn sync_dir_entry_after_data(&self, synced: io::Result<()>, has_file: bool) -> io::Result<()> {
         match synced {
             Err(_) if self.is_removed() => return Ok(()), // the data is no longer needed
@@ -481,7 +498,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Requires past and future appends to be synced before the descriptor is closed. See [`AppendFile::require_sync_before_close`].
+    /// Ensures that the segment's file is synced before its descriptor is closed, including the batches that were
+    /// already appended. See [`AppendFile::require_sync_before_close`].
     pub(crate) fn require_sync_before_close(&self) {
         if let Some(written) = &self.files.lock().active {
             written.file.require_sync_before_close();
@@ -558,8 +576,8 @@ impl Segment {
         self.files.lock().removed
     }
 
-    /// Returns whether the segment has no writer state, and thus no unsynced writes of this process. What a killed
-    /// process wrote may still be only in the page cache.
+    /// Returns whether the segment is not open for appending, so that this process has no unsynced writes to it. Data
+    /// that an earlier, killed process wrote may still be only in the page cache.
     pub(crate) fn is_sealed(&self) -> bool {
         self.files.lock().active.is_none()
     }
@@ -574,8 +592,8 @@ impl Segment {
         self.reader.load().is_some()
     }
 
-    /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a weak
-    /// token that stays alive while any reader still holds its bytes.
+    /// Marks the segment as removed, so that its files are never reopened and their names can be reused. Returns a
+    /// `Weak` that can be upgraded as long as any reader still holds the segment's bytes.
     pub(crate) fn mark_removed(&self) -> Weak<ReaderLivenessToken> {
         let mut files = self.files.lock();
         files.removed = true;
@@ -659,13 +677,13 @@ impl SegmentWriter {
         self.active.file.supports_write_maps()
     }
 
-    /// Drops the writable map, which disables mapped appends until the next one is opened.
+    /// Unmaps the writable memory map. `Segment::append_mapped` fails until a new map is opened.
     pub(crate) fn close_write_map(&mut self) {
         self.write_map = None;
     }
 
-    /// Resets the next writable map to the minimum size, and trims the unused zeros if no map is open. Called
-    /// periodically.
+    /// Resets the size of the next writable memory map to the minimum. If no map is open, also truncates the zeros that
+    /// earlier maps allocated at the end of the file. Called periodically.
     pub(crate) fn shrink_write_map(&mut self) {
         self.active.file.reset_write_map_size();
         if self.write_map.is_none() {

@@ -1,8 +1,10 @@
 //! Validation of a time index against the batch headers of its segment.
 //!
-//! An entry claims that no earlier batch has a timestamp as large as its own. An index that has lost entries still
-//! looks well formed, but lookups then skip records, and retention can delete the segment too early. Entries can only
-//! be missing where the offset index has entries and the time index has none, so only those spans are read.
+//! A time index entry asserts that no earlier batch has a timestamp as large as its own. An index that has lost entries
+//! still looks well formed, but lookups then skip records, and retention can delete the segment too early.
+//!
+//! The writer adds time index entries only together with offset index entries. So only those parts of the segment are
+//! read that have offset index entries but no time index entry.
 
 use std::cmp::Reverse;
 use std::io;
@@ -11,8 +13,9 @@ use super::headers::{HeaderReader, treat_corruption_as_none};
 use super::indexes::Indexes;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// Bytes of a segment whose batch headers are compared with the time index when the indexes are loaded. The batches
-/// before the first entry, and those in the longest interval between entries, are checked in addition.
+/// Limits how much of a segment is read to verify its time index when the index is loaded, in bytes. Two parts are
+/// always checked and do not count: the batches before the first index entry, and the longest stretch of batches
+/// between two entries.
 const TIME_INDEX_CHECK_BUDGET_BYTES: u64 = 256 << 10;
 
 /// Consecutive batches of a segment.
@@ -25,8 +28,9 @@ pub(super) struct BatchSpan {
 }
 
 impl BatchSpan {
-    /// Returns whether `entry` names the first batch with the largest timestamp of the span. `None` claims that no batch has a
-    /// timestamp.
+    /// Returns whether the time index entry `entry` is correct for these batches. It must hold their largest timestamp,
+    /// and an offset in the first batch with that timestamp. If `entry` is `None`, returns whether none of the batches
+    /// has a timestamp.
     pub(super) fn max_timestamp_matches_entry(
         self,
         entry: Option<(Timestamp, u32)>,
@@ -51,17 +55,18 @@ impl BatchSpan {
             }
             file_pos += batch.size() as FilePos;
         }
-        // The remaining batches are corrupt, so accept the index. Rebuilding it would only lose the entries that let
-        // readers skip past the corruption.
+        // A corrupt batch header ended the comparison early, so accept the time index. Rebuilding the indexes would
+        // stop at that header too, and would lose the entries that let readers find the batches after it.
         Ok(true)
     }
 }
 
 /// Returns whether no entry is missing from the time index before its last entry.
 ///
-/// Checks the batches before the first entry, and then the spans of batches between entries, longest first, until
-/// [`TIME_INDEX_CHECK_BUDGET_BYTES`] is used up. Lost entries are consecutive, so they leave a long span. The `verify` command
-/// checks all spans.
+/// To limit I/O, this checks only part of the segment. It checks the batches before the first entry, and then the
+/// stretches of batches between two entries, longest first, until it has read [`TIME_INDEX_CHECK_BUDGET_BYTES`]. The
+/// longest come first because lost entries are usually adjacent, and leave a long stretch without an entry. The
+/// `verify` command checks the whole segment.
 pub(super) fn is_time_index_complete(
     indexes: &Indexes,
     base: Offset,
@@ -80,7 +85,8 @@ pub(super) fn is_time_index_complete(
     for entry in entries {
         let to = position(entry.1);
         // The writer adds a time index entry with every offset index entry, unless the largest timestamp has not
-        // changed. So time entries can be missing only from a span that contains offset entries.
+        // changed. So time index entries can be missing between `from` and `to` only if the offset index has an entry
+        // in between.
         if indexes.offsets.entry_at_or_after(from.saturating_add(1)).is_some_and(|next| next.file_pos < to) {
             spans.push((to - from, BatchSpan { start_position: from, last_relative_offset: entry.1 }, entry));
         }

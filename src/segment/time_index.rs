@@ -6,7 +6,8 @@ use crate::types::Timestamp;
 /// Size of an entry in the file, as in Kafka's `TimeIndex`.
 pub(super) const ENTRY_LEN: usize = 12;
 
-/// Number of trailing entries that are searched first, like the 8192-byte warm section of Kafka's `AbstractIndex`.
+/// Number of newest time index entries that a lookup searches first, because most lookups are for recent timestamps.
+/// Corresponds to the 8192-byte warm section of Kafka's `AbstractIndex`.
 const WARM_SECTION_ENTRIES: usize = 8192 / ENTRY_LEN;
 
 /// A list of (timestamp, relative offset) entries, as in Kafka's `TimeIndex`. Each entry holds the largest timestamp
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn push_skips_timestamps_that_do_not_increase() {
+    fn time_index_ignores_timestamps_that_do_not_increase() {
         let index = TimeIndex::default();
         for (timestamp, offset) in [(5, 1), (5, 2), (4, 3), (6, 4)] {
             index.push(timestamp, offset);

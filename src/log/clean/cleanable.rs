@@ -1,4 +1,4 @@
-//! The range of a log that compaction may clean, and how dirty it is.
+//! The range of a log that compaction may clean, and the fraction of that range that has not been compacted yet.
 
 use std::io;
 use std::time::Duration;
@@ -19,11 +19,12 @@ pub(crate) struct CleanableRange {
     pub(crate) first_dirty_offset: Offset,
     /// Base offset of the first segment that must not be compacted.
     pub(crate) first_uncleanable_offset: Offset,
-    /// Bytes of the segments that lie entirely below `first_dirty`.
+    /// Total size in bytes of the segments that lie entirely below `first_dirty_offset`.
     pub(crate) clean_bytes: u64,
-    /// Bytes of the segments from the one that contains `first_dirty` up to `end`.
+    /// Total size in bytes of the segments from the one that contains `first_dirty_offset` up to
+    /// `first_uncleanable_offset`.
     pub(crate) dirty_bytes: u64,
-    /// Whether a dirty segment has waited for longer than `max.compaction.lag.ms`.
+    /// Whether a segment has been waiting to be compacted for longer than `max.compaction.lag.ms`.
     pub(crate) exceeds_max_compaction_lag: bool,
 }
 
@@ -76,7 +77,8 @@ pub(in crate::log) fn cleanable_range(log: &Log, now: Timestamp) -> Result<Optio
     }))
 }
 
-/// Returns the offset at which the last compaction ended, or the log start offset if that lies outside the log.
+/// Returns the offset at which the last compaction ended. If that offset is no longer within the log, returns the log
+/// start offset instead.
 fn first_dirty_offset(log: &Log, view: &SegmentList) -> Offset {
     let offset = log.cleaner_state.first_dirty_offset();
     let log_start = log.log_start();

@@ -30,7 +30,8 @@ pub(crate) type CleanerThrottle<'a> = dyn Fn(usize) -> bool + 'a;
 /// Statistics of a compaction run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CleanerStats {
-    /// Bytes of batches that were read. A batch that both passes read counts twice.
+    /// Bytes of batches that were read. Compaction reads the log twice, to collect the keys and to copy the retained
+    /// records, so a batch can count twice.
     pub(crate) bytes_read: u64,
     /// Bytes of batches that were written.
     pub(crate) bytes_written: u64,
@@ -55,7 +56,8 @@ pub(super) enum CleanerAbort {
     /// The run was cancelled, for example because the log is closing or retention has deleted its segments.
     Cancelled,
     Failed(Error),
-    /// A batch is corrupt. The caller adds the segment and file position.
+    /// A batch is corrupt. `Cleaner::add_error_location` turns this into an error that names the segment and file
+    /// position.
     Malformed(Malformed),
 }
 
@@ -131,8 +133,9 @@ impl<'a> Cleaner<'a> {
         Ok(())
     }
 
-    /// Reports `bytes` to the throttle, and returns whether the run may continue. The stop flag is checked again
-    /// afterwards, because the throttle may sleep.
+    /// Passes the number of `bytes` read or written to the `throttle` callback, and returns whether compaction may
+    /// continue. The callback may sleep, so this checks both before and after the call whether compaction was told to
+    /// stop.
     pub(super) fn should_continue(&self, throttle: &CleanerThrottle<'_>, bytes: usize) -> bool {
         !self.log.cleaner_state.is_stopped() && throttle(bytes) && !self.log.cleaner_state.is_stopped()
     }
@@ -149,8 +152,10 @@ impl<'a> Cleaner<'a> {
             .map_err(|error| self.abort_from_read_error(segment, error))
     }
 
-    /// Calls `visit` with each batch of a sealed segment and its file position, until `visit` breaks. Uses read system
-    /// calls instead of the memory map, so that a device error in long-unread data is returned as an error.
+    /// Calls `visit` with each batch of a sealed segment and its file position, until `visit` returns `Break`.
+    ///
+    /// Reads with system calls instead of through the memory map. A disk failure is then returned as an error, and does
+    /// not raise a signal.
     pub(super) fn for_each_segment_batch(
         &self,
         segment: &Arc<Segment>,
@@ -225,8 +230,8 @@ impl<'a> Cleaner<'a> {
         }
     }
 
-    /// Converts a read error into an abort. If the segment has been deleted meanwhile, the run is cancelled without an
-    /// error.
+    /// Converts an I/O error from reading `segment` into the reason for stopping compaction. If the segment has been
+    /// deleted meanwhile, the result is `Cancelled`, which is not reported as an error.
     pub(super) fn abort_from_read_error(&self, segment: &Arc<Segment>, error: io::Error) -> CleanerAbort {
         let is_deleted = !self.log.view.load().segments().iter().any(|known| Arc::ptr_eq(known, segment));
         if is_deleted {

@@ -80,9 +80,10 @@ fn multi_segment_replacement_is_atomic_under_power_cut() {
     assert!(old_count > count_min && new_count > count_min, "{old_count} {new_count}");
 }
 
-/// The next compaction must write the checkpoint again before it creates offset gaps.
+/// If writing the checkpoint that allows offset gaps fails, the next compaction must write it again before it creates a
+/// gap.
 #[test]
-fn compaction_creates_no_offset_gaps_unless_checkpoint_allowing_them_was_written() {
+fn compaction_updates_checkpoint_before_creating_offset_gaps() {
     let mut bad = Vec::new();
     for changes in (0..40).step_by(search_size(13, 1)) {
         let dir = tempfile::tempdir().unwrap();
@@ -112,9 +113,10 @@ fn compaction_creates_no_offset_gaps_unless_checkpoint_allowing_them_was_written
     assert!(bad.is_empty(), "{bad:#?}");
 }
 
-/// The log rolls in the middle of a compaction run.
+/// The log rolls in the middle of a compaction run. The checkpoint that compaction writes must not declare the rolled
+/// segments sealed.
 #[test]
-fn checkpoint_written_during_compaction_does_not_mark_newly_rolled_segments_sealed() {
+fn compaction_checkpoint_does_not_declare_unsynced_segments_sealed() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     append_hundred_values(&log);
@@ -131,8 +133,9 @@ fn checkpoint_written_during_compaction_does_not_mark_newly_rolled_segments_seal
     assert!(checkpoint.active_segment_base_offset <= checkpoint.recovery_point, "{checkpoint:?}");
 }
 
+/// The segment with the preallocated zeros is rolled while compaction is running.
 #[test]
-fn read_only_log_ignores_preallocated_zeros_of_segment_rolled_during_compaction() {
+fn read_only_log_ignores_preallocated_zeros_after_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let config = config().internal_segment_bytes(200_000).preallocate(true);
     let log = open(dir.path(), config.clone());

@@ -19,11 +19,12 @@ use crate::segment::{Segment, bad_offsets_error, has_expected_base_offset};
 use crate::sync::Arc;
 use crate::types::{FilePos, NO_TIMESTAMP, Offset, Timestamp};
 
-/// The state that decides which records are retained, carried from the first segment of a run to the last.
+/// The state that decides which records compaction retains. One filter is used for all segments of a compaction run, in
+/// log order.
 pub(super) struct CompactionRecordFilter {
     key_scan: CompactionKeyScan,
-    /// If set, the filter retains exactly these offsets, the unfinished jobs of a queue, regardless of keys and
-    /// tombstones.
+    /// The offsets of a job queue's unfinished jobs. If set, the filter retains exactly these records, and ignores keys
+    /// and tombstones.
     unfinished_job_offsets: Option<UnfinishedJobOffsets>,
     /// The sorted offsets of the dirty records to retain, relative to the first dirty offset.
     retained_offsets: Vec<u32>,
@@ -33,18 +34,19 @@ pub(super) struct CompactionRecordFilter {
     /// into memory and were spilled to a file.
     next_record_ordinal: u32,
     now: Timestamp,
-    /// Tombstones whose delete horizon is not after this time are removed.
+    /// A tombstone is removed if the delete horizon of its batch is at or before this time.
     tombstone_expiry_time: Timestamp,
-    /// The delete horizon for tombstones that do not have one yet.
+    /// The delete horizon (the time from which tombstones may be removed) to set on batches that do not have one yet.
     delete_horizon: Timestamp,
     /// The last batch of each producer.
     last_batch_by_producer: HashMap<i64, LastProducerBatch, RandomState>,
-    /// Producers for which a transactional batch has been seen since their last marker.
+    /// The ids of the producers for which the filter has seen a transactional batch since their last commit or abort
+    /// marker.
     producers_in_transaction: HashSet<i64, RandomState>,
     batch_filter: BatchFilter,
 }
 
-/// A batch with its file position, and whether it is the last batch of its segment group.
+/// A batch with its file position, and whether it is the last batch of the segments that compaction merges into one.
 struct PositionedBatch<'a> {
     file_pos: FilePos,
     batch: &'a Batch<'a>,
@@ -57,7 +59,8 @@ impl CompactionRecordFilter {
         self.key_scan.end_offset
     }
 
-    /// Estimates the retained bytes of a segment that ends before `next_base`, assuming records of equal size.
+    /// Estimates how many bytes of `segment` compaction will retain, assuming that all records have the same size.
+    /// `next_base` is the base offset of the following segment.
     pub(super) fn estimate_retained_bytes(&self, segment: &Segment, next_base: Offset) -> u64 {
         let (base, bytes) = (segment.base(), u64::from(segment.written_end().file_pos));
         let expected =
@@ -80,7 +83,8 @@ impl CompactionRecordFilter {
         expected(before(next_base) - before(base) + unknown, (next_base - base).max(1) as u64)
     }
 
-    /// Returns whether any dirty offset in `first..=last` is retained. Ranges must be queried in ascending order.
+    /// Returns whether compaction retains any record with an offset in `first..=last`. The offsets must be in the dirty
+    /// (not yet compacted) part of the log, and successive calls must pass ascending offsets.
     fn is_any_retained(&mut self, first: Offset, last: Offset) -> bool {
         if let Some(unfinished) = &self.unfinished_job_offsets {
             return 0 < unfinished.count_in_range(first..last + 1);
@@ -130,8 +134,8 @@ impl CompactionRecordFilter {
             && !self.is_any_retained(header.base_offset(), header.last_offset())
     }
 
-    /// Returns whether a transaction marker is obsolete because no batch of its transaction was seen. Follows Kafka's
-    /// `CleanedTransactionMetadata.onControlBatchRead`.
+    /// Returns whether a commit or abort marker is no longer needed, because compaction has found no data batch of its
+    /// transaction. Follows Kafka's `CleanedTransactionMetadata.onControlBatchRead`.
     fn is_txn_marker_obsolete(&mut self, marker: &Batch<'_>) -> Result<bool, CleanerAbort> {
         Ok(match read_marker(marker)? {
             None => true,
@@ -188,8 +192,9 @@ impl Cleaner<'_> {
         })
     }
 
-    /// Compacts as many leading `segments` as are expected to fit into one segment, replaces them, and returns their
-    /// number. Each segment is paired with the base offset of its successor.
+    /// Compacts the first few `segments` into one new segment that replaces them, and returns how many were processed.
+    /// It takes as many segments as are expected to fit into one after compaction. Each segment is paired with the base
+    /// offset of the segment after it.
     ///
     /// Corresponds to Kafka's `Cleaner.groupSegmentsBySize`, which groups by the size before compaction instead.
     pub(super) fn clean_segment_group(
@@ -272,8 +277,8 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Filters a segment that the first pass has scanned. Only batches that may contain retained records are read
-    /// again.
+    /// Writes the retained records of a dirty (not yet compacted) segment to `output`. Its keys have already been
+    /// scanned, so only the batches that may contain retained records are read again.
     fn filter_dirty_segment(
         &self,
         segment: &Arc<Segment>,
@@ -335,8 +340,8 @@ impl Cleaner<'_> {
         } else {
             self.log.aborted_transactions.compaction_disposition(self.log, batch)?
         };
-        // Drop aborted records even beyond the range whose keys were scanned, because a rewritten segment has no
-        // transaction index that would mark them as aborted.
+        // Drop aborted records even at offsets whose keys compaction has not scanned. A rewritten segment has no
+        // transaction index, so a Kafka broker could not tell that they were aborted.
         if disposition == BatchCompactionDisposition::Undecided
             || (disposition == BatchCompactionDisposition::Committed
                 && filter.key_scan_end_offset() <= batch.base_offset())
@@ -349,9 +354,10 @@ impl Cleaner<'_> {
         if batch.is_transactional() && !batch.is_control() {
             filter.producers_in_transaction.extend(batch.producer_id());
         }
-        // A batch that loses all its records keeps its timestamp only if it is a producer's last batch. Kafka's lookup
-        // by timestamp searches only one segment. If a timestamp without a record led it to this segment, it would miss
-        // the matching records in later segments.
+        // If a batch loses all its records, clear its timestamp, unless it is a producer's last batch. The reason is
+        // that Kafka's lookup by timestamp picks one segment by its largest timestamp, and searches only that segment.
+        // The timestamp of an empty batch could make Kafka pick this segment, and miss the matching records in later
+        // segments.
         let without_time = is_last.then_some(NO_TIMESTAMP);
         let options = FilterOptions {
             empty_batch_max_timestamp: if filter.is_last_batch_of_producer(batch) {
@@ -359,7 +365,7 @@ impl Cleaner<'_> {
             } else {
                 without_time
             },
-            // Set a delete horizon only within the range whose keys were scanned. Beyond that range, it is not yet
+            // Set a delete horizon only on batches whose keys compaction has scanned. For later batches, it is not yet
             // known which tombstones are retained.
             delete_horizon: (batch.last_offset() < filter.key_scan_end_offset()
                 && (filter.unfinished_job_offsets.is_none() || batch.is_control()))

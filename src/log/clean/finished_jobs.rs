@@ -1,8 +1,8 @@
 //! Removal of finished jobs from the middle of a queue's log.
 //!
-//! Retention deletes a prefix of the log, so one unfinished job would retain every later segment. This module rewrites
-//! the segments that consist largely of finished jobs. It uses the rewrite of compaction: offsets do not change, and a
-//! crash leaves either the old segments or the new one.
+//! Retention can delete only a prefix of the log, so one unfinished job would keep every later segment on disk. This
+//! module therefore rewrites the segments that consist largely of finished jobs. It replaces segments in the same way
+//! as compaction: offsets do not change, and a crash leaves either the old segments or the new one.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -20,22 +20,22 @@ use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::types::{FilePos, Offset, Timestamp};
 
-/// A segment that would retain at most this many bytes is merged into the rewrite of an adjacent segment, so that tiny
-/// segments do not accumulate.
+/// If at most this many bytes of a segment remain after its finished jobs are removed, it is merged with an adjacent
+/// segment that is being rewritten. This keeps tiny segments from accumulating.
 const MERGEABLE_SEGMENT_BYTES_MAX: u64 = 64 << 10;
 
-/// Adjacent segments are merged until the result has this size in bytes. A segment of this size fits into the part of
-/// the default disk space reserve that a rewrite may use.
+/// The size in bytes up to which adjacent segments are merged when finished jobs are removed. It is small enough that,
+/// on a full disk, the merged segment can be written using the default disk space reserve.
 const MERGED_SEGMENT_TARGET_BYTES: u64 = 256 << 10;
 
 /// The offsets of a queue's log whose records at least one share group has not finished processing, according to its
 /// durable state.
 #[derive(Clone, Debug)]
 pub(crate) struct UnfinishedJobOffsets {
-    /// The ranges, which are sorted, disjoint and not adjacent.
+    /// The ranges of unfinished offsets. They are sorted, disjoint and not adjacent.
     ranges: Arc<[Range<Offset>]>,
-    /// The value of [`Log::share_group_reset_count`], the count of share group starts and resets, before the ranges were
-    /// computed. If the count has changed since, the ranges are outdated.
+    /// How often a share group had started or been reset on the log when `ranges` was computed. If
+    /// [`Log::share_group_reset_count`] now returns a different number, `ranges` is outdated.
     pub(in crate::log) share_group_reset_count: u64,
 }
 
@@ -80,8 +80,8 @@ pub(crate) enum SpaceReclaimUrgency {
 }
 
 impl SpaceReclaimUrgency {
-    /// Returns whether a rewrite frees enough space. The threshold is proportional to the bytes copied, which bounds
-    /// the write amplification.
+    /// Returns whether rewriting a segment frees enough disk space to be worth the I/O. The more bytes must be copied,
+    /// the more must be freed, which bounds the write amplification.
     fn is_rewrite_worthwhile(self, estimate: SegmentRewriteEstimate) -> bool {
         let min_freed = match self {
             SpaceReclaimUrgency::Routine => (estimate.retained_bytes / 2).max(64 << 10),
@@ -91,7 +91,7 @@ impl SpaceReclaimUrgency {
     }
 }
 
-/// The expected result of a rewrite, in bytes.
+/// An estimate of how many bytes are retained and freed if a segment is rewritten without its finished jobs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SegmentRewriteEstimate {
     retained_bytes: u64,
@@ -99,8 +99,8 @@ pub(super) struct SegmentRewriteEstimate {
     has_transactions: bool,
 }
 
-/// A cache of the latest rewrite estimate for each segment, keyed by base offset. Each estimate is stored with the
-/// segment size and the number of unfinished offsets that it was computed from.
+/// A cache of how much space removing the finished jobs from each segment would free, keyed by base offset. Each
+/// estimate is stored with the segment's size and number of unfinished offsets, and is valid while those are unchanged.
 pub(super) type RewriteEstimateCache = HashMap<Offset, ((FilePos, Offset), SegmentRewriteEstimate)>;
 
 /// Adjacent segments that are rewritten into one.
@@ -110,7 +110,8 @@ struct PlannedSegmentRewrite {
 }
 
 impl PlannedSegmentRewrite {
-    /// Appends `next` if it follows directly and the result stays small. Otherwise returns it.
+    /// Merges the segments of `next` into this rewrite, if they directly follow its segments and the merged segment
+    /// stays small. Otherwise returns `next` unchanged.
     fn merge_or_give_back(&mut self, next: PlannedSegmentRewrite) -> Option<PlannedSegmentRewrite> {
         let base =
             |rewrite: &PlannedSegmentRewrite| rewrite.segment_group.segments.first().map_or(0, |first| first.base());
@@ -128,8 +129,8 @@ impl PlannedSegmentRewrite {
     }
 }
 
-/// Rewrites segments without their finished records, if `retention.ms` or `retention.bytes` allows deleting those.
-/// Returns the bytes by which the log has shrunk.
+/// Rewrites the segments of a job queue without the records that all share groups have finished, if `retention.ms` or
+/// `retention.bytes` allows deleting those records. Returns the number of bytes by which the log has shrunk.
 ///
 /// A segment whose unfinished records do not fit on the disk is left for a later call. A compacted log is never changed:
 /// removing the latest record of a key would revive an older one.
@@ -209,7 +210,8 @@ impl FinishedJobRemoval<'_> {
         Ok(())
     }
 
-    /// Records the first error, unless it is only a lack of disk space.
+    /// Stores the error of a failed step, to be returned at the end. Ignores cancellations, disk-full errors, and all
+    /// errors after the first.
     fn record_failure(&mut self, abort: CleanerAbort) {
         if let CleanerAbort::Failed(error) = abort
             && *error.kind() != ErrorKind::StorageFull
@@ -218,11 +220,14 @@ impl FinishedJobRemoval<'_> {
         }
     }
 
-    /// Returns the segment groups to rewrite: first those without transactions, then those with transactions.
+    /// Plans which segments to rewrite without their finished jobs. Returns two lists: the rewrites of segments without
+    /// transactions, and the rewrites of segments with transactions.
     ///
-    /// Groups without transactions are independent, and are sorted smallest first to free space for the larger ones.
-    /// Groups with transactions are in log order with none skipped, because a marker may be dropped only after all
-    /// records of its transaction.
+    /// The rewrites in the first list are independent of each other. They are sorted smallest first, so that the small
+    /// ones free disk space for the larger ones.
+    ///
+    /// The second list is in log order, and skips no segment with transactions. This is because a commit or abort
+    /// marker may be removed only after all records of its transaction have been removed.
     fn plan_plain_and_transactional_rewrites(&mut self) -> (Vec<PlannedSegmentRewrite>, Vec<PlannedSegmentRewrite>) {
         let (log, urgency) = (self.log, self.urgency);
         let view = log.view.load_full();
@@ -287,7 +292,8 @@ impl FinishedJobRemoval<'_> {
         (0 < excess && estimate.freed_bytes <= excess) || is_past_retention(self.log, segment, self.now)
     }
 
-    /// Returns the estimate for a segment, or `None` if it cannot be read.
+    /// Returns an estimate of how much space removing the finished jobs from `segment` would free, from the cache if
+    /// possible. Returns `None` if the segment cannot be read.
     fn cached_rewrite_estimate(&mut self, segment: &Arc<Segment>) -> Option<SegmentRewriteEstimate> {
         let end = segment.written_end();
         let version = (end.file_pos, self.unfinished.count_in_range(segment.base()..end.offset));
@@ -302,7 +308,8 @@ impl FinishedJobRemoval<'_> {
         Some(estimate)
     }
 
-    /// Estimates a rewrite from the batch headers of a segment. Only batches that are partly finished are read in full.
+    /// Estimates how many bytes are retained and freed if `segment` is rewritten without its finished jobs. Reads only
+    /// the batch headers, except for batches that contain both finished and unfinished jobs.
     fn compute_rewrite_estimate(
         &self,
         segment: &Arc<Segment>,
@@ -335,7 +342,7 @@ impl FinishedJobRemoval<'_> {
         Ok(estimate)
     }
 
-    /// Returns the share of a batch's size that its unfinished records account for.
+    /// Estimates how many bytes of a batch belong to the records of unfinished jobs.
     fn unfinished_bytes_in_batch(
         &self,
         bytes: &[u8],
@@ -364,8 +371,8 @@ impl FinishedJobRemoval<'_> {
     ) -> std::result::Result<(), CleanerAbort> {
         let log = self.log;
         let (Some(first), Some(last)) = (group.segments.first(), group.segments.last()) else { return Ok(()) };
-        // If a share group starts or is reset during the rewrite, it may need records that this rewrite treats as
-        // finished, so check that none has.
+        // A share group that starts or is reset during the rewrite may need records that the rewrite treats as
+        // finished. This closure detects that case, so that the rewrite can be cancelled.
         let is_current = |_| log.share_group_reset_count() == self.unfinished.share_group_reset_count;
         let mut output = CleanerOutput::new(self.cleaner, first, &is_current);
         for segment in &group.segments {

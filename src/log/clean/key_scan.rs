@@ -14,23 +14,25 @@ use crate::types::Offset;
 /// The result of the first pass of compaction.
 #[derive(Debug)]
 pub(super) struct CompactionKeyScan {
-    /// The latest offset of every key from `first_dirty` to `end`.
+    /// The latest offset of every key in `first_dirty_offset..end_offset`.
     pub(super) offset_map: OffsetMap,
     pub(super) first_dirty_offset: Offset,
     /// End (exclusive) of the scanned offsets. Later records are not deduplicated.
     pub(super) end_offset: Offset,
     /// Bytes that were read.
     pub(super) bytes_read: u64,
-    /// The records that a later record with the same key supersedes. Used instead of the offset map if the keys did not
-    /// fit into memory; `first_dirty` then equals `end`.
+    /// The records that are obsolete because a later record has the same key. Set only if the keys did not fit into
+    /// memory. It is then used instead of `offset_map`, and `first_dirty_offset` equals `end_offset`.
     pub(super) superseded: Option<SupersededRecords>,
 }
 
 impl Cleaner<'_> {
-    /// Scans the keys of the dirty range, as far as the memory limit allows, but at least one key.
+    /// Finds the latest offset of each key in the dirty (not yet compacted) range of the log. The memory limit may end
+    /// the scan early, but at least one key is always scanned.
     ///
-    /// Follows Kafka's `Cleaner.buildOffsetMap`. Unlike Kafka, this spills the keys to a file when the map is full.
-    /// Otherwise the log would be rewritten once for every time that its keys fill the map.
+    /// Follows Kafka's `Cleaner.buildOffsetMap`. Unlike Kafka, this spills the keys to a temporary file when the offset
+    /// map is full. Without spilling, a log with many keys would need many compaction runs, each of which rewrites the
+    /// log.
     pub(super) fn scan_keys(
         &self,
         cleanable: &CleanableRange,
@@ -93,8 +95,9 @@ impl Cleaner<'_> {
         Ok(scan)
     }
 
-    /// Scans the log from its first segment, spilling as many keys to a temporary file as fit. Returns `None` if the
-    /// file cannot be used.
+    /// Scans the keys of the log from its first segment, and deduplicates them through a temporary file instead of in
+    /// memory. Stops early if there are too many keys even for that. Returns `None` if the file cannot be created,
+    /// written or read.
     fn scan_keys_with_spill(
         &self,
         cleanable: &CleanableRange,
@@ -103,8 +106,8 @@ impl Cleaner<'_> {
     ) -> Result<Option<CompactionKeyScan>, CleanerAbort> {
         let view = self.log.view.load_full();
         let Some(first) = view.segments().first() else { return Ok(None) };
-        // Use the name of a `.cleaned` file for the temporary key file. No such file exists yet, and if a crash leaves
-        // it behind, the next open deletes it.
+        // Give the temporary key file the `.cleaned` suffix, so that recovery deletes it if a crash leaves it behind.
+        // The name is free, because compaction has not written any segment yet.
         let path = with_suffix(&self.log.context.segment_context(first.base()).path(SegmentFile::Log), CLEANED_SUFFIX);
         let Ok(mut keys) = SpilledKeys::create(&*self.log.context.disk, &path, memory) else { return Ok(None) };
         let (mut end, mut bytes, mut decompressor) = (cleanable.first_uncleanable_offset, 0, Decompressor::default());
@@ -147,8 +150,8 @@ impl Cleaner<'_> {
         }))
     }
 
-    /// Calls `visit` with each record of a batch, until it breaks. Skips control batches and uncommitted batches, whose
-    /// records supersede nothing.
+    /// Calls `visit` with each record of `batch`, until `visit` returns `Break`. Does nothing for a control batch or an
+    /// uncommitted batch, because their records must not replace earlier records with the same key.
     fn for_each_committed_record(
         &self,
         batch: &Batch<'_>,

@@ -7,8 +7,8 @@ use zerocopy::IntoBytes;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
-/// A table entry: four words of the key's hash, then the offset relative to the map's first offset, plus one. An offset
-/// word of 0 marks an empty slot.
+/// One slot of the hash table in `OffsetMap`. The first four words are the hash of a record key. The last word is
+/// `offset - base_offset + 1`, or 0 if the slot is empty.
 pub(super) type OffsetMapSlot = [u32; 5];
 
 /// Size of a slot in bytes.
@@ -33,7 +33,7 @@ pub(super) struct OffsetMap {
     slots: Vec<OffsetMapSlot>,
     /// Number of slots in the largest table that the memory limit allows.
     slots_max: usize,
-    /// Maximum load factor of the largest table.
+    /// The load factor up to which the table is filled once it has reached its maximum size.
     load_factor: f64,
     entry_count: usize,
     /// Entries that have been added but not yet inserted into the table.
@@ -60,7 +60,8 @@ impl KeyHasher {
 pub(super) struct KeyHash(u64, u64);
 
 impl KeyHash {
-    /// Maps the hash to one of `count` buckets, independently of its position in an [`OffsetMap`].
+    /// Maps the hash to one of `count` buckets. It uses different bits of the hash than [`OffsetMap`] does to choose a
+    /// slot.
     pub(super) fn bucket_index(self, count: usize) -> usize {
         ((u128::from(self.1) * count as u128) >> 64) as usize
     }
@@ -120,7 +121,8 @@ impl OffsetMap {
         result
     }
 
-    /// Stores the encoded offset `relative` for a hash. Returns the previous encoded offset, or 0 if the key is new.
+    /// Inserts a key's hash with its offset, which `relative` encodes as `offset - base_offset + 1`. Returns the key's
+    /// previous offset in the same encoding, or 0 if the key is new.
     pub(super) fn insert(&mut self, hash: KeyHash, relative: u32) -> Result<u32, OffsetMapFull> {
         let index = self.find_slot_index(hash);
         let previous = self.slots.get(index).map_or(0, |slot| slot[4]);
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn full_map_reports_first_rejected_offset_and_keeps_earlier_keys() {
+    fn full_offset_map_reports_first_offset_that_did_not_fit() {
         for bytes in [0, 100, 3000, 100_000, 1 << 20] {
             let mut map = OffsetMap::new(7, bytes, 0.9);
             let put = (7..).find_map(|offset: Offset| map.put(&offset.to_be_bytes(), offset).err());
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn offset_more_than_u32_max_above_first_offset_of_map_is_rejected() {
+    fn offset_map_rejects_relative_offset_that_overflows_u32() {
         let (mut map, far) = (OffsetMap::new(7, 1 << 20, 0.9), 7 + Offset::from(u32::MAX));
         map.put(b"near", 8).unwrap();
         map.put(b"far", far - 1).unwrap();

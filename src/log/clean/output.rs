@@ -1,4 +1,5 @@
-//! The output of compacting one segment group. Nothing is written until the output first differs from the input.
+//! The writer of the new segments that compaction produces from adjacent old segments. Nothing is written until
+//! compaction first drops or changes a batch.
 
 use std::io;
 
@@ -14,7 +15,7 @@ use crate::types::{FilePos, Offset};
 pub(super) struct CleanerOutput<'a> {
     cleaner: &'a Cleaner<'a>,
     throttle: &'a CleanerThrottle<'a>,
-    /// The first segment of the group.
+    /// The first of the old segments that are being compacted.
     first_input_segment: &'a Arc<Segment>,
     /// Length in bytes of the prefix of the first input segment that compaction has left unchanged so far. That prefix
     /// is copied only when the output first differs from the input, and this field then becomes `None`.
@@ -22,12 +23,12 @@ pub(super) struct CleanerOutput<'a> {
     /// Whether to drop the output from the page cache, because none of the input was cached.
     pub(super) should_drop_from_page_cache: bool,
     replacements: Vec<ReplacementSegment>,
-    /// The offset after the last batch written, or the base of the group.
+    /// The offset after the last batch written. Initially the base offset of the first input segment.
     end_offset: Offset,
 }
 
 impl<'a> CleanerOutput<'a> {
-    /// Creates the output for a group whose first segment is `first`.
+    /// Creates an empty output for compacting adjacent segments, starting with the segment `first`.
     pub(super) fn new(cleaner: &'a Cleaner<'a>, first: &'a Arc<Segment>, throttle: &'a CleanerThrottle<'a>) -> Self {
         CleanerOutput {
             cleaner,
@@ -55,7 +56,8 @@ impl<'a> CleanerOutput<'a> {
         self.write(batch)
     }
 
-    /// Drops a batch. The output differs from the input from here on, so the unchanged prefix is copied.
+    /// Omits the current input batch from the output. If this is the first change to the input, it first copies the
+    /// preceding unchanged batches, whose copying was deferred until now.
     pub(super) fn drop_batch(&mut self) -> Result<(), CleanerAbort> {
         match self.unchanged_prefix_len.take() {
             Some(end) => self.copy_unchanged_prefix(end),
@@ -68,8 +70,8 @@ impl<'a> CleanerOutput<'a> {
         self.drop_batch()?;
         let has_room = |replacement: &ReplacementSegment| replacement.fits(batch.size(), batch.last_offset());
         if !self.replacements.last().is_some_and(has_room) {
-            // Start each new segment where the previous one ends, because recovery treats replacement segments with an
-            // offset gap between them as outdated.
+            // Start each new segment at the offset where the previous new segment ends. If there were an offset gap
+            // between them, crash recovery would consider them outdated and discard them.
             let base = self.end_offset;
             let replacement = ReplacementSegment::create(
                 self.cleaner.log.new_segment_context(base),
@@ -84,7 +86,8 @@ impl<'a> CleanerOutput<'a> {
         if self.cleaner.should_continue(self.throttle, batch.size()) { Ok(()) } else { Err(CleanerAbort::Cancelled) }
     }
 
-    /// Copies the first `end` bytes of the group's first segment, which have already been verified.
+    /// Copies the first `end` bytes of the first input segment to the output. The checksums of these batches have
+    /// already been verified.
     fn copy_unchanged_prefix(&mut self, end: FilePos) -> Result<(), CleanerAbort> {
         let segment = self.first_input_segment;
         let reader = segment.reader().map_err(|error| self.cleaner.abort_from_read_error(segment, error))?;
@@ -109,8 +112,8 @@ impl<'a> CleanerOutput<'a> {
         Ok(())
     }
 
-    /// Finishes and returns the new segments of a group that ends with `last`. They are durable, except for their
-    /// directory entries. Returns none if the group is unchanged.
+    /// Flushes and returns the new segments. `last` is the last of the old segments that they replace. The new files
+    /// are durable, except for their directory entries. The result is empty if compaction changed nothing.
     pub(super) fn finish(mut self, last: &Segment) -> Result<Vec<ReplacementSegment>, CleanerAbort> {
         let modified = last.modification_time().unwrap_or(0);
         for replacement in &mut self.replacements {
@@ -127,7 +130,7 @@ impl<'a> CleanerOutput<'a> {
 }
 
 impl Drop for CleanerOutput<'_> {
-    /// Deletes unfinished output files, because the disk may be full.
+    /// Deletes the files of unfinished new segments right away, because the disk may be full.
     fn drop(&mut self) {
         for replacement in self.replacements.drain(..) {
             replacement.discard();

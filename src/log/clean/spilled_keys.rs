@@ -24,7 +24,7 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, free_bytes};
 use crate::types::Offset;
 
-/// Maximum number of buckets, and of keys per block. Larger values gain nothing.
+/// Maximum number of hash buckets in the temporary key file. Raising this limit or `KEYS_PER_BLOCK_MAX` gains nothing.
 const BUCKETS_MAX: usize = 512;
 const KEYS_PER_BLOCK_MAX: usize = 1024;
 
@@ -32,20 +32,23 @@ const KEYS_PER_BLOCK_MAX: usize = 1024;
 pub(super) struct SpilledKeys {
     file: Arc<dyn DiskFile>,
     hasher: KeyHasher,
-    /// For each bucket, the hashes and ordinals that have not been written yet. Always less than a block.
+    /// For each hash bucket, the key hashes and record ordinals that are buffered in memory. A buffer is written to the
+    /// file as soon as it holds `keys_per_block` entries.
     unwritten_by_bucket: Vec<Vec<OffsetMapSlot>>,
     /// Number of keys per block.
     keys_per_block: usize,
-    /// The bucket of each block in the file.
+    /// For each block of keys in the file, in file order, the index of the hash bucket that it belongs to.
     bucket_of_each_block: Vec<u16>,
-    /// Number of ordinals assigned so far. It cannot exceed `record_count_max`.
+    /// Number of records that have been given an ordinal (a consecutive number in log order). At most
+    /// `record_count_max`.
     record_count: u32,
     record_count_max: u32,
-    /// The base offset and first ordinal of each segment.
+    /// For each scanned segment, its base offset and the ordinal (the consecutive number in log order) of its first
+    /// record.
     first_ordinal_by_segment: Vec<(Offset, u32)>,
     /// Maximum size of the file in bytes.
     file_bytes_max: u64,
-    /// Memory limit in bytes for the map of one bucket.
+    /// Memory limit in bytes for the `OffsetMap` that deduplicates the keys of one hash bucket.
     offset_map_bytes_max: usize,
     load_factor: f64,
 }
@@ -53,7 +56,7 @@ pub(super) struct SpilledKeys {
 /// The set of records for which a later record has the same key.
 #[derive(Debug)]
 pub(super) struct SupersededRecords {
-    /// One bit per record ordinal.
+    /// One bit per record, in log order. A bit is set if a later record has the same key.
     bitmap: Vec<u64>,
     first_ordinal_by_segment: Vec<(Offset, u32)>,
     record_count: u32,
@@ -66,8 +69,8 @@ impl SpilledKeys {
         let buckets = slots.clamp(1, BUCKETS_MAX);
         let (bits_bytes, offset_map_bytes_max) =
             (memory.dedupe_buffer_bytes / 8 * 3, memory.dedupe_buffer_bytes / 8 * 3);
-        // Estimate conservatively, because keys are spread unevenly over the buckets. With an even spread, the maps
-        // could hold twice as many keys.
+        // Allow only half as many keys as the offset maps of all buckets could hold together, because keys are spread
+        // unevenly over the buckets.
         let keys_max = (offset_map_bytes_max / SLOT_BYTES / 3) as f64 * memory.load_factor * buckets as f64;
         let record_count_max = u32::try_from(bits_bytes.saturating_mul(8)).unwrap_or(u32::MAX - 1).min(keys_max as u32);
         let file = disk.open(path, OpenMode::Create)?;
@@ -92,7 +95,8 @@ impl SpilledKeys {
         self.first_ordinal_by_segment.push((base, self.record_count));
     }
 
-    /// Assigns ordinals to the next `count` records and returns the first, or `None` if that exceeds the limit.
+    /// Assigns consecutive numbers (ordinals) to the next `count` records, and returns the first of these numbers.
+    /// Returns `None` if the total would exceed `record_count_max`.
     pub(super) fn assign_record_ordinals(&mut self, count: i32) -> Option<u32> {
         let first = self.record_count;
         let end = u32::try_from(count).ok().and_then(|count| first.checked_add(count));
@@ -128,7 +132,9 @@ impl SpilledKeys {
         Ok(())
     }
 
-    /// Reads each bucket back to find the superseded records. Reports the bytes written and read to `throttle`.
+    /// Reads the key hashes back from the temporary file, one hash bucket at a time, and returns the records for which
+    /// a later record has the same key. Calls `throttle` with the number of bytes of I/O, and fails if it returns
+    /// `false`.
     pub(super) fn find_superseded_records(
         mut self,
         mut throttle: impl FnMut(usize) -> bool,
@@ -174,7 +180,8 @@ impl SupersededRecords {
         self.bitmap.get(ordinal as usize / 64).is_some_and(|word| word >> (ordinal % 64) & 1 == 1)
     }
 
-    /// Returns the ordinals of the records in the segment at `base`. The range is empty if the segment was not scanned.
+    /// Returns the ordinals (consecutive numbers in log order) of the records in the segment with base offset `base`.
+    /// The range is empty if the keys of that segment were not scanned.
     pub(super) fn record_ordinals_of_segment(&self, base: Offset) -> Range<u32> {
         let index = self.first_ordinal_by_segment.partition_point(|(known, _)| *known < base);
         let first = self
@@ -212,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn all_but_latest_record_of_each_key_are_superseded() {
+    fn spill_file_finds_records_superseded_by_same_key() {
         for (count, bytes) in [(1000, 10_000), (20_000, 30_000), (search_size(30_000, 300_000), 1 << 20)] {
             let keys: Vec<u32> = (0..count).map(|index: u64| (index * index % (count / 2)) as u32).collect();
             let last: HashMap<_, _> = keys.iter().enumerate().map(|(index, key)| (key, index)).collect();
@@ -225,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn spilling_stays_within_memory_limit() {
+    fn spilling_keys_to_disk_stays_within_memory_limit() {
         let memory =
             CleanerMemoryLimit { dedupe_buffer_bytes: MEMORY.dedupe_buffer_bytes / search_size(2, 1), ..MEMORY };
         let dir = tempfile::tempdir().unwrap();
@@ -246,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_keys_for_memory_limit_are_rejected() {
+    fn spill_file_rejects_more_keys_than_memory_limit_allows() {
         let keys: Vec<u32> = (0..100_000).collect();
         for bytes in [0, 100, 1000, 20_000] {
             assert_eq!(compare(&keys, CleanerMemoryLimit { dedupe_buffer_bytes: bytes, ..MEMORY }), None);

@@ -35,7 +35,7 @@ impl CleanerState {
         }
     }
 
-    /// Returns the first dirty offset.
+    /// Returns the first offset that has not been compacted yet.
     pub(in crate::log) fn first_dirty_offset(&self) -> Offset {
         self.first_dirty_offset.load(Ordering::Acquire)
     }
@@ -64,9 +64,10 @@ impl CleanerState {
         self.stopped.store(true, Ordering::Release);
     }
 
-    /// Like [`request_stop`](CleanerState::request_stop), but also waits for the current compaction run to stop. Does
-    /// not wait if the calling thread is the cleaner itself. That happens if the cleaner's throttle callback invokes a
-    /// waker, and the waker drops the last handle of the broker.
+    /// Like [`request_stop`](CleanerState::request_stop), but also waits for the current compaction run to stop.
+    ///
+    /// Does not wait if the calling thread is the one that is compacting, because that would deadlock. This can happen
+    /// when the compacting thread wakes an async task, and the task's `Waker` drops the last handle of the broker.
     pub(in crate::log) fn stop(&self) {
         self.request_stop();
         let busy = self.busy.try_lock();

@@ -111,7 +111,8 @@ impl Cleaner<'_> {
         sync()
     }
 
-    /// Publishes a segment list in which `segments` replace the group, and updates the size accounting.
+    /// Makes the new `segments` visible to readers in place of the old segments in `group`, and updates the total disk
+    /// usage.
     fn publish_replacement(
         &self,
         group: &SegmentGroup,
@@ -132,7 +133,7 @@ impl Cleaner<'_> {
         self.log.context.disk_usage.remove(bytes_before);
     }
 
-    /// Completes or rolls back a replacement that an earlier run left unfinished.
+    /// Completes or rolls back a segment replacement that an earlier compaction run left unfinished.
     pub(super) fn resolve_interrupted_replacement(&self) -> std::result::Result<(), CleanerAbort> {
         let Ok(_removing) = self.log.retention.lock_for_deletion(self.log) else { return Err(CleanerAbort::Cancelled) };
         complete_segment_swaps(self.log)?;
@@ -171,8 +172,8 @@ impl Cleaner<'_> {
     }
 }
 
-/// Deletes the files of replaced segments, and removes the `.swap` suffix from the new ones. The caller holds the
-/// `removing` lock.
+/// Deletes the files of the segments that compaction has replaced, and removes the `.swap` suffix from the new segment
+/// files. The caller must hold the lock from `Retention::lock_for_deletion`.
 pub(in crate::log) fn complete_segment_swaps(log: &Log) -> Result<()> {
     let view = log.view.load_full();
     let swapped: Vec<_> = view.segments().iter().filter(|segment| segment.has_swap_suffix()).collect();

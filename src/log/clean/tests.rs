@@ -144,7 +144,7 @@ fn compaction_writes_nothing_if_no_record_is_removed() {
 
 /// The first append after the reopen rolls the segment, which was already durable.
 #[test]
-fn segment_active_at_close_is_compacted_once_it_has_rolled() {
+fn last_segment_of_reopened_log_is_compacted_after_rolling() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     (0..3).for_each(|_| put(&log, "key", &"x".repeat(50)));
@@ -175,7 +175,7 @@ fn tombstone_is_removed_only_after_delete_retention() {
 }
 
 #[test]
-fn compaction_with_tiny_offset_map_makes_progress_over_several_runs() {
+fn compaction_with_tiny_offset_map_finishes_over_several_runs() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for round in 0..4 {
@@ -199,7 +199,7 @@ fn compaction_with_tiny_offset_map_makes_progress_over_several_runs() {
 /// With spilling, the log is read three times regardless of the number of keys, and the result equals that of a run
 /// with enough memory.
 #[test]
-fn compaction_with_keys_spilled_to_disk_gives_same_result_as_in_memory() {
+fn spilling_keys_to_disk_does_not_change_compaction_result() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [enough, little] = [MEMORY, CleanerMemoryLimit { dedupe_buffer_bytes: 10_000, load_factor: 0.9 }];
     let left = [(&dirs[0], enough), (&dirs[1], little)].map(|(dir, memory)| {
@@ -251,9 +251,10 @@ fn corrupt_batch_aborts_compaction_without_changing_files() {
     }
 }
 
+/// A reader that continues after its earlier fetch must also find the latest value of every key.
 #[test]
 #[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
-fn fetched_slices_stay_readable_during_compaction_and_readers_miss_no_key() {
+fn fetched_data_stays_readable_after_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     let all = append_hundred_values(&log);
@@ -305,7 +306,7 @@ fn compaction_retains_header_of_last_batch_of_each_producer() {
 
 /// Kafka searches for a timestamp only in the first segment whose largest timestamp is not older than it.
 #[test]
-fn largest_timestamp_of_compacted_segment_is_that_of_a_retained_record() {
+fn compacted_segment_takes_max_timestamp_from_retained_records() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config());
     for number in 0..100 {
@@ -376,7 +377,7 @@ fn failed_compaction_loses_nothing_and_can_be_repeated() {
 
 /// The page cache is left to readers at the end of the log.
 #[test]
-fn compaction_keeps_cold_segments_out_of_page_cache() {
+fn compaction_leaves_uncached_segments_out_of_page_cache() {
     let dir = tempfile::tempdir_in(".").unwrap(); // the default temporary directory may be a tmpfs
     let config = config().internal_segment_bytes(1 << 20);
     let fill = |log: &Log, numbers: std::ops::Range<u32>| {
@@ -430,8 +431,9 @@ fn compaction_needs_temporary_space_for_about_two_segments() {
     assert!(most.get().0 == 1 && most.get().1 < 60_000, "{:?}", most.get());
 }
 
+/// The offset map fills up in the middle of a batch, before the key of the tombstone has been scanned.
 #[test]
-fn tombstone_beyond_range_of_full_offset_map_is_not_removed_early() {
+fn compaction_keeps_tombstone_whose_key_it_has_not_scanned() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), config().delete_retention(Duration::from_millis(500)));
     put(&log, "a", "one");
@@ -447,7 +449,7 @@ fn tombstone_beyond_range_of_full_offset_map_is_not_removed_early() {
 }
 
 #[test]
-fn closing_or_abandoning_log_cancels_compaction() {
+fn closing_or_deleting_log_cancels_compaction() {
     for abandons in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), config());
@@ -632,7 +634,7 @@ proptest! {
 
     /// Defends D19.
     #[test]
-    fn latest_value_of_every_key_survives_random_appends_compactions_and_crashes(steps in proptest::collection::vec(step(), 1..60)) {
+    fn latest_value_of_each_key_survives_random_operations(steps in proptest::collection::vec(step(), 1..60)) {
         run(&steps)?;
     }
 }

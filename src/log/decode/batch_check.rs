@@ -1,4 +1,5 @@
-//! Validation of fetched batches, and the decision whether their records are returned.
+//! Validation of fetched batches. It also decides which batches the reader skips, such as control batches and aborted
+//! batches.
 
 use super::crc_cache::{self, VerifiedChunk};
 use crate::error::{Error, ErrorKind};
@@ -14,8 +15,8 @@ use crate::types::Offset;
 pub(in crate::log) struct BatchValidator<'a> {
     pub(in crate::log) fetched: &'a Fetched,
     check_crcs: bool,
-    /// The offset at which the next batch must start. `None` before the first batch, which the fetch itself has
-    /// checked.
+    /// The offset at which the next batch must start. It is `None` for the first batch, whose offsets `Log::fetch` has
+    /// already checked.
     expected: Option<Offset>,
 }
 
@@ -26,8 +27,8 @@ pub(in crate::log) struct BatchCursor {
     pub(in crate::log) slice: usize,
     /// Byte position within the slice.
     pub(in crate::log) position: usize,
-    /// Whether the batch at this position is being decompressed in chunks, and some of its records have already been
-    /// returned. The offset of the next record to return tells where in the batch to resume.
+    /// Whether some records of the batch at this position have already been returned. This happens if the batch is too
+    /// large to decompress at once. Decoding then resumes within the batch, at the first offset not yet returned.
     pub(in crate::log) is_partly_read: bool,
 }
 
@@ -56,7 +57,8 @@ pub(in crate::log) enum DecodeFailure {
     Malformed(Malformed),
     /// It is not known whether the batch's transaction was committed.
     UnknownOutcome,
-    /// The decompression limit of this decode has been reached.
+    /// Decompressing the batch would exceed `DECOMPRESSED_BYTES_MAX`, or the decompression buffer can no longer be
+    /// extended.
     DecompressionLimit,
 }
 
@@ -66,7 +68,8 @@ impl From<Malformed> for DecodeFailure {
     }
 }
 
-/// Returns the transaction outcome of a batch. Without a transaction list, every batch counts as committed.
+/// Returns whether the transaction of `batch` was committed. If `transactions` is `None`, every batch counts as
+/// committed.
 pub(in crate::log) fn transaction_outcome(
     transactions: Option<&UncommittedTransactions>,
     batch: &Batch<'_>,
@@ -77,8 +80,8 @@ pub(in crate::log) fn transaction_outcome(
     }
 }
 
-/// Prefetches the bytes after a batch into the CPU cache while its records are processed. It prefetches a little per
-/// record, because one large prefetch would stall the current loads.
+/// Prefetches the bytes after a batch into the CPU cache while the records of that batch are processed. It prefetches
+/// only 128 bytes per record, because one large prefetch would delay the memory reads for the current batch.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Prefetcher<'a>(std::slice::Iter<'a, [u8; 128]>);
 
@@ -101,8 +104,8 @@ impl<'a> BatchValidator<'a> {
         BatchValidator { fetched, check_crcs, expected: None }
     }
 
-    /// Returns the batch at `cursor` and the rest of its slice, or `None` after the last batch. At the end of a slice,
-    /// moves `cursor` to the next one.
+    /// Returns the fetched batch at `cursor`, and the bytes that follow it in the same segment slice. Returns `None`
+    /// after the last batch. If `cursor` is at the end of a slice, first moves it to the start of the next slice.
     pub(in crate::log) fn batch_and_rest_at(
         &self,
         cursor: &mut BatchCursor,
@@ -119,22 +122,23 @@ impl<'a> BatchValidator<'a> {
         Ok(None)
     }
 
-    /// Returns the chunk (a range of consecutive records) of the batch that contains the fetch offset, if a cached
-    /// checksum verifies that chunk.
+    /// Tries to verify only the part of `batch` that contains the fetch offset, using the checksums in `crc_cache`.
+    /// Returns that part, or `None` if the whole batch must be verified.
     pub(in crate::log) fn verify_chunk_from_crc_cache(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
         let may_be_known = self.fetch_starts_mid_batch(batch);
         may_be_known.then(|| crc_cache::find_verified_chunk(batch, self.fetched.offset())).flatten()
     }
 
-    /// Adds a fully verified batch to the checksum cache, if the fetch starts in the middle of it.
+    /// Reports `batch` to `crc_cache` if the fetch starts in the middle of the batch, so that later fetches can verify
+    /// just a part of it. The batch's own checksum must have been verified.
     pub(in crate::log) fn add_to_crc_cache(&self, batch: &Batch<'_>) {
         if self.fetch_starts_mid_batch(batch) {
             crc_cache::on_mid_batch_fetch(batch);
         }
     }
 
-    /// Returns whether the fetch starts in the middle of this batch, and the batch qualifies for verifying only the
-    /// needed records against cached checksums.
+    /// Returns whether the fetch offset lies in the middle of `batch`, checksums are enabled, and the batch is a plain
+    /// uncompressed one. Only such batches use the partial checksums in `crc_cache`.
     fn fetch_starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
         self.is_first_batch()
             && self.check_crcs
@@ -142,9 +146,11 @@ impl<'a> BatchValidator<'a> {
             && batch.attributes().is_plain()
     }
 
-    /// Validates the next batch, except for its records. `rest` is the remainder of its slice, and `next_slice_index` is the index
-    /// of the following slice. `is_chunk_verified` skips the batch checksum, because the checksum cache has verified
-    /// the records to be read.
+    /// Validates the offsets, checksum and transaction outcome of `batch`, but not its individual records.
+    ///
+    /// `rest` holds the bytes after the batch in the same segment slice, and `next_slice_index` is the index of the
+    /// next slice. If `is_chunk_verified` is set, the batch checksum is not checked, because `crc_cache` has already
+    /// verified the records that will be read.
     pub(in crate::log) fn validate_batch(
         &self,
         batch: &Batch<'_>,
@@ -187,17 +193,19 @@ impl<'a> BatchValidator<'a> {
             && (!self.check_crcs || batch.verify_crc().is_ok())
     }
 
-    /// Returns whether a batch claims to end after the high watermark or, where offset gaps are allowed, after the
-    /// start of the next batch.
+    /// Returns whether the header of `batch` claims an impossible last offset. That is the case if the batch ends after
+    /// the high watermark. In a compacted part of the log, it is also the case if the batch overlaps the next one.
     ///
-    /// No checksum covers the base offset, so a corrupt base offset can look like a compaction gap and make the reader
-    /// skip records. Where gaps are not allowed, the end of the previous batch determines the base offset.
+    /// The batch checksum does not cover the base offset. Without this test, a corrupt base offset would look like an
+    /// offset gap left by compaction, and the reader would skip records. Outside the compacted part, such corruption is
+    /// detected because each batch must start where the previous one ends.
     fn has_implausible_last_offset(&self, batch: &Batch<'_>, rest: &[u8], next_slice_index: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
             return true;
         }
-        // Use the expected offset, because the batch's own base offset is the value in doubt.
+        // Prefer the offset at which the batch was expected to start, because the base offset in its header may be
+        // corrupt.
         let begin = self.expected.unwrap_or(self.fetched.offset()).min(batch.base_offset());
         let may_leave_gap = begin < self.fetched.offset_gaps_allowed_below();
         may_leave_gap && self.next_base_offset(rest, next_slice_index).is_some_and(|begin| begin < end)

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use crate::record::{DecompressBuffer, Decompressor};
 use crate::sync::{Arc, Mutex};
 
-/// The most bytes that one decode decompresses, unless its first batch alone is larger. This bounds the memory of a
-/// fetch of compressed batches, and is about the size of a core's cache.
+/// Maximum number of bytes that are decompressed into one `Records` value, unless its first batch alone is larger. This
+/// bounds the memory used by a fetch of compressed batches, and is about the size of a CPU core's cache.
 pub(in crate::log) const DECOMPRESSED_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of pooled buffers, and of pooled decompressors.
 const POOL_LEN_MAX: usize = 4;
 
-/// The largest buffer capacity that is pooled. Growth by doubling can reach twice the needed size.
+/// Buffers with a larger capacity in bytes are freed instead of pooled. It is twice `DECOMPRESSED_BYTES_MAX`, because a
+/// buffer grows by doubling.
 const POOLED_CAPACITY_MAX: usize = 2 * DECOMPRESSED_BYTES_MAX;
 
 static POOL: Mutex<BufferPool> = Mutex::new(BufferPool { decompressors: Vec::new(), buffers: Vec::new() });
@@ -47,7 +48,8 @@ pub(in crate::log) fn release_decompressor(mut decompressor: Decompressor) -> Op
     (decompressed.0.len() > 0).then(|| Arc::new(decompressed))
 }
 
-/// A pooled decompressor for records that are only inspected. Dropping it returns it and its buffer to the pool.
+/// A decompressor borrowed from the pool, for callers that do not keep the decompressed records. On drop, the
+/// decompressor and its buffer go back to the pool.
 pub(crate) struct PooledDecompressor(Decompressor);
 
 impl PooledDecompressor {
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pool_size_is_bounded() {
+    fn decompression_buffer_pool_size_is_bounded() {
         let held: Vec<_> = (0..3 * POOL_LEN_MAX).map(|_| take_decompressor()).collect();
         held.into_iter()
             .for_each(|decompressor| assert!(release_decompressor(decompressor).is_none(), "nothing was decompressed"));

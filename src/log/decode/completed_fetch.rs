@@ -8,8 +8,9 @@ use crate::log::fetch::read::Fetched;
 use crate::record::Batch;
 use crate::types::Offset;
 
-/// The fetched records of one partition, drained from the front. A batch is validated only when its records are
-/// requested, so it is still in the CPU cache when they are read, and unrequested batches are never decompressed.
+/// The fetched records of one partition, which a consumer takes a few at a time. A batch is validated only when its
+/// records are requested. The batch is therefore still in the CPU cache when the consumer reads it, and batches that
+/// are never requested are never decompressed.
 #[derive(Debug)]
 pub(crate) struct CompletedFetch {
     fetched: Fetched,
@@ -31,9 +32,9 @@ impl CompletedFetch {
         }
     }
 
-    /// Takes the next `count` records. Returns fewer at the end of the fetch, before a corrupt batch, or at the
-    /// decompression limit. If only skipped batches were left, the result is empty but its
-    /// [`next_offset`](Records::next_offset) has advanced.
+    /// Removes and returns the next `count` records. Returns fewer at the end of the fetch, before a corrupt batch, or
+    /// when the decompression buffer is full. If only control batches or aborted batches remain, the result is empty,
+    /// but its [`next_offset`](Records::next_offset) is past those batches.
     ///
     /// # Errors
     ///
@@ -140,7 +141,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn taking_records_in_portions_of_any_size_returns_each_exactly_once(
+        fn successive_takes_return_each_fetched_record_exactly_once(
             batches in vec((1_i64..8, compression()), 1..12),
             counts in vec(1_usize..20, 1..5),
             start in 0_i64..8,
@@ -166,8 +167,9 @@ mod tests {
         }
     }
 
+    /// The records before the corrupt batch are returned first.
     #[test]
-    fn corrupt_batch_fails_repeatedly_after_preceding_records_are_taken() {
+    fn take_keeps_failing_at_corrupt_batch() {
         let dir = tempfile::tempdir().unwrap();
         let log = log(dir.path(), &[(2, Compression::None); 3]);
         let path = dir.path().join("00000000000000000000.log");

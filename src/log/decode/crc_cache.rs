@@ -12,10 +12,11 @@ use crate::sync::Mutex;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
-/// The smallest size of a batch's records that is cached. Smaller batches are verified as fast as a cache lookup.
+/// A batch is cached only if its records have at least this many bytes. Verifying a smaller batch in full is as fast as
+/// a cache lookup.
 const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
 
-/// Maximum number of chunks per batch.
+/// Maximum number of chunks, each with its own checksum, into which the records of a batch are split.
 const CHUNKS_PER_BATCH_MAX: usize = 64;
 
 /// Minimum size of a chunk in bytes.
@@ -27,7 +28,8 @@ const CACHE_SET_COUNT: usize = 4096;
 
 static CRC_CACHE: [Mutex<CrcCacheSet>; CACHE_SET_COUNT] = [const { Mutex::new(CrcCacheSet::new()) }; CACHE_SET_COUNT];
 
-/// One set of the cache, with the most recent batches that map to it.
+/// One set of the set-associative checksum cache. It holds entries for the most recent batches whose CRC selects this
+/// set.
 struct CrcCacheSet {
     entries: [CrcCacheEntry; CACHE_ENTRIES_PER_SET],
     /// Index of the entry to evict next.
@@ -60,12 +62,14 @@ impl CrcCacheSet {
 
 struct ChunkChecksums {
     header: BatchHeader,
-    /// The chunks in order, from the first record. Empty if the batch must be verified as a whole.
+    /// The checksummed chunks of the batch's records, in order. Empty if the batch could not be split into chunks, and
+    /// must always be verified as a whole.
     chunks: Vec<ChunkChecksum>,
 }
 
 impl ChunkChecksums {
-    /// Returns the chunk that contains offset delta `delta`, and the chunk after it. The batch spans `offset_count` offsets.
+    /// Returns the chunk of records that contains the offset delta `delta`, and the next chunk if there is one.
+    /// `offset_count` is the number of offsets that the whole batch spans.
     fn containing_and_next_chunk(
         &self,
         delta: usize,
@@ -86,7 +90,7 @@ impl ChunkChecksums {
 struct ChunkChecksum {
     /// Offset delta of the chunk's first record.
     first_offset_delta: u32,
-    /// Index of the chunk's first record in the batch. `position` is its byte position within the records.
+    /// Index of the chunk's first record among the records of the batch.
     first_record_index: u32,
     byte_position: u32,
     crc: u32,
@@ -113,7 +117,8 @@ pub(in crate::log) fn find_verified_chunk(batch: &Batch<'_>, offset: Offset) -> 
     if bytes.len() < CACHED_BATCH_BYTES_MIN || deltas <= delta {
         return None;
     }
-    // Prefetch the chunk's likely position, assuming records of equal size, while the cache is searched.
+    // Prefetch the bytes where the requested record probably is, assuming that all records have the same size. The
+    // memory access then overlaps with the cache lookup below.
     let likely = (bytes.len() as u64 * delta as u64 / deltas as u64) as usize;
     let around = bytes.get(likely.saturating_sub(CHUNK_BYTES_MIN)..).unwrap_or_default();
     prefetch(around.get(..2 * CHUNK_BYTES_MIN).unwrap_or(around));
@@ -136,7 +141,9 @@ pub(in crate::log) fn find_verified_chunk(batch: &Batch<'_>, offset: Offset) -> 
     })
 }
 
-/// Records that a fetch started in the middle of an uncompressed batch whose checksum has just been verified.
+/// Updates the checksum cache after a fetch has started in the middle of `batch`. The first such fetch only creates a
+/// cache entry, and the second computes the checksums of the batch's chunks. The batch must be uncompressed, and its
+/// own checksum must have just been verified.
 #[cold]
 pub(in crate::log) fn on_mid_batch_fetch(batch: &Batch<'_>) {
     let Some(set) = cache_set(batch).filter(|_| CACHED_BATCH_BYTES_MIN <= batch.records_bytes().len()) else { return };
@@ -145,8 +152,8 @@ pub(in crate::log) fn on_mid_batch_fetch(batch: &Batch<'_>) {
     match entered.iter_mut().find(|entered| entered.matches(batch)) {
         Some(existing) if existing.checksums.as_ref().is_some_and(|checksums| checksums.header == **batch) => {}
         Some(existing) => {
-            // Verify the batch again, because a page may have been evicted and reread with different content in the
-            // meantime.
+            // Verify the batch's own checksum again after computing the chunk checksums. The bytes are memory-mapped,
+            // so the kernel may have evicted a page and read different content from disk since the last verification.
             let chunks = compute_chunk_checksums(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
             existing.checksums = Some(Box::new(ChunkChecksums { header: **batch, chunks }));
         }
@@ -230,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn modified_chunk_or_header_misses_cache() {
+    fn checksum_cache_does_not_accept_modified_bytes() {
         let bytes = batch_of(150, 600);
         (0..2).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
         assert!(find_verified_chunk(&first(&bytes), 100).is_some());
@@ -244,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn small_batches_are_not_cached() {
+    fn checksum_cache_ignores_small_batches() {
         let bytes = batch_of(10, 100);
         (0..3).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
         assert!(find_verified_chunk(&first(&bytes), 5).is_none());

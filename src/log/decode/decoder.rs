@@ -39,14 +39,16 @@ impl<'a> FetchDecoder<'a> {
         FetchDecoder { check, cursor, decompressor: None, from, skip_count: 0 }
     }
 
-    /// Appends records to `records`, which must end at this decoder's position, until it has `count` or the fetch is
-    /// exhausted. Returns the position at which to resume. Once decompression has started, it continues up to the
-    /// decompression limit, because a finished buffer cannot be extended later.
+    /// Decodes batches into `records` until it holds at least `count` records or no batch is left, and returns the
+    /// position at which to resume. `records` must end where this decoder starts.
+    ///
+    /// After the first compressed batch, decoding ignores `count` and continues until the decompression buffer is full.
+    /// This is because the buffer cannot be extended once it is attached to `records`.
     ///
     /// # Errors
     ///
-    /// The error of the next batch, if no records precede it. Otherwise those records are returned first, and resuming
-    /// after them returns the error.
+    /// Fails if the first batch to decode is invalid and `records` is empty. Otherwise decoding stops before the
+    /// invalid batch without an error, and the error is returned once the earlier records have been taken.
     pub(in crate::log) fn decode_into(mut self, records: &mut Records, count: usize) -> Result<BatchCursor> {
         let mut is_first = records.is_empty();
         if is_first {
@@ -97,8 +99,9 @@ impl<'a> FetchDecoder<'a> {
         Ok(true)
     }
 
-    /// Appends the next chunk of a batch that is too large to decompress at once, and ends this decode. The next decode
-    /// decompresses the batch from its start again, and discards the chunks that were already returned.
+    /// Handles a batch that is too large to decompress at once: appends its next chunk of records to `records`, and
+    /// returns `false` to stop decoding. The next call decompresses the batch from its start again, and discards the
+    /// chunks that were already returned.
     fn decode_next_chunk(
         &mut self,
         records: &mut Records,
@@ -138,7 +141,8 @@ fn decompress<'a>(
 ) -> std::result::Result<&'a [u8], DecodeFailure> {
     let decompressor = decompressor.get_or_insert_with(take_decompressor);
     let before = decompressor.out.len();
-    // The first batch is exempt from the per-decode limit, or a reader could never get past it.
+    // Do not apply `DECOMPRESSED_BYTES_MAX` to the first batch. Otherwise a reader could never get past a batch that is
+    // larger than that limit.
     let left = if before == 0 { DECOMPRESS_CHUNK_LEN } else { DECOMPRESSED_BYTES_MAX.saturating_sub(before) };
     match decompressor.decompress(compression, batch.records_bytes(), left) {
         Err(Malformed::TooLarge { .. }) if before != 0 => return Err(DecodeFailure::DecompressionLimit),

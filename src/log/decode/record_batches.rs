@@ -53,7 +53,8 @@ pub struct RecordBatches<'a> {
     /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
     /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
     current_size_and_next_offset: (usize, Offset),
-    /// The bytes after the current batch in its slice. Initially the whole first slice.
+    /// The bytes that follow the current batch in the same segment slice. Before the first batch, this is the whole
+    /// first slice of the fetch.
     bytes_after_batch: &'a [u8],
     /// The range of records in the current batch that a cached checksum has verified. Set only if the checksum of the
     /// whole batch has not been verified.
@@ -71,8 +72,8 @@ pub struct BatchRecords<'a> {
     /// The last offset of the batch.
     last_offset: Offset,
     batch: Batch<'a>,
-    /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
-    /// the batch was checked.
+    /// Number of records at the end of the batch that no checksum has verified yet. It is nonzero if only an earlier
+    /// part of the batch was verified, using the partial checksums in `crc_cache`.
     unverified_record_count: usize,
     prefetcher: Prefetcher<'a>,
     malformed: &'a Cell<Option<Malformed>>,
@@ -85,8 +86,8 @@ struct CurrentBatch<'a> {
     /// Byte position of the first record to return, within the decompressed records.
     record_byte_position: usize,
     remaining_records: usize,
-    /// Number of records at the end of the batch that no checksum has verified yet, because only an earlier chunk of
-    /// the batch was checked.
+    /// Number of records at the end of the batch that no checksum has verified yet. It is nonzero if only an earlier
+    /// part of the batch was verified, using the partial checksums in `crc_cache`.
     unverified_record_count: usize,
     /// Offset of the preceding record, or the batch's base offset minus one.
     previous_offset: Offset,
@@ -141,8 +142,9 @@ impl<'a> RecordBatches<'a> {
         Ok(batch_state.map(|batch_state| self.records_of(&batch_state)))
     }
 
-    /// Advances to the next batch if it takes the fast path. `None` leaves the state unchanged, and means only that
-    /// [`validate_next_batch`](Self::validate_next_batch) must handle the batch.
+    /// Advances to the next batch in the common case that it is valid, uncompressed and directly follows the current
+    /// one. Otherwise changes nothing and returns `None`, and [`validate_next_batch`](Self::validate_next_batch) must
+    /// handle the batch.
     #[inline(always)]
     fn advance_fast(&mut self) -> Option<Batch<'a>> {
         let (size, next_offset) = self.current_size_and_next_offset;
@@ -159,7 +161,8 @@ impl<'a> RecordBatches<'a> {
         Some(batch)
     }
 
-    /// Advances to the next batch that is not skipped, or to the next chunk of a streamed batch.
+    /// Advances to the next batch whose records are returned, skipping control batches and uncommitted batches. If the
+    /// current batch is too large to decompress at once, advances to its next chunk of records instead.
     #[inline(never)]
     fn advance_slow(&mut self) -> Result<Option<CurrentBatch<'a>>> {
         let (batch, is_compressed) = loop {
@@ -259,8 +262,8 @@ impl<'a> RecordBatches<'a> {
         Ok(Some((batch, content)))
     }
 
-    /// Decompresses the next chunk of a streamed batch and returns its record count. Returns `None` if the batch is not
-    /// streamed.
+    /// If `batch` is too large to decompress at once, decompresses its next chunk and returns the number of records in
+    /// that chunk. Returns `None` for any other batch.
     fn decompress_next_chunk(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
         let (Some(stream), Some(decompressor)) = (&mut self.stream, &mut self.decompressor) else { return Ok(None) };
         let count = stream.next_chunk(&mut decompressor.out);
@@ -322,8 +325,9 @@ impl BatchRecords<'_> {
     }
 }
 
-/// Verifies the checksum of the whole batch, and returns the records after its verified chunk. On a mismatch, stores
-/// the defect and returns no records.
+/// Verifies the checksum of the whole batch, and returns an iterator over the `remaining_records` records from byte
+/// `position` on. Called when iteration leaves the part of the batch that `crc_cache` had verified. If the checksum is
+/// wrong, stores the error in `malformed` and returns no records.
 #[cold]
 #[inline(never)]
 fn records_after_verified_chunk<'a>(
@@ -341,8 +345,8 @@ fn records_after_verified_chunk<'a>(
     }
 }
 
-/// Finds and stores the defect of a batch whose next record is invalid, or whose records do not end where the batch
-/// ends.
+/// Determines what is wrong with the records of `batch`, and stores the error in `malformed`. Called when iteration
+/// finds an invalid record, or when the records do not end where the batch ends.
 #[cold]
 #[inline(never)]
 fn diagnose_malformed_batch(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Option<Malformed>>) {
@@ -353,8 +357,8 @@ fn diagnose_malformed_batch(batch: Batch<'_>, record_bytes: &[u8], malformed: &C
 impl<'a> Iterator for BatchRecords<'a> {
     type Item = Record<'a>;
 
-    // `next` passes no reference to the iterator to any function, so that the compiler can keep the iterator in
-    // registers.
+    // This method avoids passing a reference to `self` to other functions, so that the compiler can keep the iterator's
+    // fields in registers.
     #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         loop {

@@ -49,14 +49,14 @@ fn decode_errors(position: usize, value: u8) -> [String; 2] {
 }
 
 #[test]
-fn invalid_offset_delta_gives_same_error_when_decoding_and_when_iterating_batches() {
+fn decode_and_batch_iterator_report_same_offset_delta_error() {
     // The second record's offset delta, 1, becomes 5.
     let [decoded, from_batches] = decode_errors(8 + 3, 10);
     assert_eq!(decoded, from_batches);
 }
 
 #[test]
-fn invalid_record_length_gives_same_error_when_decoding_and_when_iterating_batches() {
+fn decode_and_batch_iterator_report_same_record_length_error() {
     // The second record's length now extends past the batch.
     let [decoded, from_batches] = decode_errors(8, 0x7e);
     assert_eq!(decoded, from_batches);
@@ -68,7 +68,7 @@ fn invalid_record_length_gives_same_error_when_decoding_and_when_iterating_batch
     any(not(unix), thalweg_portable),
     ignore = "on this platform a fetch copies the bytes instead of mapping them"
 )]
-fn decode_and_batches_agree_for_every_corrupted_byte() {
+fn decode_and_batch_iterator_detect_same_corrupt_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let log = log(dir.path());
     let mut builder = BatchBuilder::new();

@@ -40,8 +40,8 @@ struct RecordCursor {
     batch_byte_position: usize,
     /// Byte position of the batch's records within the decompression buffer.
     decompressed_byte_position: usize,
-    /// The byte position of the record within the batch's decompressed records, and the number of records left in the
-    /// batch, including this one. `None` at the start of a batch.
+    /// Two values: the byte position of the record within the uncompressed records of its batch, and the number of
+    /// records left in the batch, including this record. `None` if the cursor is at the start of a batch.
     record_position_and_remaining: Option<(usize, usize)>,
 }
 
@@ -72,13 +72,15 @@ impl Records {
         self.start = RecordCursor { batch_byte_position: cursor.position, ..RecordCursor::default() };
     }
 
-    /// Adds the next batch, which contributes `count` records. `next_offset` is the offset after it.
+    /// Includes the next fetched batch in these records. `count` is the number of records that it adds, and
+    /// `next_offset` is the offset after it.
     pub(in crate::log) fn extend(&mut self, count: usize, next_offset: Offset) {
         self.count += count;
         self.next_offset = next_offset;
     }
 
-    /// Marks the first batch as streamed: only a chunk of `count` records from it has been decompressed.
+    /// Records that the first batch was too large to decompress at once, and that only `count` of its records are in
+    /// the decompression buffer.
     pub(in crate::log) fn mark_first_batch_partly_decompressed(&mut self, count: usize) {
         self.start.record_position_and_remaining = Some((0, count));
     }
@@ -155,8 +157,8 @@ impl Records {
         self.slices.iter().find_map(|slice| Some(slice.to_shared_bytes().slice(within(slice.bytes())?)))
     }
 
-    /// Removes and returns the first `count` records. Any offsets without a returned record that follow them, such as
-    /// those of control batches, belong to the part that remains in `self`.
+    /// Removes and returns the first `count` records. If records remain in `self`, the `next_offset` of the result is
+    /// directly after its last record, even if control batches or offset gaps follow that record.
     pub(crate) fn split_to(&mut self, count: usize) -> Records {
         if count >= self.count {
             let rest = Records::empty(self.partition.clone(), self.next_offset);
@@ -223,9 +225,10 @@ struct CurrentBatchInfo {
 }
 
 impl RecordsIter<'_> {
-    /// Advances to the next batch that is not skipped. Returns `None` after the last record.
+    /// Advances to the next batch whose records are returned, skipping control batches and uncommitted batches. Returns
+    /// `None` after the last record.
     ///
-    /// Takes and returns the iterator by value, so that no reference to it exists and it can stay in registers.
+    /// Takes and returns the iterator by value, so that the compiler can keep the caller's iterator in registers.
     #[inline(never)]
     fn advance_to_next_batch(mut self) -> Option<Self> {
         if let Some(current_batch) = self.current_batch.take() {

@@ -27,7 +27,7 @@ impl FileRegion {
 }
 
 impl Fetched {
-    /// Samples the fetched bytes every `step` bytes, and returns whether all samples are in the page cache.
+    /// Returns whether the fetched bytes seem to be in the page cache. It tests only one byte in every `step` bytes.
     pub(crate) fn are_sampled_pages_cached(&self, step: usize) -> bool {
         self.segment_slices().iter().all(|slice| match &slice.segment {
             SliceSource::Mapped(segment) => segment.are_sampled_pages_cached(slice.range.clone(), step),

@@ -60,8 +60,8 @@ impl Log {
     /// Returns the first record between the log start offset and the high watermark whose timestamp is at least
     /// `timestamp`.
     ///
-    /// Follows Kafka's `UnifiedLog.fetchOffsetByTimestamp`. If a candidate segment no longer has such a record, the
-    /// search continues in the next one.
+    /// Follows Kafka's `UnifiedLog.fetchOffsetByTimestamp`. If the matching records of a segment are all below the log
+    /// start offset or have been removed, the search continues in the next segment.
     fn offset_for_timestamp(&self, timestamp: Timestamp) -> Result<Option<TimestampOffset>> {
         let view = self.view.load();
         let (end_base, end) = view.high_watermark_segment_and_end();
@@ -103,8 +103,8 @@ impl Log {
             };
             newest = newest.into_iter().chain(found).reduce(|a, b| if a.timestamp < b.timestamp { b } else { a });
         }
-        // Load the high watermark after the search, so that records appended during the search are usually below it by
-        // now.
+        // Read the high watermark only after the search. A record that was appended during the search is then more
+        // likely to be below the high watermark, and can be returned.
         let high_watermark = self.high_watermark();
         Ok(newest.filter(|newest| newest.offset < high_watermark))
     }
@@ -161,7 +161,8 @@ impl Log {
         Ok(newest.get())
     }
 
-    /// Calls `visit` with each data batch of a segment whose header passes `filter`, until it returns a value.
+    /// Calls `visit` with each data batch of `segment` whose header passes `filter`. Stops as soon as `visit` returns
+    /// `Some`, and returns that value. `find_start` chooses the file position at which the scan starts.
     fn search_segment<T>(
         &self,
         segment: &Arc<Segment>,
@@ -177,8 +178,8 @@ impl Log {
         let mut decompressor = Decompressor::default();
         let mut position = find_start(&reader).map_err(|failure| failed(segment.base(), failure))?;
         let mut headers = reader.headers(end);
-        // The next expected offset. It is unknown if the scan starts mid-segment, where the index lookup has checked
-        // the first batch.
+        // `next` is the offset at which the next batch should start. If the scan starts in the middle of the segment,
+        // that offset is not known for the first batch, but the index lookup has already validated that batch.
         let (mut next, mut is_known) = (segment.base(), position == 0);
         while let Some(header) = headers.header_at(position).map_err(|failure| failed(next, failure))? {
             if is_known && !has_expected_base_offset(header, next, self.offset_gaps_allowed_below()) {

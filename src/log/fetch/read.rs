@@ -36,7 +36,7 @@ pub struct Fetched {
     offset_gaps_allowed_below: Offset,
     /// The reason why the fetch returned no more batches.
     stop_reason: FetchStopReason,
-    /// Base offset of the batch or segment after the slices, if the fetch has seen it.
+    /// Base offset of the first batch or segment after the fetched batches, if the fetch has read that far.
     following_batch_base_offset: Option<Offset>,
     /// The byte position of the high watermark, or of the fetch offset if that is later. See [`SegmentList::log_byte_position`].
     high_watermark_byte_position: i64,
@@ -104,7 +104,8 @@ impl Fetched {
         self.stop_reason
     }
 
-    /// Returns the byte position in the log from which a delayed fetch counts newly visible bytes.
+    /// Returns the high watermark at the time of the fetch, as a byte position in the log. A fetch that waits for a
+    /// minimum number of bytes counts the new bytes from this position.
     pub(crate) fn high_watermark_byte_position(&self) -> i64 {
         self.high_watermark_byte_position
     }
@@ -178,7 +179,8 @@ impl Fetched {
         if is_held { self.with_stop_reason(FetchStopReason::Transaction) } else { self }
     }
 
-    /// Replaces the batches with those of `prefix`, which is the prefix of this fetch below the last stable offset.
+    /// Shortens this fetch result so that it ends at the last stable offset. `prefix` is the result of a second fetch
+    /// that contains only the batches below that offset.
     pub(in crate::log) fn truncate_to(self, prefix: Fetched) -> Self {
         let Fetched { slices, next_offset, following_batch_base_offset: following_offset, .. } = prefix;
         Fetched {
@@ -199,7 +201,7 @@ impl Fetched {
         &self.slices
     }
 
-    /// Returns the base offset of the batch or segment after the slices, if it is known.
+    /// Returns the base offset of the first batch or segment after the fetched batches, if the fetch has read that far.
     pub(in crate::log) fn following_batch_base_offset(&self) -> Option<Offset> {
         self.following_batch_base_offset
     }
@@ -238,8 +240,8 @@ impl Log {
         loop {
             let view = self.view.load();
             match fetch(&view) {
-                // The owning process may have deleted a segment after the directory was listed and before the segment
-                // was opened.
+                // This log is read-only. The process that writes it may have deleted a segment after this process
+                // listed the directory, so list the directory again.
                 Err(error) if error.is_storage() && self.read_only_state.is_some() => {
                     self.refresh_from_disk()?;
                     if self.is_segment_list_current(&view) {
@@ -263,8 +265,8 @@ impl Log {
         let (end_base, end) = view.high_watermark_segment_and_end();
         let end_offset = end.offset;
         let log_start = self.log_start();
-        // The segment list was loaded before the log start offset, so it may lack segments that were rolled and deleted
-        // in between. Its log end offset can therefore be below the log start offset.
+        // `view` was loaded before `log_start`. In between, new segments may have been created and already deleted, so
+        // the end offset of `view` can be below `log_start`.
         let log_end = self.skip_past_damaged_ranges(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
             let high_watermark = self.skip_past_damaged_ranges(end_offset).max(log_start);
@@ -328,7 +330,8 @@ impl Log {
                 Err(failure) => Err(failure),
             };
             if let Err(failure) = whole {
-                // Return the batches read so far. The next fetch starts at the damage and reports it.
+                // Return the batches that were read before the error. The next fetch starts at the unreadable batch,
+                // and reports the error.
                 if fetched.slices.is_empty() {
                     return Err(self.read_error(segment, fetched.fetch_offset, failure));
                 }
@@ -346,8 +349,8 @@ impl Log {
         Ok(fetched)
     }
 
-    /// Returns the error for any damage that recovery found between two offsets. In a compacted part of the log, only
-    /// recovery's findings distinguish lost records from a normal offset gap.
+    /// Returns the error for a damaged offset range that starts in `from..to`, if recovery found one when the log was
+    /// opened. A fetch cannot detect this itself in a compacted log, where lost records look like a normal offset gap.
     fn corruption_between(&self, from: Offset, to: Offset) -> Option<&Error> {
         self.view
             .damaged_ranges()
@@ -382,8 +385,9 @@ impl Log {
         }
     }
 
-    /// Adds the batches of one segment that fit into `bytes_left` bytes, and returns the stop reason. `End` means that the
-    /// fetch may continue in the next segment.
+    /// Adds batches from `segment` to `fetched`, up to `bytes_left` bytes, and returns why it stopped.
+    /// `FetchStopReason::End` means that it reached the end of the segment, so the fetch may continue in the next
+    /// segment.
     fn read_from_segment(
         &self,
         segment: &Arc<Segment>,
@@ -486,8 +490,8 @@ impl Log {
         }
     }
 
-    /// Fetches all records committed so far, including those after open transactions. Intended for replaying a state
-    /// log once.
+    /// Fetches committed records without stopping at the last stable offset, so it also returns those that follow a
+    /// still open transaction. Intended for replaying an internal topic once to rebuild its state.
     pub(crate) fn fetch_committed_ignoring_lso(&self, offset: Offset, bytes_max: usize) -> Result<Fetched> {
         let budget = FetchBudget { bytes_max, at_least_one_batch: true, may_cross_segments: true };
         self.fetch_with_retry(|view| {
@@ -510,8 +514,9 @@ impl Log {
             self.fetch_from_segment_list(view, offset, FetchBudget { bytes_max, at_least_one_batch: false, ..budget })
         };
         if self.open_transactions.has_any() {
-            // A reader that waits at an open transaction retries after every append, so check that case without reading
-            // any batch.
+            // First check, with a zero-byte fetch, whether `offset` has already reached the last stable offset. That
+            // case must be cheap, because a reader that is blocked by an open transaction fetches again after every
+            // append.
             let empty = fetch_bytes(0)?;
             if empty.last_stable_offset <= offset {
                 return Ok(Some(empty.mark_if_stopped_at_lso()));
@@ -531,8 +536,11 @@ impl Log {
         Ok(Some(fetched.truncate_to(front)))
     }
 
-    /// Attaches the uncommitted transactions to `fetched` if it may need them. Returns `None` if `view` is outdated,
-    /// because the transaction list does not cover deleted segments.
+    /// Attaches the list of uncommitted transactions to `fetched`, so that decoding skips their batches. Does nothing
+    /// if the fetch is known to contain no transactional batch.
+    ///
+    /// Returns `None` if the segment list `view` is outdated, and the caller must then fetch again. This is because the
+    /// transaction list does not cover segments that have been deleted.
     pub(in crate::log) fn apply_read_committed(&self, fetched: Fetched, view: &SegmentList) -> Result<Option<Fetched>> {
         let is_plain = !self.is_written_by_other_process()
             && self.open_transactions.has_no_transactional_batch_from(fetched.offset());
@@ -552,7 +560,7 @@ pub(in crate::log) enum SegmentReadError {
 }
 
 impl SegmentReadError {
-    /// Converts a failure to read the records from `offset` on.
+    /// Converts a `ReadFailure` that occurred while reading the records from `offset` on.
     #[cold]
     pub(in crate::log) fn from_failure(failure: ReadFailure, offset: Offset) -> Self {
         match failure {

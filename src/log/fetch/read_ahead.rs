@@ -10,7 +10,7 @@ use crate::types::{FilePos, Offset};
 /// It costs nothing at the end of the log.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// The offset of the next fetch, if the reader is sequential.
+    /// The offset after the previous fetch. The reader counts as sequential if its next fetch starts here.
     next_offset: Offset,
     /// Base offset of the segment being read.
     segment_base_offset: Offset,

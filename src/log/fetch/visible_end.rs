@@ -24,9 +24,9 @@ impl Log {
         }
     }
 
-    /// Returns the byte position of the batch that contains `offset`, which lies between the high watermark and the log
-    /// end offset. The bytes available to a reader at that offset are the difference to the [visible
-    /// end](Log::high_watermark_position), across any number of segments.
+    /// Returns the byte position in the log of the batch that contains `offset`. `offset` must lie between the high
+    /// watermark and the log end offset. A waiting fetch subtracts the result from the [byte position of the high
+    /// watermark](Log::high_watermark_position) to learn how many bytes it can read.
     ///
     /// Returns the position of the log end if there is no such batch yet. Returns `None` if a segment cannot be read,
     /// which only makes a waiting reader wake early.

@@ -18,17 +18,19 @@
 //! crc32 1c291ca3
 //! ```
 //!
-//! The last two entries name its [owner](super::checkpoint_owner). A checkpoint of another partition is treated as
-//! damaged.
+//! The entries `topic-id` and `partition` name the [partition that the checkpoint belongs to](super::checkpoint_owner).
+//! A checkpoint of another partition is treated as damaged.
 //!
-//! A checkpoint without `gaps-below` predates compaction. Its `cleaner-offset` is the offset below which there may be
-//! gaps, and nothing has been compacted locally.
+//! A checkpoint without `gaps-below` was written by a release that had no compaction. In such a file, `cleaner-offset`
+//! is the offset below which there may be offset gaps.
 //!
-//! Numbers have 20 digits, so that every checkpoint has the same length. It is written to a temporary file and renamed,
-//! or overwritten in place on a full disk, after the data that it covers has been synced. It may lag behind the log,
-//! but is never ahead of it. Every log has a checkpoint from its creation, so a crash cannot explain a missing one, and
-//! can damage one only during such an overwrite. In either case the next open scans the whole log, and removes nothing
-//! on the basis of an assumed order of writes.
+//! Numbers have 20 digits, so that every checkpoint has the same length. A checkpoint is written only after the data
+//! that it covers has been synced, so it may lag behind the log but is never ahead of it. It is normally written to a
+//! temporary file and renamed. On a full disk, it is overwritten in place.
+//!
+//! Every log has a checkpoint from its creation, so a crash cannot explain a missing checkpoint. A crash can damage one
+//! only during an overwrite in place. If the checkpoint is missing or damaged, the next open scans the whole log, and
+//! removes nothing on the basis of an assumed order of writes.
 //!
 //! # The second copy
 //!
@@ -56,7 +58,8 @@ pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
 /// Name of the redundant copy of the checkpoint, which is used if the primary file is damaged or missing.
 pub(crate) const CHECKPOINT_COPY_FILE: &str = "thalweg-checkpoint.copy";
 
-/// The value of `active_base` if the active segment is unknown. No segment has this base offset.
+/// The value of `Checkpoint::active_segment_base_offset` if the active segment is unknown. No segment has this base
+/// offset.
 const UNKNOWN_BASE_OFFSET: Offset = -1;
 
 /// The values stored in a checkpoint file.
@@ -88,9 +91,11 @@ impl Checkpoint {
             .then_some(end)
     }
 
-    /// Returns the index in `bases` of the first segment that may have changed since the checkpoint, which is the
-    /// segment that was active when the checkpoint was written. That segment can precede the one that contains the
-    /// recovery point. In that case it has no new batches, but it may still end in preallocated zeros.
+    /// Returns the index in `bases` of the first segment that may have changed since this checkpoint was written. That
+    /// is the segment that was active at the time.
+    ///
+    /// The recovery point can be in a later segment. The returned segment then has no new batches, but it may still end
+    /// in preallocated zeros.
     pub(crate) fn first_unsealed_segment_index(&self, bases: impl Iterator<Item = Offset>) -> usize {
         let active_segment_base_offset = self.active_segment_base_offset.min(self.recovery_point);
         bases.take_while(|base| *base <= active_segment_base_offset).count().saturating_sub(1)
@@ -207,8 +212,8 @@ impl Checkpoint {
         Ok((second, Some(problem)))
     }
 
-    /// Creates a checkpoint from the offsets that a previous owner recorded, such as a Kafka broker. It allows gaps
-    /// anywhere.
+    /// Creates a checkpoint for an imported log, from the offsets that its previous writer, such as a Kafka broker,
+    /// recorded. The checkpoint allows offset gaps anywhere in the log.
     pub(crate) fn from_imported_offsets(log_start: Offset, recovery_point: Offset, cleaner_offset: Offset) -> Self {
         let log_end = recovery_point.max(log_start);
         let known = Checkpoint {
@@ -236,13 +241,15 @@ impl Checkpoint {
         }
     }
 
-    /// Returns whether this checkpoint records file positions. Only the latest checkpoint that this log wrote itself
-    /// does. Recovery can then rely on the order in which data after the recovery point was written.
+    /// Returns whether this checkpoint records the active segment and its size. That is false for a checkpoint that was
+    /// imported from Kafka or read from the redundant copy. Only if it is true can recovery rely on the order in which
+    /// the data after the recovery point was written.
     pub(crate) fn has_file_positions(&self) -> bool {
         self.active_segment_base_offset != UNKNOWN_BASE_OFFSET
     }
 
-    /// Drops the values that may be outdated if the files have changed since the checkpoint was written.
+    /// Returns this checkpoint without the active segment's base offset and size, and without the compaction offsets.
+    /// Those values are wrong if the segment files have changed since the checkpoint was written.
     fn without_file_positions(self) -> Self {
         Checkpoint {
             cleaner_offset: 0,
@@ -263,7 +270,7 @@ struct StoredCheckpoint {
     owning_partition: Option<OwningPartition>,
 }
 
-/// The set of entries in a checkpoint file.
+/// The version of the checkpoint file format, which determines the keys that the file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CheckpointFormat {
     Current,
@@ -345,13 +352,14 @@ impl StoredCheckpoint {
             && !contradicts_segments(&self.checkpoint, disk, dir)?)
     }
 
-    /// Returns whether the redundant `copy` overrides this checkpoint. Applies to a checkpoint that does not record its
-    /// partition, and whose log start offset differs from that of the copy.
+    /// Returns whether the redundant `copy` of the checkpoint must be used instead of this primary checkpoint. The
+    /// question arises only if the primary does not record its partition, and the two have different log start offsets.
     ///
-    /// Unless writing it fails, the copy is durable before a record deletion returns and before any segment is removed.
-    /// So if the primary file has the higher log start offset, and the segments do not confirm it, that offset comes
-    /// from an unfinished deletion or from another partition. If the primary file has the lower offset, it is never
-    /// correct.
+    /// - If the primary has the lower log start offset, it is wrong, and the copy is used.
+    /// - If the primary has the higher one, the copy is used if the segments still reach back to the copy's log start
+    ///   offset. The higher offset then comes from another partition, or from a record deletion that never finished.
+    ///   This holds because the copy is made durable before a deletion removes any segment or returns, unless writing
+    ///   the copy fails.
     fn is_overridden_by_copy(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {
@@ -415,7 +423,8 @@ impl StoredCheckpoint {
             }
             None => None,
         };
-        // Re-encoding checks the version, the entry count, the CRC and the order together.
+        // Accept the text only if serializing the parsed values reproduces it exactly. That checks the version, the
+        // entry count, the order of the entries and the CRC at once.
         Some(StoredCheckpoint { checkpoint, owning_partition: owner }).filter(|stored| stored.to_text(format) == text)
     }
 }
@@ -477,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoint_loads_if_either_of_its_two_files_is_intact_and_damage_is_reported() {
+    fn checkpoint_loads_if_either_primary_or_copy_is_intact() {
         let corrupt: [fn(&Path); 5] = [
             |path| std::fs::remove_file(path).unwrap(),
             |path| std::fs::write(path, "").unwrap(),
@@ -510,7 +519,7 @@ mod tests {
 
     /// Wherever the write stops, the log start offset is either the old or the new one.
     #[test]
-    fn interrupted_store_leaves_old_or_new_checkpoint() {
+    fn interrupted_write_leaves_old_or_new_checkpoint() {
         let new = Checkpoint { log_start: 4000, ..SAMPLE };
         for changes in 0.. {
             let dir = tempfile::tempdir().unwrap();
@@ -535,7 +544,7 @@ mod tests {
 
     /// The text is in the format of version 0.1.0, which had no compaction.
     #[test]
-    fn legacy_checkpoint_that_lacks_the_gaps_below_key_is_parsed() {
+    fn checkpoint_in_format_of_first_release_is_parsed() {
         let text = "0\n6\nrecovery-point 00000000000000004711\nlog-start-offset 00000000000000000003\n\
                     cleaner-offset 00000000000000000017\nlog-end-offset 00000000000000004712\n\
                     active-base 00000000000000004000\nactive-size 00000000000000081920\ncrc32 0558d2fc\n";

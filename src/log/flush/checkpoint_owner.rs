@@ -1,8 +1,8 @@
-//! The check that a checkpoint describes the log in its directory.
+//! Detection of a checkpoint file that belongs to a different partition than the directory that it is in.
 //!
-//! A checkpoint decides which records are deleted, so one that was restored into the wrong directory must not be
-//! trusted. It therefore names its topic id and partition. A checkpoint from an earlier release does not, and is
-//! compared with the segments instead.
+//! A checkpoint determines which records are deleted, so a checkpoint that was restored into the wrong directory must
+//! not be trusted. Each checkpoint therefore records its topic id and partition. A checkpoint from an earlier release
+//! lacks those, and is compared with the segment files instead.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -30,7 +30,8 @@ impl OwningPartition {
         Some(OwningPartition { topic_id: topic_id.to_owned(), partition: parse_topic_and_partition(dir)?.1 })
     }
 
-    /// Returns the owner of the log in `dir`, or `None` if its `partition.metadata` has no topic id.
+    /// Returns the topic id and partition number of the log in `dir`, or `None` if its `partition.metadata` file has no
+    /// topic id.
     pub(in crate::log) fn of_directory(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let id = read_topic_id(disk, &dir.join(PARTITION_METADATA_FILE), "topic_id:")?;
         Ok(id.and_then(|id| OwningPartition::new(&id, dir)))
@@ -38,9 +39,9 @@ impl OwningPartition {
 
     /// Returns whether `dir` is this partition's directory.
     ///
-    /// The topic id may match either the directory's `partition.metadata` or the topic's own metadata file. The first
-    /// covers a directory that was copied to another topic. The second keeps the checkpoint valid if
-    /// `partition.metadata` is damaged.
+    /// The topic id may match either the `partition.metadata` file in `dir` or the topic's `<topic>.topic` file.
+    /// Accepting `partition.metadata` allows a directory to be copied to another topic. Accepting `<topic>.topic` keeps
+    /// the checkpoint valid if `partition.metadata` is damaged.
     pub(in crate::log) fn owns_directory(&self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let Some((topic, partition)) = parse_topic_and_partition(dir) else { return Ok(true) };
         if partition != self.partition {
@@ -86,13 +87,15 @@ pub(in crate::log) fn first_segment_base_offset(disk: &dyn Disk, dir: &Path) -> 
 
 /// Returns whether intact batches in `dir` prove that `checkpoint` was written for another log.
 ///
-/// Missing or corrupt data proves nothing. Recovery reports that as damage, for which it needs the checkpoint.
+/// Returns `false` if batches are merely missing or corrupt. The checkpoint must stay in use in that case, because
+/// recovery needs it to detect and report the damage.
 pub(in crate::log) fn contradicts_segments(checkpoint: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     if checkpoint.active_segment_base_offset < checkpoint.offset_gaps_allowed_below {
         return Ok(false); // compaction may have rewritten the segment since
     }
     match contradicts_active_segment(checkpoint, disk, dir) {
-        // The process that owns the log can remove segments meanwhile.
+        // If another process writes the log, it may have deleted the segment meanwhile. That is no evidence against the
+        // checkpoint.
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => Ok(false),
         compared => compared,
     }

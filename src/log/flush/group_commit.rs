@@ -1,12 +1,16 @@
 //! Group commit: one thread calls fsync for all threads that are waiting.
 //!
-//! A thread that needs a sync joins the waiting group, or creates one and becomes its leader. The leader waits until
-//! the running sync has finished, closes its group, and syncs for all members. Threads that arrive meanwhile form the
-//! next group. A single caller thus syncs without any thread handoff. When groups follow each other without a pause, a
-//! dedicated sync thread can [take over](Log::take_over_as_sync_leader), because the device would be idle while the next leader wakes
-//! up.
+//! The threads that share one fsync form a group. A thread that needs a sync joins the group that is waiting, or
+//! creates one and becomes its leader. The leader waits until the running fsync has finished, stops admitting threads
+//! to its group, and calls fsync for all of them. Threads that arrive meanwhile form the next group. A single caller
+//! thus syncs without involving another thread.
 //!
-//! The members of a group wake each other. They need no lock afterwards, because they only load the log's offsets.
+//! If fsyncs follow each other without a pause, a dedicated sync thread can [perform the next
+//! one](Log::take_over_as_sync_leader) in place of its leader. Otherwise the device would be idle while that leader
+//! wakes up.
+//!
+//! After the fsync, the threads of a group wake each other. They need no lock then, because they only read the log's
+//! offsets.
 
 use std::io;
 
@@ -21,8 +25,8 @@ use crate::types::Offset;
 /// The durable offset of a log, and the groups of threads that are waiting for an fsync.
 #[derive(Debug)]
 pub(in crate::log) struct GroupCommit {
-    /// All records below this offset are durable. Raised by the sync leader after its fsync, and when the log start
-    /// offset passes it. A stale value only makes a thread wait for data that is already durable.
+    /// All records below this offset are durable. It is raised after each fsync, and also when the log start offset
+    /// moves beyond it. Reading a stale value only makes a thread wait for data that is already durable.
     durable_offset: AtomicI64,
     groups: RankedMutex<FsyncWaiterGroups>,
 }
@@ -62,14 +66,16 @@ impl GroupCommit {
         Ok(())
     }
 
-    /// Waits for an fsync that starts after this call, performed by this thread or by another. The caller then reads
-    /// the result from the log's offsets.
+    /// Waits for an fsync that starts after this call. All threads that wait at the same time share that fsync, and one
+    /// of them performs it. Afterwards, the caller checks the log's durable offset to see which records are durable.
     ///
-    /// If this thread leads the group, it calls `write` before the fsync, so that the fsync also covers what `write`
-    /// appends. If the next group has formed afterwards, it calls `try_hand_off_next_sync`, which returns whether another thread will
-    /// sync for that group.
+    /// If `target` is given and the fsync that is already running covers that offset, this waits only for the running
+    /// fsync.
     ///
-    /// With a `target`, the running fsync suffices if it covers that offset.
+    /// The two callbacks are used only if this thread performs the fsync. It calls `write` just before the fsync, so
+    /// that the fsync also covers what `write` appends. After the fsync, if other threads are already waiting for the
+    /// next one, it calls `try_hand_off_next_sync`. That callback returns whether a different thread will perform the
+    /// next fsync.
     ///
     /// # Errors
     ///
@@ -111,7 +117,8 @@ impl GroupCommit {
         outcome
     }
 
-    /// Becomes the sync leader, unless a sync is running or waiting to run, or the log has failed.
+    /// Acquires the exclusive right to perform the log's next fsync. Returns `None` if an fsync is running or about to
+    /// run, or if the log has failed.
     pub(in crate::log) fn try_become_sync_leader<'a>(&self, log: &'a Log) -> Option<SyncLeader<'a>> {
         let mut groups = self.groups.lock();
         let is_running = groups.last_closed.as_ref().is_some_and(|group| group.next_leader_wakeup.get().is_none());
@@ -129,8 +136,8 @@ impl GroupCommit {
         self.close_waiting_group_and_lead(log, |_| true)
     }
 
-    /// Closes the waiting group if `matches` accepts it, and makes the caller its sync leader. Later threads form a new
-    /// group.
+    /// Makes the caller responsible for the fsync of the threads that are waiting for the next one, if `matches`
+    /// accepts their group. No more threads can join that group afterwards; later threads form a new one.
     fn close_waiting_group_and_lead<'a>(
         &self,
         log: &'a Log,
@@ -142,7 +149,7 @@ impl GroupCommit {
         Some(SyncLeader { log, group, previous_group: previous, is_finished: false })
     }
 
-    /// Returns whether a group is waiting for the next fsync to start.
+    /// Returns whether any thread is waiting for the next fsync to start.
     #[cfg(test)]
     pub(in crate::log) fn has_threads_waiting_for_sync(&self) -> bool {
         self.groups.lock().waiting_for_next_sync.is_some()
@@ -161,9 +168,10 @@ impl GroupCommit {
     /// Recovery relies on this: if a segment after the recovery point is torn, no record in a later segment was ever
     /// acknowledged as durable.
     ///
-    /// The only exception is a checkpoint that cannot be written for lack of disk space or file descriptors. The
-    /// earlier segments are still durable then, and recovery finds them intact. That does not hold if they contain
-    /// [damage](crate::log::recovery::unverified_tail), so in that case the sync fails.
+    /// There is one exception. If the checkpoint cannot be written for lack of disk space or file descriptors, the sync
+    /// continues without it. That is safe because the earlier segments have been synced, so recovery will find them
+    /// intact. It is not safe if data from a killed process was [found to be
+    /// damaged](crate::log::recovery::unverified_tail), so in that case the sync fails.
     fn sync_written_segments(&self, log: &Log) -> Result<()> {
         log.unverified_tail.verify_on_disk(log)?;
         let view = log.view.load_full();
@@ -180,11 +188,12 @@ impl GroupCommit {
         Ok(())
     }
 
-    /// Handles the result of syncing the oldest segment that was not durable. On success, advances the high watermark
-    /// and the durable offset.
+    /// Handles the result of an fsync of `segment`. On success, advances the high watermark and the durable offset to
+    /// the synced end. All earlier segments must already be durable.
     pub(super) fn on_synced(&self, log: &Log, segment: &Segment, synced: io::Result<SegmentEnd>) -> Result<()> {
         let end = synced.map_err(|error| log.on_sync_error(segment, error))?;
-        // Publish the records first, because a thread that sees them as durable may fetch them.
+        // Advance the high watermark before the durable offset. A thread that sees the new durable offset may fetch the
+        // records immediately, and they must be visible by then.
         segment.advance_visible_end(end);
         self.durable_offset.fetch_max(end.offset, Ordering::Release);
         Ok(())
@@ -197,7 +206,7 @@ impl GroupCommit {
 struct FsyncWaiterGroups {
     /// The group that is waiting for the next fsync, which new threads join.
     waiting_for_next_sync: Option<Arc<FsyncWaiterGroup>>,
-    /// The group that was closed last. Its fsync is running or has finished.
+    /// The group of threads whose fsync started most recently. That fsync is running or has finished.
     last_closed: Option<Arc<FsyncWaiterGroup>>,
 }
 
@@ -206,31 +215,35 @@ struct FsyncWaiterGroups {
 struct FsyncWaiterGroup {
     /// Number of threads that wait in this group, excluding the leader that performs the fsync.
     waiting_thread_count: AtomicUsize,
-    /// The offset below which this fsync makes records durable, set when it starts. A stale value costs one more fsync.
+    /// The log end offset when this group's fsync started. The fsync makes all records below it durable. A thread that
+    /// reads a stale value merely waits for one more fsync.
     sync_end_offset: AtomicI64,
     /// One-time signals that the fsync has finished. The waiting threads are spread over the signals, a few on each;
     /// see [`wait`](FsyncWaiterGroup::wait).
     sync_finished_signals: [OnceLock<()>; WAKEUP_SIGNAL_COUNT],
-    /// The error of the fsync, for the threads that wait in this group. A retriable error is stored only here. A
-    /// permanent error is also stored in the log.
+    /// The error of this group's fsync, if it failed. A retriable error is stored only here. A permanent error is also
+    /// stored in `Log::fatal_error`.
     error: OnceLock<Error>,
-    /// Set when the leader of the next group may stop waiting for this group. Either that leader can now start its own
-    /// fsync, or another thread has performed the fsync on its behalf.
+    /// Wakes the thread that is to perform the next fsync (the leader of the next group). It is set when this group's
+    /// fsync has finished. If the next fsync was handed off to another thread, it is set only once that fsync has
+    /// finished too.
     next_leader_wakeup: OnceLock<()>,
 }
 
-/// Number of wake-up signals (slots) over which the threads that wait for one fsync are spread.
+/// Number of wake-up signals over which the threads that wait for one fsync are spread, so that they can be woken in
+/// parallel.
 const WAKEUP_SIGNAL_COUNT: usize = 15;
 
-/// Number of waiting threads that share one wake-up signal (slot). The last slot takes all remaining threads.
+/// Number of threads that wait on the same wake-up signal for an fsync to finish. All threads in excess wait on the
+/// last signal.
 const THREADS_PER_WAKEUP_SIGNAL: usize = 8;
 
 impl FsyncWaiterGroup {
     /// Joins the group and blocks until its fsync has finished.
     ///
-    /// Waking a thread on an idle CPU takes longer than the work which that thread then does, so a single thread that
-    /// woke all waiters would be the bottleneck. Instead the waiters are spread over signals (slots) that form a binary
-    /// tree, and the first two waiters of each slot signal its two child slots.
+    /// Waking a thread on an idle CPU is slow, so a single thread that woke all waiters would be the bottleneck. The
+    /// waiters are therefore spread over several signals, which form a binary tree. When a signal fires, its first two
+    /// waiters each fire one of its two child signals.
     fn wait(&self) -> Result<()> {
         let number = self.waiting_thread_count.fetch_add(1, Ordering::Relaxed);
         let slot = (number / THREADS_PER_WAKEUP_SIGNAL).min(WAKEUP_SIGNAL_COUNT - 1);
@@ -257,14 +270,15 @@ impl FsyncWaiterGroup {
     }
 }
 
-/// The exclusive right to sync a log for one group. If it is dropped by a panic, the log fails and the waiting threads
-/// are woken.
+/// The exclusive right to perform one fsync of a log, on behalf of all threads that wait for it. If it is dropped
+/// during a panic, the log is marked as failed and the waiting threads are woken.
 #[derive(Debug)]
 pub(crate) struct SyncLeader<'a> {
     log: &'a Log,
     group: Arc<FsyncWaiterGroup>,
-    /// The sync group before this one. If another thread took over this group's fsync, the group's original leader is
-    /// still blocked on the `released` signal of the previous group.
+    /// The group of threads that shared the previous fsync. If the current fsync was handed off to another thread, the
+    /// thread that would have performed it is still blocked on `next_leader_wakeup` of that previous group. Dropping
+    /// the `SyncLeader` wakes it.
     previous_group: Option<Arc<FsyncWaiterGroup>>,
     is_finished: bool,
 }
@@ -286,14 +300,16 @@ impl<'a> SyncLeader<'a> {
         if log.group_commit.is_all_durable(log) { Ok(()) } else { log.group_commit.sync_written_segments(log) }
     }
 
-    /// Records that the fsync is starting, and covers everything appended so far.
+    /// Stores the current log end offset as the offset up to which the upcoming fsync makes records durable.
     pub(super) fn mark_sync_started(&self) {
         self.group.sync_end_offset.store(self.log.view.load().log_end(), Ordering::Relaxed);
     }
 
-    /// Ends the sync and wakes the threads that waited for it. If other threads are already waiting for the next fsync,
-    /// calls `try_hand_off_next_sync` to offer that fsync to another thread. If `try_hand_off_next_sync` returns `false`, wakes the leader of those
-    /// waiting threads instead. Returns whether the next fsync was delegated.
+    /// Publishes the `outcome` of the fsync, and wakes the threads that waited for it.
+    ///
+    /// If other threads are already waiting for the next fsync, calls `try_hand_off_next_sync` to offer that fsync to
+    /// another thread. If the callback returns `false`, one of the waiting threads is woken to perform it. Returns
+    /// whether the next fsync was handed off.
     pub(crate) fn finish(mut self, outcome: &Result<()>, try_hand_off_next_sync: impl FnOnce() -> bool) -> bool {
         if let Err(error) = outcome {
             let _ = self.group.error.set(error.clone()); // a group has only one sync leader

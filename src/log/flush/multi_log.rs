@@ -32,7 +32,8 @@ impl SyncLeader<'_> {
     }
 }
 
-/// Returns the active segment if it needs an fsync, and the log needs no other work such as sealing.
+/// Returns the active segment if a single fsync of it is all that is needed to make the log durable. Returns `None` if
+/// the log is already durable, has failed, or needs more work, such as sealing earlier segments.
 fn sole_unsynced_segment(log: &Log) -> Option<Arc<Segment>> {
     let view = log.view.load();
     let active = view.active();

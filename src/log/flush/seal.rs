@@ -11,14 +11,16 @@ use crate::sync::{AtomicI64, Ordering};
 use crate::sys::{SyncPoint, is_disk_full_error};
 use crate::types::{FilePos, Offset};
 
-/// The part of a log that a sealing pass covers.
+/// Which segments of a log are synced and sealed before a checkpoint is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum SegmentSealScope {
     /// Seals the rolled segments, and moves the recovery point to the base offset of the active segment.
     Rolled,
-    /// Also syncs the active segment, and moves the recovery point to its current end.
+    /// Seals the rolled segments, syncs the active segment, and moves the recovery point to the end of the active
+    /// segment.
     Synced,
-    /// Seals all segments including the active one, while no appends can happen.
+    /// Seals all segments, including the active one. It may be used only while no thread can append, as when the log is
+    /// closed.
     All,
 }
 
@@ -46,7 +48,8 @@ pub(in crate::log) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Creates the state from the checkpoint that recovery found.
+    /// Creates a checkpointer with the recovery point that was determined when the log was opened, and its file
+    /// position if that is known.
     pub(in crate::log) fn new(recovery_point: Offset, position: Option<RecoveryPointPosition>) -> Self {
         Checkpointer {
             sealing: RankedMutex::new(LockRank::Sealing, position),
@@ -64,7 +67,8 @@ impl Checkpointer {
         self.sealing.lock()
     }
 
-    /// Publishes the recovery point of the checkpoint on disk, and its file position if that is known.
+    /// Updates the in-memory recovery point, and its file position if known, to match the checkpoint on disk. `sealing`
+    /// is the guard of the lock that serializes checkpoint writes.
     fn publish_checkpoint(
         &self,
         sealing: &mut RankedGuard<'_, Option<RecoveryPointPosition>>,
@@ -91,10 +95,11 @@ impl Checkpointer {
         log.fatal_error.get().is_none() && !self.are_rolled_segments_sealed(&log.view.load())
     }
 
-    /// Returns whether all rolled segments are sealed. Comparing the recovery point with the active segment's base
-    /// offset is not enough. After a clean close, the recovery point is the log end offset. If the first append after
-    /// reopening rolls the segment, the new base offset equals the recovery point, although the rolled segment is not
-    /// sealed yet.
+    /// Returns whether all segments before the active one are sealed.
+    ///
+    /// It is not enough to check that the recovery point has reached the active segment. After a clean close, the
+    /// recovery point equals the log end offset. If the first append after reopening rolls the segment, the new segment
+    /// starts exactly at the recovery point, although the previous segment is not sealed yet.
     fn are_rolled_segments_sealed(&self, view: &SegmentList) -> bool {
         let rolled = view.segments().iter().rev().nth(1);
         view.active().base() <= self.recovery_point() && rolled.is_none_or(|segment| segment.is_sealed())
@@ -159,7 +164,8 @@ impl Checkpointer {
             trim_preallocated_tail(log, segment)?;
             segment.seal().map_err(|error| log.on_sync_error(segment, error))?;
             if scope != SegmentSealScope::All {
-                // Let retention run between segments, because the segments that it deletes need no fsync.
+                // Release the lock briefly after each segment, so that retention can run. Any segment that retention
+                // deletes no longer needs an fsync.
                 drop(sealed);
                 sealed = self.lock_for_sealing();
                 log.check_not_failed()?; // the directory may now belong to another log
@@ -198,9 +204,11 @@ impl Checkpointer {
         self.advance_log_start_to_segment_base(log, log.log_start())
     }
 
-    /// Advances the log start offset to `log_start`, the base offset of a segment: first on disk, then for readers. The
-    /// records below `log_start` need no fsync, because recovery starts the log at that segment even if a crash damages
-    /// them.
+    /// Advances the log start offset to `log_start`, which must be the base offset of a segment. The new offset is
+    /// written to the checkpoint before readers see it.
+    ///
+    /// The records below `log_start` are not synced. It does not matter if a crash damages them, because recovery
+    /// ignores all segments below the log start offset.
     pub(in crate::log) fn advance_log_start_to_segment_base(&self, log: &Log, log_start: Offset) -> Result<()> {
         let mut sealed = self.lock_for_sealing();
         log.check_not_failed()?;
@@ -223,8 +231,9 @@ impl Checkpointer {
     }
 }
 
-/// Truncates the preallocated tail of a segment, which must happen before the recovery point moves past it. A failure
-/// only holds back the recovery point, because recovery recognizes trailing zeros.
+/// Truncates the unused preallocated zeros at the end of a segment file. This must succeed before the recovery point
+/// moves past the segment. A failure loses no data: the recovery point stays where it is, and recovery recognizes the
+/// trailing zeros.
 fn trim_preallocated_tail(log: &Log, segment: &Segment) -> Result<()> {
     log.context
         .disk_space_reserve
@@ -249,8 +258,9 @@ fn store_checkpoint(
         active_segment_size: end.file_pos,
     };
     let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
-    // Use at most half of the disk space reserve, and leave the rest for offset commits. Another process may take any
-    // space that is released, so the write could otherwise use up the whole reserve.
+    // If the disk is full, release at most half of the disk space reserve for this write, and keep the rest for offset
+    // commits. Without a limit, retrying could release the whole reserve, because another process may take each
+    // released part before this write does.
     let stored = match reserve.retry_io_releasing_up_to_half(|| checkpoint.store(&**disk, dir)) {
         Err(full) if is_disk_full_error(&full) => match checkpoint.store_in_place(&**disk, dir) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(full), // a new log has no file to overwrite

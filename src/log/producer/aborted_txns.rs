@@ -8,12 +8,12 @@
 //!
 //! # Invariants
 //!
-//! - A transaction without a marker blocks readers if it started at or above the `gaps_below` of
-//!   [`LogContext`](crate::log::LogContext). It was written by thalweg, and will be ended. Compaction never moves
-//!   `gaps_below` past it.
-//! - A transaction without a marker that started below that offset was imported with the log, and can never be decided.
-//!   It is treated as uncommitted and skipped.
-//! - The scan does not guess at damage: a batch whose marker may be in a damaged range has an unknown outcome.
+//! - A transaction without a commit or abort marker blocks readers if it started at or above the
+//!   `offset_gaps_allowed_below` of [`LogContext`](crate::log::LogContext). Such a transaction was written by thalweg,
+//!   and will be ended. Compaction never raises that offset past an open transaction.
+//! - A transaction without a marker that started below that offset was imported with the log, and can never end. It is
+//!   treated as uncommitted and skipped.
+//! - If a transaction's marker may be in a damaged part of the log, the outcome of its batches is reported as unknown.
 //!
 //! Retention may delete the start of a transaction, or everything except its marker. The remaining batches keep their
 //! outcome.
@@ -31,25 +31,26 @@ use crate::segment::{ReadFailure, Segment, SegmentEnd, SegmentReader, has_expect
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{FilePos, Offset};
 
-/// The transaction outcome of a batch, as readers need it.
+/// Whether the transaction of a batch was committed. It determines whether a `read_committed` reader returns the batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum TransactionOutcome {
     /// The batch belongs to a committed transaction, or to none.
     Committed,
     /// The batch's transaction was aborted or has not ended.
     NotCommitted,
-    /// The transaction's marker may be in a part of the log that cannot be read.
+    /// The transaction's commit or abort marker may be in a part of the log that cannot be read.
     Unknown,
 }
 
-/// The transaction outcome of a batch, as compaction needs it.
+/// How compaction treats a batch, depending on the outcome of the batch's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum BatchCompactionDisposition {
     /// The batch is committed or not transactional, and is compacted normally.
     Committed,
     /// The batch's transaction has an abort marker, so its records are removed.
     Aborted,
-    /// The transaction has no known marker. Its records are retained, but do not supersede other records.
+    /// No commit or abort marker is known for the batch's transaction. Its records are retained, but do not replace
+    /// earlier records with the same key.
     Undecided,
 }
 
@@ -59,7 +60,7 @@ pub(in crate::log) struct UncommittedTransactions {
     /// The offset ranges of the uncommitted transactions, sorted by producer id and then by offset. The ranges of one
     /// producer do not overlap.
     spans: Vec<TransactionSpan>,
-    /// The offset ranges that the scan could not read.
+    /// The offset ranges that were unreadable when the log was scanned for transactions.
     unreadable: Vec<Range<Offset>>,
 }
 
@@ -67,9 +68,10 @@ pub(in crate::log) struct UncommittedTransactions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TransactionSpan {
     producer_id: i64,
-    /// Base offset of the transaction's first remaining batch.
+    /// Base offset of the transaction's first batch that is still in the log.
     first_offset: Offset,
-    /// Offset of the marker, or the last offset at which the transaction was known to be open.
+    /// Offset of the transaction's abort marker. If no marker was found, it is the last offset at which the transaction
+    /// was known to be open, or `Offset::MAX` if it is still open.
     last_offset: Offset,
     outcome: TransactionOutcome,
 }
@@ -125,8 +127,9 @@ impl Fetched {
     pub fn aborted_transactions(&self) -> impl Iterator<Item = AbortedTransaction> + '_ {
         let mut aborted = BTreeSet::new();
         if let Some(transactions) = &self.transactions {
-            // Omit a transaction if compaction has removed the record from its abort marker. The reader would never see
-            // that transaction end, and would also skip the producer's later transactions.
+            // Do not report a transaction for an abort marker that compaction has emptied. A client would not recognize
+            // the empty batch as the end of the aborted transaction, and would also skip that producer's later
+            // transactions.
             let is_relevant =
                 |batch: &Batch<'_>| batch.is_transactional() && (!batch.is_control() || 0 < batch.record_count());
             let spans =
@@ -137,8 +140,8 @@ impl Fetched {
         aborted.into_iter().map(|(producer_id, first_offset)| AbortedTransaction { producer_id, first_offset })
     }
 
-    /// Returns the number of bytes before the first batch with an unknown outcome, which a reader of raw batches would
-    /// treat as committed.
+    /// Returns the number of fetched bytes before the first batch whose transaction outcome is unknown. The server must
+    /// send only these bytes, because a Kafka client would treat such a batch as committed.
     ///
     /// # Errors
     ///
@@ -163,7 +166,8 @@ impl Fetched {
         self.raw_batches().any(|batch| batch.is_transactional() && !batch.is_control())
     }
 
-    /// Returns the batches of each slice, up to the first framing error.
+    /// Returns the fetched batches without verifying their checksums. If a batch cannot be parsed, the rest of its
+    /// segment slice is skipped.
     fn raw_batches(&self) -> impl Iterator<Item = Batch<'_>> {
         self.segment_slices()
             .iter()
@@ -182,15 +186,17 @@ struct TransactionScan {
     open_first_offset_by_producer: HashMap<i64, Offset>,
     /// The transactions that were aborted or have an unknown outcome, ordered by their last offset.
     ended_without_commit: VecDeque<TransactionSpan>,
-    /// The largest offset span of any transaction in `ended`, which bounds range searches.
+    /// The largest number of offsets that any transaction in `ended_without_commit` spans. It limits how far a search
+    /// for the transactions that overlap an offset range must look.
     longest_transaction_span: Offset,
     /// The offset ranges that the scan could not read.
     unreadable_ranges: Vec<Range<Offset>>,
 }
 
 impl TransactionScan {
-    /// Continues the scan to the high watermark of `view`, which must not be older than in the previous call. `damaged`
-    /// lists the unreadable ranges. An I/O error is returned with the segment that caused it.
+    /// Scans the batch headers from where the previous call stopped up to the high watermark of `view`. `view` must be
+    /// at least as recent as in the previous call. `damaged` lists the offset ranges that cannot be read. On an I/O
+    /// error, also returns the segment that caused it.
     fn scan_to_high_watermark(
         &mut self,
         view: &SegmentList,
@@ -222,7 +228,8 @@ impl TransactionScan {
             if let Some(offset) = scanned.map_err(|error| (Arc::clone(segment), error))? {
                 self.skip_unreadable_range(offset..to);
             }
-            // In the segment list, a damaged segment ends where its damage starts.
+            // A segment in which recovery found damage is treated as ending where the damage starts, so `scan_segment`
+            // does not see the damaged offsets. Mark them as unreadable here.
             let to_next = segment.base()..next_base.unwrap_or(Offset::MAX);
             let unread = damaged.iter().filter(|damaged| to_next.contains(&damaged.from));
             for damaged in unread {
@@ -233,7 +240,8 @@ impl TransactionScan {
         Ok(())
     }
 
-    /// Returns the first offset of the oldest open transaction, ignoring imported ones that will never end.
+    /// Returns the first offset of the oldest open transaction. Ignores transactions that were imported from another
+    /// writer such as Kafka, because they will never end.
     fn oldest_open_transaction_offset(&self, log: &Log) -> Option<Offset> {
         self.open_first_offset_by_producer
             .values()
@@ -263,8 +271,8 @@ impl TransactionScan {
             .then(|| UncommittedTransactions { spans, unreadable: self.unreadable_ranges.clone() })
     }
 
-    /// Scans the rest of one segment. If the data up to the next segment is damaged or missing, returns the first
-    /// affected offset.
+    /// Scans the batch headers of one segment that have not been scanned yet, and tracks their transactions. If batches
+    /// are corrupt, or missing before `next_base`, returns the first offset that could not be read.
     fn scan_segment(
         &mut self,
         reader: &SegmentReader,
@@ -321,7 +329,8 @@ impl TransactionScan {
         if matches!(marker, Some(ControlType::Other(_))) {
             return Ok(());
         }
-        // A marker batch without a record is left over from a transaction that compaction has removed.
+        // If `marker` is `None`, compaction has removed the marker's record together with the records of its
+        // transaction. The transaction has ended, and nothing of it needs to be skipped.
         let first = self.open_first_offset_by_producer.remove(&producer_id);
         if let (Some(first), Some(ControlType::Abort)) = (first, marker) {
             let last = batch.last_offset();
@@ -335,7 +344,8 @@ impl TransactionScan {
         Ok(())
     }
 
-    /// Skips an unreadable range. Every open transaction may have ended within it, so its outcome becomes unknown.
+    /// Records that the offsets `unreadable` cannot be read. The commit or abort marker of any open transaction may be
+    /// in that range, so the outcome of all open transactions becomes unknown.
     fn skip_unreadable_range(&mut self, unreadable: Range<Offset>) {
         for (producer_id, first) in std::mem::take(&mut self.open_first_offset_by_producer) {
             self.record_ended_transaction(TransactionSpan {
@@ -355,8 +365,9 @@ impl TransactionScan {
     }
 }
 
-/// Returns the type of a control batch's single record, or `None` if compaction has removed the record. The checksum is
-/// always verified, because a marker decides the outcome of records far away from it.
+/// Returns the type of a control batch, such as commit or abort, or `None` if compaction has removed its only record.
+/// The checksum is verified regardless of `check.crcs`, because a corrupt marker would change the outcome of a whole
+/// transaction.
 pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Option<ControlType>, Malformed> {
     batch.verify_crc()?;
     if batch.compression()? != Compression::None {
@@ -370,8 +381,8 @@ pub(in crate::log) fn read_marker(batch: &Batch<'_>) -> std::result::Result<Opti
 /// The lazily built list of a log's uncommitted transactions.
 #[derive(Debug, Default)]
 pub(in crate::log) struct TransactionTracker {
-    /// Whether the scan of the log for transactions has started. Set once. A reader that sees a stale `false` checks
-    /// the batches that it fetched for transactions instead.
+    /// Whether the log has ever been scanned for transactions. It is never cleared. Reading a stale `false` is
+    /// harmless, because a reader that sees `false` checks its fetched batches for transactional ones itself.
     is_scan_started: AtomicBool,
     scan: Mutex<TransactionScan>,
 }
@@ -381,8 +392,9 @@ impl TransactionTracker {
         self.is_scan_started.load(Ordering::Relaxed)
     }
 
-    /// Restarts the scan if compaction has removed aborted transactions below `end`. Otherwise a log whose start offset
-    /// never advances would keep them in memory forever.
+    /// Called after compaction has cleaned the offsets below `end`. If that removed aborted transactions, discards the
+    /// list of transactions, so that the next reader rebuilds it. Otherwise the list would grow forever in a log whose
+    /// start offset never advances.
     pub(in crate::log) fn on_compacted(&self, end: Offset) {
         let mut scan = self.scan.lock();
         if scan.ended_without_commit.front().is_some_and(|span| span.last_offset < end) {
@@ -390,13 +402,17 @@ impl TransactionTracker {
         }
     }
 
-    /// Scans the log, and returns the first offset of the oldest open transaction that was not imported.
+    /// Scans the log, and returns the first offset of the oldest open transaction. Ignores transactions that were
+    /// imported from another writer such as Kafka.
     pub(in crate::log) fn oldest_open_transaction_offset(&self, log: &Log) -> Result<Option<Offset>> {
         self.with_up_to_date_scan(log, |scan, _| scan.oldest_open_transaction_offset(log))
     }
 
-    /// Attaches the uncommitted transactions to `fetched`, and lowers its last stable offset to the oldest open
-    /// transaction. Returns `None` if `view` is outdated, because the list does not cover deleted segments.
+    /// Attaches the list of uncommitted transactions to `fetched`, and lowers its last stable offset to the start of
+    /// the oldest open transaction.
+    ///
+    /// Returns `None` if the segment list `view` is outdated, and the caller must then fetch again. This is because the
+    /// transaction list does not cover segments that have been deleted.
     #[inline]
     pub(in crate::log) fn attach_uncommitted_transactions(
         &self,
@@ -427,7 +443,8 @@ impl TransactionTracker {
         Ok(list.map_or(BatchCompactionDisposition::Committed, |list| list.compaction_disposition(batch)))
     }
 
-    /// Advances the scan to the high watermark, and calls `inspect` with it and with the segment list that it used.
+    /// Scans the log for transactions up to the high watermark. Then calls `inspect` with the result and with the
+    /// segment list that was scanned.
     fn with_up_to_date_scan<T>(
         &self,
         log: &Log,

@@ -55,10 +55,11 @@ pub(in crate::log) struct ProducerStateManager {
     states: Option<ProducerStates>,
     /// Offsets of the snapshot files in the directory, in ascending order.
     snapshot_offsets: Vec<Offset>,
-    /// Whether the log may have producers even if there is no snapshot, so that it must be replayed.
+    /// Whether the log may contain batches of idempotent producers even if it has no snapshot file. If so, loading the
+    /// state without a snapshot must read all batch headers.
     needs_replay: bool,
-    /// The base offset of the newest segment and a copy of the producer state from when that segment was rolled. Kept
-    /// until they have been written to a snapshot file.
+    /// A producer snapshot that has not been written to its file yet: an offset, and a copy of the producer state at
+    /// that offset. It is taken when a segment is rolled, or before segments are deleted.
     pending_snapshot: Option<(Offset, ProducerStates)>,
 }
 
@@ -68,8 +69,9 @@ impl ProducerStateManager {
         ProducerStateManager { states: Some(ProducerStates::default()), ..ProducerStateManager::default() }
     }
 
-    /// Creates the unloaded state of a log with snapshots at the offsets `snapshot_offsets`. `was_closed_cleanly` is whether the
-    /// log was closed cleanly and matches its checkpoint.
+    /// Creates a manager that loads the producer state only when it is first needed. `snapshot_offsets` lists the
+    /// snapshot files of the log. `was_closed_cleanly` is whether the log was closed cleanly and matches its
+    /// checkpoint.
     pub(in crate::log) fn new_unloaded(mut snapshot_offsets: Vec<Offset>, was_closed_cleanly: bool) -> Self {
         snapshot_offsets.sort_unstable();
         ProducerStateManager { snapshot_offsets, needs_replay: !was_closed_cleanly, ..ProducerStateManager::default() }
@@ -93,7 +95,8 @@ impl ProducerStateManager {
         self.states.as_mut()?.state_if_next_in_sequence(batch)
     }
 
-    /// Copies the state when a new segment starts at `base`, for a later snapshot.
+    /// Copies the producer state when the log rolls to a new segment with base offset `base`. The copy is written to a
+    /// snapshot file later.
     pub(in crate::log) fn on_roll(&mut self, base: Offset) {
         if let Some(states) =
             self.states.as_ref().filter(|states| !states.is_empty() || !self.snapshot_offsets.is_empty())
@@ -102,8 +105,8 @@ impl ProducerStateManager {
         }
     }
 
-    /// Returns the offset and content of the snapshot to write when a log with offsets `first_base..end` is closed, if
-    /// one is needed.
+    /// Returns the offset and content of the producer snapshot to write when the log is closed, or `None` if no new
+    /// snapshot is needed. `first_base` is the base offset of the first segment, and `end` is the log end offset.
     fn snapshot_at_close(&mut self, first_base: Offset, end: Offset) -> Option<(Offset, Vec<u8>)> {
         self.pending_snapshot = None;
         match &self.states {
@@ -144,7 +147,8 @@ impl ProducerStateManager {
         let Some(states) = self.states.as_ref().filter(|_| has_id) else { return Ok(None) };
         match states.check_sequence(batch) {
             SequenceCheck::Append => Ok(None),
-            // Transactional offset commits, which the broker writes for a producer, have no sequence numbers.
+            // Accept transactional batches in internal topics without a sequence check. They are offset commits that
+            // the broker writes on behalf of a producer, and have no sequence numbers.
             _ if batch.is_transactional() && log.context.may_use_disk_space_reserve => Ok(None),
             SequenceCheck::Duplicate(original) => Ok(Some(original)),
             SequenceCheck::Reject(kind) => Err(Error::new(kind).in_partition(log.partition())),
@@ -195,8 +199,9 @@ impl ProducerStateManager {
         Ok(())
     }
 
-    /// Preserves the producer state before the segments and snapshots below `first_base` are deleted. `end` is the log
-    /// end offset. Returns whether a new snapshot must be written. The caller holds the writer lock.
+    /// Ensures that the producer state outlives the deletion of the segments and snapshots below `first_base`. If no
+    /// later snapshot exists, copies the state for a snapshot at the log end offset `end`, and returns `true`. The
+    /// caller must then write that snapshot. The caller holds the writer lock.
     pub(in crate::log) fn preserve_state_before_segment_deletion(
         &mut self,
         log: &Log,
@@ -232,7 +237,7 @@ impl ProducerStateManager {
         Ok(self.states.as_ref().map(inspect).unwrap_or_default())
     }
 
-    /// Returns the producer state as the entries that a snapshot would contain.
+    /// Returns the state of all producers, in the form in which a snapshot file stores it.
     #[cfg(test)]
     pub(in crate::log) fn snapshot_entries(&mut self, log: &Log) -> Vec<super::snapshot::ProducerEntry> {
         if self.states.is_none() {
@@ -242,8 +247,8 @@ impl ProducerStateManager {
         parse_snapshot(&encode_snapshot(states)).unwrap()
     }
 
-    /// Returns the newest snapshot within the offsets `first_base..=end` of a backup, and whether the backup needs a
-    /// snapshot.
+    /// Chooses the producer snapshot for a backup of the offsets `first_base..=end`. Returns the offset of the newest
+    /// snapshot in that range, if any, and whether the log may have producer state that the backup must preserve.
     pub(in crate::log) fn backup_snapshot_offset_and_is_needed(
         &self,
         first_base: Offset,
@@ -312,7 +317,7 @@ impl LogContext {
     ///
     /// # Errors
     ///
-    /// A retriable I/O error, such as a lack of file descriptors, which says nothing about the snapshot.
+    /// A retriable I/O error, such as a lack of file descriptors. The snapshot may then still be valid.
     fn read_snapshot(&self, offset: Offset, now: Timestamp) -> Result<std::result::Result<ProducerStates, String>> {
         match self.snapshot_bytes(offset) {
             Ok(bytes) => Ok(parse_producer_states(&bytes, offset, now)),
@@ -339,7 +344,8 @@ fn parse_producer_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::r
     Ok(states)
 }
 
-/// Applies the batches from offset `from` on to `states`. Damage skips the rest of its segment, but not later segments.
+/// Rebuilds producer state by applying the batches from offset `from` on to `states`. If a segment is corrupt, skips
+/// the rest of that segment with a warning, and continues with the next one.
 fn replay_producers(
     log: &Log,
     view: &SegmentList,
@@ -375,8 +381,9 @@ pub(in crate::log) fn remove_snapshots_below(log: &Log, first_base: Offset) {
     }
 }
 
-/// Writes a producer snapshot: of the current state if the log is being closed, otherwise of the state at the last
-/// roll. The caller holds the `sealing` lock. A failure is only logged.
+/// Writes a producer snapshot file, and deletes obsolete ones. If the log is being closed, the snapshot holds the
+/// current producer state. Otherwise it holds the state in `pending_snapshot`, if there is one. The caller holds the
+/// lock from `Checkpointer::lock_for_sealing`. A failure is only logged.
 pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     let view = log.view.load_full();
     let first_base = view.segments().first().map_or(0, |first| first.base());
@@ -396,8 +403,8 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     let path = log.context.dir.join(snapshot_name(offset));
     let disk = &log.context.disk;
     let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    // The write may use the disk space reserve, because the batches whose producer state the snapshot preserves may be
-    // deleted next.
+    // On a full disk, this write may use the disk space reserve. Retention may be about to delete the producers'
+    // batches, and the snapshot is then the only record of their state.
     let written = log.context.disk_space_reserve.retry_io_releasing_up_to_half(write);
     if let Err(error) = written {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
@@ -419,8 +426,11 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     }
 }
 
-/// Returns whether the log has a different batch at the offset of the newest batch in a snapshot. Such a snapshot could make a new
-/// batch look like a duplicate, which is acknowledged without being written.
+/// Returns whether the producer snapshot `states` does not match the log. It compares the newest batch listed in the
+/// snapshot with the log's batch at the same offset.
+///
+/// A wrong snapshot must not be used. It could make a new batch look like a duplicate, which would be acknowledged
+/// without being written.
 fn snapshot_contradicts_log(states: &ProducerStates, view: &SegmentList) -> bool {
     let last_batches =
         states.sorted_by_id().into_iter().filter_map(|(id, state)| Some((id, *state.recent_batches().last()?)));

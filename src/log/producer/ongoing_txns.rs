@@ -1,7 +1,8 @@
 //! The open transactions of a log, which determine its last stable offset.
 //!
-//! A transaction holds back readers from its first batch until its marker is below the high watermark. The last stable
-//! offset therefore moves only when the high watermark does, so waiting readers need no separate wake-up.
+//! A transaction blocks `read_committed` readers from its first batch until its commit or abort marker is below the
+//! high watermark. The last stable offset therefore moves only when the high watermark does. Waking readers when the
+//! high watermark advances is thus enough.
 
 use std::ops::Range;
 
@@ -14,17 +15,20 @@ use crate::segment::Segment;
 use crate::sync::{AtomicBool, AtomicI64, Mutex, Ordering};
 use crate::types::Offset;
 
-/// The transactions in a log that this process is responsible for ending.
+/// The transactions in a log that this process has started, or resumed after a restart, and that still hold back the
+/// last stable offset.
 #[derive(Debug)]
 pub(in crate::log) struct OpenTransactions {
-    /// The transactions, oldest first. Locked while a transactional batch is written, because a concurrent sync can
-    /// make the batch visible at any moment. No other lock of the log is taken while it is held.
+    /// The open transactions, oldest first. The mutex is held while a transactional batch is written, because a
+    /// concurrent fsync can make the batch visible to readers before the list has been updated. No other lock of the
+    /// log is taken while it is held.
     list: Mutex<Vec<OpenTransaction>>,
     /// Whether the list of open transactions may be non-empty. The writer sets this flag under the list's lock, before
     /// it writes a transactional batch. Readers load it after they load the high watermark.
     has_any: AtomicBool,
-    /// No batch from this offset on is transactional. The writer stores it before it writes a transactional batch, and
-    /// readers load it after they load the high watermark.
+    /// An offset from which on the log has no transactional batch. It starts as the log end offset, and becomes
+    /// `Offset::MAX` before the first transactional batch is written. Readers load it after they load the high
+    /// watermark.
     non_transactional_from: AtomicI64,
 }
 
@@ -67,8 +71,8 @@ impl OpenTransactions {
         list.first().map_or(high_watermark, |oldest| oldest.first_offset.min(high_watermark))
     }
 
-    /// Calls `write` to append a transactional batch or marker to `active`, and updates the list. The caller holds the
-    /// writer lock.
+    /// Calls `write` to append a transactional batch, or a commit or abort marker, to the segment `active`. Updates the
+    /// list of open transactions accordingly. The caller holds the writer lock.
     #[cold]
     pub(in crate::log) fn write_transactional(
         &self,
@@ -106,7 +110,8 @@ impl OpenTransactions {
         self.has_any.store(true, Ordering::Release);
     }
 
-    /// Returns the first offset of the producer's transaction, unless its marker has been appended.
+    /// Returns the first offset of the producer's open transaction. Returns `None` if there is none, or if its commit
+    /// or abort marker has already been appended.
     pub(in crate::log) fn open_transaction_first_offset(&self, producer_id: i64) -> Option<Offset> {
         let list = self.list.lock();
         list.iter()
@@ -121,10 +126,12 @@ impl OpenTransactions {
         list.iter().map(|open| open.producer_id).collect()
     }
 
-    /// Returns whether the producer's open transaction is intact within `offsets`, which start and end with its
-    /// records. Offsets below the log start offset were deleted on purpose, and are not checked.
+    /// Returns whether none of the records of the producer's open transaction is missing or corrupt. `offsets` spans
+    /// the transaction from its first record to its last. Offsets below the log start offset were deleted on purpose,
+    /// and are not checked.
     ///
-    /// Compaction never passes an open transaction, so a missing offset is a lost record, which may have been the producer's.
+    /// Any missing offset in the range makes the result `false`. Compaction stops before an open transaction, so the
+    /// gap means that a record was lost, and that record may have belonged to this transaction.
     pub(in crate::log) fn is_open_transaction_intact(
         &self,
         log: &Log,

@@ -16,8 +16,9 @@
 //! All numbers are big-endian. A file from a Kafka broker ends after the first part, so only the newest batch of each
 //! producer is known. The checksum covers both parts, so a torn or inconsistent file is detected.
 //!
-//! Two alternatives were rejected. A separate file could contradict Kafka's. Replaying from an earlier snapshot would
-//! read up to a whole segment at each open, and would miss batches that retention has deleted.
+//! The recent batches are stored in this file for two reasons. A separate file could contradict the Kafka part of the
+//! snapshot. Rebuilding them from the log would read up to a whole segment at each open, and would miss batches that
+//! retention has deleted.
 
 use super::state::{ProducerBatch, ProducerState, ProducerStates, RECENT_BATCHES_MAX};
 use crate::record::crc32c;
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_in_plain_kafka_format_yields_newest_batch_of_each_producer() {
+    fn kafka_format_snapshot_yields_last_batch_of_each_producer() {
         let states = sample();
         let mut bytes = encode_snapshot(&states);
         bytes.truncate(HEADER_LEN + 3 * ENTRY_LEN);
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_values_with_valid_checksum_do_not_panic() {
+    fn parsing_snapshot_with_invalid_field_values_does_not_panic() {
         let bytes = encode_snapshot(&sample());
         for index in CRC_END..bytes.len() {
             for value in [0x00, 0x7f, 0x80, 0xff] {

@@ -18,13 +18,14 @@ use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 /// Number of recent batches that are kept per producer for duplicate detection.
 pub(crate) const RECENT_BATCHES_MAX: usize = 5;
 
-/// The coordinator epoch of a producer for which no marker has been written.
+/// The value of `coordinator_epoch` for a producer for which no commit or abort marker has been written.
 pub(in crate::log) const NO_COORDINATOR_EPOCH: i32 = -1;
 
 /// The metadata of an appended batch, kept for duplicate detection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProducerBatch {
-    /// Sequence number of the last record, or -1 for a group coordinator's batch, which has none.
+    /// Sequence number of the batch's last record. It is -1 for a batch of transactional offset commits, which has no
+    /// sequence numbers.
     pub(crate) last_sequence: i32,
     /// The last offset minus the base offset. Never negative.
     pub(crate) offset_delta: i32,
@@ -66,13 +67,14 @@ pub(crate) struct ProducerState {
     pub(crate) epoch: i16,
     /// Number of valid entries in `recent_batches`.
     recent_batch_count: u8,
-    /// Epoch of the coordinator that wrote the last marker.
+    /// Epoch of the transaction coordinator that wrote this producer's last commit or abort marker.
     pub(crate) coordinator_epoch: i32,
-    /// The recent batches, newest last. Only the first `count` are valid.
+    /// The producer's most recent batches, newest last. Only the first `recent_batch_count` entries are valid.
     recent_batches: [ProducerBatch; RECENT_BATCHES_MAX],
     /// Timestamp of the producer's last batch or marker.
     pub(crate) last_timestamp: Timestamp,
-    /// Wall-clock time of the producer's last append. Expiry uses this, because record timestamps are arbitrary.
+    /// Wall-clock time of the producer's last append. Idle producers expire based on this time, because producers can
+    /// choose any record timestamp.
     pub(crate) last_append_time: Timestamp,
     /// First offset of the producer's open transaction, if any.
     pub(crate) open_transaction_first_offset: Option<Offset>,
@@ -158,7 +160,8 @@ impl ProducerState {
 /// The last batch of a producer, whose header compaction must retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastProducerBatch {
-    /// Last offset of the producer's newest batch, or `None` if its current epoch has only a marker.
+    /// Last offset of the producer's newest data batch. It is `None` if the producer has no data batch in its current
+    /// epoch, only a commit or abort marker.
     pub(crate) last_data_offset: Option<Offset>,
     pub(crate) epoch: i16,
 }
@@ -195,8 +198,9 @@ impl ProducerStates {
         self.by_id.get(&producer_id).map_or(SequenceCheck::Append, |state| state.check_sequence(producer_id, header))
     }
 
-    /// Returns the producer's state if the batch is non-transactional and has the current epoch and the next sequence
-    /// number, so that [`check`](Self::check) would accept it.
+    /// Returns the state of the batch's producer in the common case: the batch is not transactional, and has the
+    /// current epoch and the next sequence number. `check_sequence` would accept such a batch. Returns `None` in all
+    /// other cases.
     #[inline]
     pub(in crate::log) fn state_if_next_in_sequence(&mut self, header: &BatchHeader) -> Option<&mut ProducerState> {
         let state = self.by_id.get_mut(&header.producer_id()?)?;
@@ -206,8 +210,8 @@ impl ProducerStates {
         (is_next && is_plain).then_some(state)
     }
 
-    /// Updates the state for a batch that was appended or found in the log, without validating it. Markers go to
-    /// [`end_transaction`](Self::end_transaction) instead.
+    /// Updates the producer's state for a data batch that was appended or replayed from the log, without validating it.
+    /// Ignores commit and abort markers, which [`end_transaction`](Self::end_transaction) handles.
     pub(crate) fn record_append(&mut self, header: &BatchHeader, now: Timestamp) {
         let Some(producer_id) = header.producer_id().filter(|_| !header.is_control()) else { return };
         let state = self.by_id.entry(producer_id);
@@ -350,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn partially_overlapping_batch_is_out_of_order_not_duplicate() {
+    fn batch_with_partly_overlapping_sequences_is_rejected() {
         let states = with_batches(3);
         for (sequence, count) in [(20, 9), (20, 11), (21, 9), (10, 20), (19, 11)] {
             assert_eq!(check(&states, test_batch(3, sequence, count)), out_of_order(sequence, 30));
@@ -358,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn lower_epoch_is_fenced_even_for_duplicate_sequences() {
+    fn old_producer_epoch_is_rejected_even_for_retried_batch() {
         let states = with_batches(3);
         let rejected =
             |epoch| SequenceCheck::Reject(ErrorKind::InvalidProducerEpoch { producer_id: 7, epoch, current: 3 });
@@ -376,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn higher_epoch_must_start_at_zero_and_clears_recent_batches() {
+    fn new_producer_epoch_restarts_sequence_numbers_at_zero() {
         let mut states = with_batches(3);
         assert_eq!(check(&states, test_batch(4, 30, 10)), out_of_order(30, 0));
         assert_eq!(check(&states, test_batch(4, 20, 10)), out_of_order(20, 0));
@@ -388,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn next_sequence_is_accepted_and_gap_is_rejected() {
+    fn gap_in_sequence_numbers_is_rejected() {
         let states = with_batches(3);
         assert_eq!(check(&states, test_batch(3, 30, 1)), SequenceCheck::Append);
         for sequence in [29, 31, 1000, i32::MAX] {
@@ -429,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_sequence_is_rejected_only_with_producer_id() {
+    fn batch_with_producer_id_requires_sequence_number() {
         let states = with_batches(1);
         assert!(matches!(check(&states, test_batch(3, -1, 1)), SequenceCheck::Reject(ErrorKind::InvalidRecord { .. })));
         assert_eq!(check(&states, TestBatch { id: -1, ..test_batch(-1, -1, 1) }), SequenceCheck::Append);

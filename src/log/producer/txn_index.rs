@@ -5,9 +5,10 @@
 //! i16 version 0  i64 producer id  i64 first offset  i64 offset of the marker  i64 last stable offset after the marker
 //! ```
 //!
-//! thalweg's own readers [do not use it](super::aborted_txns). An entry is synced before its marker is written, but the
-//! marker is written even if that fails. If a crash loses the marker, the next open removes the entry, and writes both
-//! again if any records of the transaction have survived.
+//! thalweg's own readers [do not use it](super::aborted_txns). An index entry is synced before its abort marker is
+//! written to the log, but the marker is written even if that sync fails. If a crash loses the marker, the next open
+//! removes the entry. If any records of the transaction have survived, the transaction is then aborted again, which
+//! writes a new entry and marker.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,18 +23,21 @@ use crate::types::Offset;
 /// Size of an entry in bytes (Kafka's `AbortedTxn.json`).
 const ENTRY_LEN: u64 = 34;
 
-/// Byte position of the marker's offset within an entry.
+/// Byte position, within a transaction index entry, of the field that holds the offset of the abort marker.
 const MARKER_OFFSET_FIELD_POSITION: u64 = 18;
 
-/// The fields of a transaction index entry, apart from the offset of the marker.
+/// One aborted transaction in a `.txnindex` file. The offset of its abort marker is passed separately.
 pub(in crate::log) struct TxnIndexEntry {
     pub(in crate::log) producer_id: i64,
     pub(in crate::log) first: Offset,
     pub(in crate::log) last_stable: Offset,
 }
 
-/// Updates the transaction index of the segment at `base` for an abort marker that is about to be written. A failure is
-/// only logged, because readers are waiting for the transaction to end.
+/// Appends `entry`, if any, to the transaction index of the segment with base offset `base`. `marker` is the offset of
+/// the abort marker that is about to be written.
+///
+/// A failure is only logged. It must not prevent the abort, because `read_committed` readers are blocked until the
+/// transaction ends.
 pub(in crate::log) fn append_txn_index_entry(
     context: &LogContext,
     base: Offset,
@@ -88,7 +92,8 @@ pub(in crate::log) fn txn_index_base_offset(name: &str) -> Option<Offset> {
     SegmentFile::Log.parse_base_offset(&format!("{}.log", name.strip_suffix(".txnindex")?))
 }
 
-/// Durably removes the entries of markers at or after `end` from the index at `path`.
+/// Removes the entries whose abort marker is at or after offset `end` from the transaction index at `path`, and syncs
+/// the file.
 pub(in crate::log) fn truncate_txn_index(disk: &dyn Disk, path: &Path, end: Offset) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Write)?;
     truncate_entries(&*file, end)?;
@@ -96,7 +101,8 @@ pub(in crate::log) fn truncate_txn_index(disk: &dyn Disk, path: &Path, end: Offs
     file.sync(SyncPoint::AbortedIndex)
 }
 
-/// Truncates a torn last entry, and the entries of markers at or after `end`. Returns the new file length.
+/// Truncates a transaction index file to remove an incomplete last entry, and the entries whose abort marker is at or
+/// after offset `end`. Returns the new file length.
 fn truncate_entries(file: &dyn DiskFile, end: Offset) -> io::Result<u64> {
     let file_len = file.len()?;
     let mut len = file_len - file_len % ENTRY_LEN;

@@ -19,7 +19,8 @@ use crate::sync::Arc;
 use crate::sys::{DiskFile, OpenMode};
 use crate::types::{Durability, FilePos, Offset};
 
-/// The sealed segments and the active segment of a log, and the ranges of them that may be only in the page cache.
+/// The result of recovering a log after a process kill: its sealed segments and its active segment, followed by the
+/// ranges of those segments that may be only in the page cache.
 pub(in crate::log) type PageCacheRecoveryResult = ((Vec<Arc<Segment>>, Arc<Segment>), Vec<UnverifiedRange>);
 
 /// A segment whose batch headers have been scanned.
@@ -61,8 +62,8 @@ impl LogRecovery<'_> {
             header_scans.push((segment_context.clone(), end.file_pos, skim, needs_truncation.then_some(file)));
             end.offset = next_base.unwrap_or(end.offset); // after compaction, the next segment may start later
             let segment = Arc::new(Segment::open(segment_context, end));
-            // The directory entries of older segments were synced together with the checkpoint, so only those of newer
-            // segments may be unsynced.
+            // A segment that was created after the last checkpoint may have an unsynced directory entry. The entries of
+            // older segments were synced together with that checkpoint.
             let is_new = checkpoint.active_segment_base_offset < *base;
             if is_new {
                 segment.mark_dir_entry_unsynced();
@@ -73,10 +74,12 @@ impl LogRecovery<'_> {
             segments.push(segment);
         }
         let Some(active) = segments.pop() else { return Ok(None) };
-        // No file is modified until all segments have been accepted.
+        // Modify the files only now that all segments have passed the scan. If one had failed, full recovery would have
+        // needed the files unchanged.
         for (segment_context, len, skim, file) in header_scans {
-            // Truncate preallocated zeros, or a torn batch that no reader has seen. A power cut before the next sync
-            // can undo the truncation. That is safe, because full recovery then scans from the recovery point.
+            // Truncate the preallocated zeros at the end of the segment, or a torn batch that no reader has seen. The
+            // truncation is not synced, so a power cut can undo it. That is safe, because recovery after a power cut
+            // scans this part of the log again.
             let truncated = file.map_or(Ok(()), |file| file.set_len(u64::from(len)));
             truncated.map_err(|error| {
                 self.io_error("truncate the segment", &segment_context.path(SegmentFile::Log), error)

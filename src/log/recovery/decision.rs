@@ -1,5 +1,5 @@
-//! The decision table that classifies damage in a log and determines what recovery does about it. `verify` and `repair`
-//! use it too.
+//! The rules that classify damage in a log and determine what recovery does about it. The `verify` and `repair`
+//! commands use the same rules.
 
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::segment::Damage;
@@ -27,10 +27,11 @@ pub(crate) enum DamageLocation {
     AfterRecoveryPoint,
     /// Below the recovery point, where the data was durable.
     BelowRecoveryPoint,
-    /// The damage is in the last segment of a log that has no checkpoint file of its own. If a checkpoint was imported
-    /// or taken from the redundant copy, the damage is also at or after its recovery point.
+    /// The damage is in the last segment of a log whose own checkpoint file is missing or damaged, such as a log
+    /// imported from Kafka. It is not below any known recovery point.
     ImportedEnd,
-    /// Like `ImportedEnd`, but in any segment except the last.
+    /// The damage is in a segment other than the last, in a log whose own checkpoint file is missing or damaged. It is
+    /// not below any known recovery point.
     ImportedMiddle,
     /// Below the log start offset, which readers never access.
     BelowStart,
@@ -49,7 +50,8 @@ pub(crate) enum RecoveryAction {
     Reject,
 }
 
-/// Returns the action for a kind and location of damage. A combination that cannot occur is rejected.
+/// Returns what recovery does about damage of the given kind and location, under the `on.corruption` policy. Returns
+/// `Reject` for combinations that cannot occur.
 pub(crate) fn decide_recovery_action(
     kind: DamageKind,
     location: DamageLocation,
@@ -62,8 +64,8 @@ pub(crate) fn decide_recovery_action(
         (DamageKind::Damaged, DamageLocation::AfterRecoveryPoint | DamageLocation::ImportedEnd) => {
             RecoveryAction::TruncateAndQuarantine
         }
-        // Segments are synced in order, so the records in the segments after such an offset gap were never acknowledged
-        // as durable.
+        // A segment after the recovery point ends before the next one starts. Segments are synced in order, so the
+        // records in the later segments were never acknowledged as durable, and can be removed.
         (DamageKind::Gap, DamageLocation::AfterRecoveryPoint) => RecoveryAction::TruncateAndQuarantine,
         (DamageKind::StartMissing, _) if on_corruption != OnCorruption::Fail => RecoveryAction::MoveStart,
         (
@@ -74,7 +76,8 @@ pub(crate) fn decide_recovery_action(
             OnCorruption::Truncate => RecoveryAction::Truncate,
             OnCorruption::Quarantine => RecoveryAction::TruncateAndQuarantine,
         },
-        // Truncating a log below its start offset would reset it, which only `repair` may do.
+        // This includes damage below the log start offset. Truncating there would discard the whole log, which only the
+        // `repair` command may do.
         _ => RecoveryAction::Reject,
     }
 }
@@ -99,9 +102,11 @@ impl DamageClassifier {
         end == next || (end < next && end < self.offset_gaps_allowed_below())
     }
 
-    /// Classifies the point at offset `end` where the valid batches of a segment end. Returns `None` if nothing is
-    /// wrong. `damage` is what the scan found there, and `next` is the base offset of the next segment. Trailing zeros
-    /// count as a preallocated tail only in a segment that recovery scans, because all others have been trimmed.
+    /// Determines the kind of damage, if any, at the point where the valid batches of a segment end.
+    ///
+    /// `end` is the offset after the last valid batch, and `damage` is what the scan found there. `next` is the base
+    /// offset of the next segment. `is_scanned` is whether the segment is recent enough for recovery to scan it. Only
+    /// such a segment may end in preallocated zeros, because older ones have been trimmed.
     pub(crate) fn classify<E>(
         self,
         damage: Option<Damage>,
@@ -123,8 +128,8 @@ impl DamageClassifier {
         })
     }
 
-    /// Counts the segments in `bases` that lie entirely below the log start offset. They remain from a deletion that a
-    /// crash interrupted or undid, and the next open deletes them.
+    /// Counts the segments in `bases` that lie entirely below the log start offset. Such segments remain if a crash
+    /// happened while retention was deleting them. The next open deletes them.
     pub(crate) fn count_segments_below_log_start(self, bases: impl Iterator<Item = Offset>) -> usize {
         self.0.map_or(0, |checkpoint| bases.skip(1).take_while(|next| *next <= checkpoint.log_start).count())
     }
@@ -134,7 +139,8 @@ impl DamageClassifier {
         self.0.map_or(0, |checkpoint| checkpoint.first_unsealed_segment_index(bases))
     }
 
-    /// Returns the location of offset `end`, which is in a segment that recovery scans.
+    /// Returns where damage at offset `end` lies relative to the checkpoint's log start offset and recovery point. The
+    /// damage must be in a segment that recovery scans. `is_last` is whether that is the last segment of the log.
     pub(crate) fn locate_damage(self, end: Offset, is_last: bool) -> DamageLocation {
         match self.0 {
             Some(checkpoint) if end < checkpoint.log_start => DamageLocation::BelowStart,
@@ -160,7 +166,7 @@ mod tests {
 
     /// Each row is a kind of damage, and lists for each location the action under `fail`, `truncate` and `quarantine`.
     #[test]
-    fn recovery_action_is_as_expected_for_every_damage_location_and_corruption_policy() {
+    fn recovery_action_matches_decision_table() {
         use {DamageKind::*, DamageLocation::*};
         const C: RecoveryAction = RecoveryAction::Truncate;
         const K: RecoveryAction = RecoveryAction::TruncateAndQuarantine;
@@ -202,8 +208,9 @@ mod tests {
         }))
     }
 
+    /// Zeros are damage in a sealed segment, or where the checkpoint guarantees that there are records.
     #[test]
-    fn trailing_zeros_count_as_damage_if_segment_is_sealed_or_lacks_checkpointed_records() {
+    fn trailing_zeros_in_place_of_durable_records_are_damage() {
         let classify =
             |damage, end, next, is_scanned| classifier().classify(damage, end, next, is_scanned, || Err(())).unwrap();
         let zeros = Some(Damage::Zeros);

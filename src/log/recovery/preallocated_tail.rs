@@ -23,14 +23,18 @@ impl LogRecovery<'_> {
     }
 }
 
-/// Returns the length of a file without its trailing preallocated zeros. Invalid data may itself end in zeros, so the
-/// end of invalid data is rounded up to a page boundary. A quarantine file then preserves those zeros too.
+/// Returns the length of a segment file of `len` bytes without its trailing preallocated zeros. `valid_end` is the end
+/// of the valid batches, and `data_end` is the position after the last nonzero byte.
+///
+/// If invalid data follows the valid batches, its own last bytes may be zeros. The result is then rounded up to a page
+/// boundary, so that a quarantine file keeps those bytes too.
 fn len_without_preallocated_tail(valid_end: FilePos, data_end: FilePos, len: FilePos) -> FilePos {
     const PAGE_BYTES: FilePos = 4096;
     if data_end == valid_end { data_end } else { data_end.next_multiple_of(PAGE_BYTES).min(len) }
 }
 
-/// Returns whether a valid batch ends at `end`. Confirms a position from the checkpoint when no batch follows it.
+/// Returns whether a valid batch of the segment ends exactly at `end`. Recovery uses this to validate a file position
+/// from the checkpoint if no batch starts there.
 pub(in crate::log) fn is_batch_boundary(segment_context: &SegmentContext, end: SegmentEnd) -> io::Result<bool> {
     Arc::new(Segment::open(segment_context.clone(), end)).reader()?.has_valid_last_batch(end)
 }

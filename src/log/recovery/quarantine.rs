@@ -103,7 +103,7 @@ mod tests {
     use crate::sys::RealDisk;
 
     #[test]
-    fn quarantine_never_overwrites_earlier_file() {
+    fn quarantine_never_overwrites_existing_quarantine_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         let mut names = Vec::new();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn quarantine_fails_when_all_names_are_taken() {
+    fn quarantine_fails_when_no_unused_file_name_is_left() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         for number in 0..=1000 {

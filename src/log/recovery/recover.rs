@@ -90,8 +90,8 @@ impl Log {
         Log::open_with_fallback_checkpoint(context, last_shutdown, || None)
     }
 
-    /// Like [`open`](Log::open), but if the log has no checkpoint, calls `imported` for the offsets that a previous
-    /// owner recorded.
+    /// Like [`open`](Log::open), but if the log has no checkpoint file, calls `imported` to get one. It is built from
+    /// the offsets that the log's previous writer, such as a Kafka broker, recorded.
     pub(crate) fn open_with_fallback_checkpoint(
         mut context: LogContext,
         last_shutdown: LastShutdown,
@@ -119,7 +119,8 @@ impl Log {
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
         let own = checkpoint.filter(|_| damage.is_none());
         let checkpoint = checkpoint.or_else(|| {
-            // A Kafka broker deletes segments before it records the new log start offset.
+            // Raise an imported log start offset to the first segment. A Kafka broker deletes segments before it
+            // records the new log start offset, so the recorded one may be too low.
             let first_base = found.first().map_or(0, |(base, _)| *base);
             let known = if damage.is_none() { imported() } else { None };
             known.map(|known| Checkpoint { log_start: known.log_start.max(first_base), ..known })
@@ -163,8 +164,9 @@ impl Log {
             (None, Some(cached)) => cached,
             (None, None) => (log_recovery.scan_and_recover_segments(&found)?, Vec::new()),
         };
-        // Rewrite a checkpoint that names a later active segment than the actual one. Otherwise, if that segment's file
-        // reappeared after a crash, recovery would wrongly treat the current active segment as sealed.
+        // If the checkpoint names an active segment that no longer exists at the end of the log, it must be rewritten.
+        // Otherwise a crash could bring that segment's file back, and recovery would then treat the real active segment
+        // as sealed and not scan it.
         log_recovery.is_checkpoint_stale |=
             checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_segment_base_offset);
         log_recovery.remove_snapshots_above(segments.1.written_end().offset)?;
@@ -180,8 +182,8 @@ impl Log {
         let is_damaged = !start.damaged_ranges.is_empty();
         if !is_damaged {
             if own.is_some() {
-                // Update the checkpoint's redundant copy only now that the segments have confirmed the checkpoint. The
-                // copy is not always synced, so a crash may have torn it.
+                // Repair the redundant copy of the checkpoint, which is not always synced and may have been torn by a
+                // crash. Do this only now that the primary checkpoint is known to match the segments.
                 let damaged_copy = Checkpoint::update_redundant_copy(&*context.disk, &context.dir);
                 recovery.damaged_files.extend(damaged_copy.filter(|_| last_shutdown == LastShutdown::Close));
             }
@@ -205,8 +207,9 @@ impl Log {
         let mut log = Log::new(context.clone(), sealed, active, start);
         log.set_unverified_tail(unverified);
         if is_checkpoint_stale && !is_damaged {
-            // Write the log's first own checkpoint. Recovery then knows that an offset gap after the current log end is
-            // damage, and not part of the imported data.
+            // The log has no valid checkpoint of its own, for example because it was imported, so write one before any
+            // append. Later recoveries can then tell that an offset gap in newly appended records is damage, and not
+            // part of the imported data.
             log.checkpointer.seal_and_checkpoint(&log, SegmentSealScope::All)?;
             drop(log);
             return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
@@ -215,8 +218,8 @@ impl Log {
         Ok((log, recovery))
     }
 
-    /// Registers the ranges that a killed process wrote as unverified, and lowers the durable offset to the recovery
-    /// point.
+    /// Records that `ranges` were written by a killed process and may be only in the page cache. Lowers the durable
+    /// offset to the recovery point until they have been verified to be on disk.
     fn set_unverified_tail(&mut self, ranges: Vec<UnverifiedRange>) {
         if !ranges.is_empty() {
             self.group_commit = GroupCommit::new(self.checkpointer.recovery_point());
@@ -261,8 +264,9 @@ fn create(mut context: LogContext, checkpoint: Option<Checkpoint>, epochs: Leade
 struct SegmentFiles {
     /// The base offset and length of each segment, sorted by base offset.
     segments: Vec<(Offset, FilePos)>,
-    /// Segment files that are not part of the log. An empty segment between two others is left over from a failed roll.
-    /// If it were kept, it would hide the records that were appended to the previous segment after that failure.
+    /// Files that recovery deletes because they are not part of the log. One example is an empty segment between two
+    /// others, which a failed roll left behind. If it were kept, reads would look in it for records that were actually
+    /// appended to the previous segment.
     stray_files: Vec<PathBuf>,
 }
 
@@ -289,7 +293,8 @@ fn list_segments(context: &LogContext, names: &[String]) -> Result<SegmentFiles>
         segments.push((base, len));
     }
     segments.sort_unstable();
-    // Keep an empty first segment, because a power cut may have lost its content. The log then ends at that segment.
+    // An empty segment is a stray file, unless it is the first or the last one. An empty first segment may have lost
+    // its content in a power cut, and recovery must then end the log there.
     let ends = [segments.first(), segments.last()].map(|segment| segment.map(|(base, _)| *base));
     let is_stray = |(base, len): &mut (Offset, FilePos)| *len == 0 && !ends.contains(&Some(*base));
     let strays =
@@ -305,9 +310,10 @@ pub(in crate::log) struct LogRecovery<'a> {
     pub(in crate::log) checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
     pub(in crate::log) recovery: PartitionRecovery,
-    /// The unreadable ranges that were left unchanged.
+    /// The damaged offset ranges that recovery did not truncate or repair.
     damaged: Vec<DamagedRange>,
-    /// The indexes that were rebuilt by scanning. They are written only if no damage was left in place.
+    /// The indexes that recovery rebuilt while scanning segments. They are written to their files at the end, unless
+    /// the log still has unrepaired damage.
     rebuilt_indexes: Vec<(SegmentContext, Indexes)>,
     /// The segments whose index files do not cover all their batches.
     outdated: Vec<SegmentContext>,
@@ -327,7 +333,7 @@ pub(in crate::log) struct ScannedSegment {
     /// Length of the file without its preallocated tail.
     pub(in crate::log) len: FilePos,
     pub(in crate::log) scan: ScanResult,
-    /// The position at which the scan started.
+    /// The offset and file position at which the scan of the segment started.
     from: SegmentEnd,
     /// The rebuilt indexes, if the scan started at the beginning of the file.
     indexes: Option<Indexes>,
@@ -362,8 +368,8 @@ impl LogRecovery<'_> {
         Ok(holds.then_some(segment))
     }
 
-    /// Opens segments that need no scan. Each ends at the base offset of its successor, and the last one at
-    /// `next_base`.
+    /// Opens `segments` without reading them, because they are known to be intact. Each is given as its base offset and
+    /// file length. A segment is assumed to end at the base offset of the next one, and the last at `next_base`.
     pub(in crate::log) fn open_segments_without_scan(
         &self,
         segments: &[(Offset, FilePos)],
@@ -396,8 +402,8 @@ impl LogRecovery<'_> {
             let mut end = scanned.end();
             let may_be_preallocated = found.is_none() && self.context.config.get_preallocate();
             if scanned.scan.damage == Some(Damage::Zeros) && end.file_pos == 0 && !may_be_preallocated {
-                // The zeros are either a preallocated tail, or all that remains of records that never reached the
-                // device.
+                // The whole file is zeros, and preallocation does not explain that. Report it, because the zeros may be
+                // all that remains of records that never reached the device.
                 let what = format!(
                     "all of its {} bytes are zeros, so any records that this segment file contained are lost",
                     scanned.file_len
@@ -448,8 +454,8 @@ impl LogRecovery<'_> {
         self.sync_dir(SyncPoint::RecoveredNames)
     }
 
-    /// Deletes the producer snapshots that are damaged or below the first segment, and returns the rest. The state in a
-    /// damaged snapshot is rebuilt by replay.
+    /// Deletes the producer snapshots that are damaged or below the first segment, and returns the offsets of the
+    /// remaining ones. The producer state from a damaged snapshot is later rebuilt from the log's batches.
     fn prune_and_list_snapshots(&mut self, first_base: Offset) -> Vec<Offset> {
         let mut found = std::mem::take(&mut self.snapshots);
         if !self.damaged.is_empty() {
@@ -457,8 +463,9 @@ impl LogRecovery<'_> {
         }
         for offset in found.extract_if(.., |offset| *offset < first_base || self.context.is_snapshot_torn(*offset)) {
             if first_base <= offset && self.last_shutdown == LastShutdown::Close {
-                // The log was closed cleanly, so this snapshot was damaged and not merely torn by a crash. Force a
-                // replay of the log, which would otherwise seem to have no producers.
+                // The log was closed cleanly, so no crash explains the damaged snapshot, and it is reported. Treat the
+                // close as unclean, so that the producer state is rebuilt from the batches. A cleanly closed log
+                // without a snapshot would be assumed to have no producers.
                 let file = self.context.dir.join(snapshot_name(offset));
                 let found = describe_unparsable_file(&*self.context.disk, &file);
                 let what = format!(
@@ -472,7 +479,8 @@ impl LogRecovery<'_> {
         found
     }
 
-    /// Opens the segments after damage that is left in place. Only the last one is scanned, to find the log end offset.
+    /// Opens the segments that follow a damaged segment which recovery does not truncate. Only the last of them is
+    /// scanned, to find the log end offset.
     fn open_segments_after_damage(&mut self, following: &[(Offset, FilePos)]) -> Result<Vec<Arc<Segment>>> {
         let Some(((base, len), others)) = following.split_last() else { return Ok(Vec::new()) };
         let mut segments = self.open_segments_without_scan(others, *base);
@@ -492,7 +500,9 @@ impl LogRecovery<'_> {
         DamageClassifier(self.checkpoint)
     }
 
-    /// Applies the decision table to a damaged segment and the `following` ones. Returns whether the log was truncated.
+    /// Handles the damage `found` in the segment `scanned`, as `decide_recovery_action` prescribes. It either truncates
+    /// the log there, removing the `following` segments, or records the damage and changes no file. Returns whether the
+    /// log was truncated.
     fn handle_damage(
         &mut self,
         found: DamageKind,
@@ -533,8 +543,8 @@ impl LogRecovery<'_> {
         if !never_acknowledged {
             self.epochs = self.epochs.after_truncation(end.offset);
             let LogContext { disk, dir, .. } = self.context;
-            // Write the new leader epoch before truncating. Otherwise a crash in between would leave the next open
-            // unable to detect that the log was truncated.
+            // Write the new leader epoch before truncating the log. In the opposite order, a crash between the two
+            // steps would leave a truncated log with the old epoch, and consumers could not detect the truncation.
             let store = || self.epochs.store(&**disk, dir);
             self.context
                 .disk_space_reserve
@@ -546,7 +556,8 @@ impl LogRecovery<'_> {
         Ok(true)
     }
 
-    /// Records damage that is left in place. Appends, and fetches of the offsets `from..to`, will return this error.
+    /// Records that the offsets `from..to` are damaged and will not be repaired. Fetches of these offsets, and all
+    /// appends, will fail with an error that includes `reason`.
     fn record_damage(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
         let reason = format!(
             "{reason}; the records from {from} to {to} cannot be read, and appends are rejected until the file \
@@ -602,8 +613,9 @@ impl LogRecovery<'_> {
         })
     }
 
-    /// Scans a segment file as it is on the device. Starts at the recovery point if the checkpoint has its file
-    /// position. Otherwise starts at the beginning, and also rebuilds the indexes.
+    /// Validates the batches of a segment file, as they are on the device and not merely in the page cache. The scan
+    /// starts at the recovery point if the checkpoint records its file position. Otherwise it starts at the beginning
+    /// of the file, and also rebuilds the indexes.
     fn scan_file(&mut self, context: SegmentContext, len: FilePos) -> Result<ScannedSegment> {
         let path = context.path(SegmentFile::Log);
         let file = self
@@ -626,11 +638,12 @@ impl LogRecovery<'_> {
         Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
     }
 
-    /// Opens a file and ensures that reads return what is on the device.
+    /// Opens a segment file, and ensures that its content in the page cache is also on the device.
     ///
-    /// The page cache can keep pages that the kernel has not written, because they are mapped or because a write
-    /// failed. In that case the file is replaced by a copy. Rewriting the file in place is only a fallback, because
-    /// some file systems report success for such a rewrite and then read back zeros.
+    /// After a failed write, the page cache can hold data that the device lacks. This function therefore syncs the
+    /// file, and then evicts its cached pages or compares them with the device. If that does not succeed, it replaces
+    /// the file with a synced copy. It rewrites the file in place only if it cannot be replaced, because some file
+    /// systems report success for such a rewrite and then read back zeros.
     fn open_with_cache_matching_disk(
         &self,
         context: &SegmentContext,
@@ -652,15 +665,16 @@ impl LogRecovery<'_> {
         if is_synced && (file.drop_cache()? || file.page_cache_matches_disk(unverified)) {
             return Ok(file);
         }
-        // Keep the file open during the copy, so that the kernel does not drop unwritten pages. Windows may be unable
-        // to replace an open file.
+        // Keep the file open during the copy, so that the kernel does not drop its unwritten pages. On Windows, close
+        // it instead, because an open file may be impossible to replace.
         let _file = (!cfg!(windows)).then_some(file);
         match replace_with_copy(disk, path, u64::from(len), SyncPoint::RecoveredCopy) {
             Err(error)
                 if is_disk_full_error(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) =>
             {
                 let file = disk.open(path, OpenMode::Write)?;
-                // Rewrite in place, which needs no free space and works while other processes have the file open.
+                // The file cannot be replaced, so rewrite it in place. That needs no free space, and works while other
+                // processes have the file open.
                 rewrite_in_place(&*file, u64::from(len))?;
                 file.sync(SyncPoint::RecoveredCopy)?;
                 Ok(file)
@@ -687,8 +701,8 @@ impl LogRecovery<'_> {
         Ok(LeaderEpochs::starting_at(epoch, start_offset))
     }
 
-    /// Validates the batches of a file from the batch boundary `from` on. Also returns the indexes if that is the start
-    /// of the file.
+    /// Validates the batches of a segment file, starting at `from`. If `from` is the start of the file, also returns
+    /// the segment's rebuilt indexes.
     fn scan_batches(
         &mut self,
         context: &SegmentContext,
@@ -714,7 +728,8 @@ impl LogRecovery<'_> {
     /// Returns the position of the recovery point in a segment, if the checkpoint records it and the file is consistent
     /// with it.
     fn verified_recovery_point_position(&self, context: &SegmentContext, len: FilePos) -> Result<Option<SegmentEnd>> {
-        // After a clean close, this is reached only if the checkpoint did not match the log.
+        // Ignore the checkpoint's file position after a clean close. A cleanly closed log is scanned only if its
+        // checkpoint did not match it, so the position cannot be trusted.
         let recovery_position =
             self.recovery_point_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
         let Some(recovery_position) = recovery_position else { return Ok(None) };

@@ -1,8 +1,9 @@
 //! Removal of stale data beyond the end of a log, before anything is appended after a crash.
 //!
-//! A power cut can leave bytes in the last block of a file without the length that covers them. No read shows them. If a later
-//! append grows the file and a second power cut loses the rewritten block, they become part of the file again, and they are valid
-//! batches with the expected offsets. The same applies to the entries of a transaction index.
+//! After a power cut, the last disk block of a file can contain data beyond the file's recorded length. Reads do not
+//! show that data. Suppose that a later append grows the file, and a second power cut keeps the new length but loses
+//! the new content of the block. The old data is then part of the file again, and looks like valid batches with the
+//! expected offsets. The same can happen to the entries of a transaction index.
 
 use std::io;
 use std::path::Path;
@@ -13,10 +14,12 @@ use crate::segment::SegmentFile;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, is_disk_full_error};
 use crate::types::Offset;
 
-/// Makes the next sync of `file`, which is at `path`, erase whatever the device holds beyond the file's length.
+/// Ensures that the next sync of `file` erases any old data that the device holds beyond the end of the file. `path` is
+/// the path of `file`.
 ///
-/// Truncating frees the blocks after the last one. Rewriting the last byte marks the last block dirty, and the kernel writes it
-/// with zeros after the end of the file.
+/// It takes two steps. Setting the file to its current length frees all disk blocks after the last one in use.
+/// Rewriting the last byte marks that last block dirty, so that the kernel writes it again with zeros after the end of
+/// the file.
 pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
     if disk.entry(path)?.names > 1 {
         return Ok(()); // shared with a backup: the first append goes to a copy
@@ -31,8 +34,8 @@ pub(in crate::log) fn erase_stale_bytes_past_eof(disk: &dyn Disk, file: &dyn Dis
         }
     };
     match erase() {
-        // Ignore a full disk. Overwriting needs space only on a copy-on-write file system, which never reuses the block
-        // with the stale bytes anyway.
+        // Ignore a disk-full error. Overwriting a byte needs free space only on a copy-on-write file system, and such a
+        // file system never exposes the old content of a block anyway.
         Err(error) if is_disk_full_error(&error) => {}
         erased => erased?,
     }
@@ -57,8 +60,8 @@ pub(in crate::log) fn erase_stale_bytes_left_by_old_release(context: &LogContext
     }
 }
 
-/// Removes the transaction index entries whose markers were lost in a crash, because other records will reuse those
-/// offsets.
+/// Removes the transaction index entries whose abort markers are at or after `log_end`. A crash has lost those markers,
+/// and other records will reuse their offsets.
 ///
 /// `names` lists the partition's directory. A failure is logged, because only a Kafka broker reads these files.
 pub(in crate::log) fn truncate_txn_indexes(

@@ -11,20 +11,22 @@ use crate::segment::{Damage, SegmentEnd, SegmentFile};
 use crate::sys::{OpenMode, SyncPoint, is_disk_full_error, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
-/// The truncated bytes that are preserved in quarantine files.
+/// Which of the bytes that a truncation removes from a log are saved in quarantine files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum QuarantineScope {
-    /// Both the rest of the damaged segment and all later segments.
+    /// Saves the removed end of the damaged segment, and all later segments.
     Everything,
-    /// Only the later segments.
+    /// Saves the segments after the damaged one, but not the removed end of the damaged segment.
     Segments,
     /// No bytes are preserved.
     Nothing,
 }
 
 impl LogRecovery<'_> {
-    /// Truncates the log after the valid batches of `scanned`. The `following` segments are removed first, so that the
-    /// next recovery finds the same damage after a crash in between.
+    /// Truncates the log after the last valid batch of the segment `scanned`, and removes the `following` segments.
+    ///
+    /// The following segments are removed first. If a crash interrupts the work, the damage in `scanned` is then still
+    /// there, and the next recovery truncates at the same place.
     pub(in crate::log) fn truncate_log(
         &mut self,
         scanned: &ScannedSegment,
@@ -54,7 +56,8 @@ impl LogRecovery<'_> {
             // batches.
             self.truncate_by_copy(&path, end)?;
         }
-        // Where records are missing, trailing zeros count as lost bytes and not as a preallocated tail.
+        // If the scan stopped at zeros, records were expected in their place. Report all those zeros as removed bytes,
+        // instead of ignoring them as preallocated space.
         let len = if scanned.scan.damage == Some(Damage::Zeros) { file_len } else { len };
         self.recovery.cut = Some(Cut {
             file_pos: u64::from(end.file_pos),
@@ -67,9 +70,9 @@ impl LogRecovery<'_> {
         Ok(())
     }
 
-    /// Truncates a file by replacing it with a copy of its prefix, because a reader may still have the removed bytes
-    /// mapped, or a backup may share the file. If there is no space for a copy, truncates in place, unless
-    /// the file has another hard link.
+    /// Truncates a segment file at `end` by replacing it with a shorter copy. The original must not shrink, because a
+    /// reader may still have it memory-mapped, or a backup may be hard-linked to it. If the disk has no space for a
+    /// copy, truncates in place after all, unless the file has another hard link.
     ///
     /// Recovery must not have the file open, because some Windows file systems cannot replace an open file.
     fn truncate_by_copy(&self, path: &Path, end: SegmentEnd) -> Result<()> {

@@ -1,4 +1,5 @@
-//! The data that a killed process wrote, until it is verified to be on disk rather than only in the page cache.
+//! The end of a log that a killed process wrote, and the verification that this data is on disk and not only in the
+//! page cache.
 //!
 //! A write-back may have failed earlier, and the kernel may have reported that error to another process. A later fsync
 //! then succeeds although the device lacks the data. The data therefore counts as durable only after it has been synced
@@ -11,9 +12,9 @@
 //!   verification.
 //! - Data that is in the page cache but not on the device is written to a new file, which replaces the segment.
 //!
-//! Data that is in neither is damage, which affects no other record. Reading it returns an error. The recovery point
-//! moves past it before any later record is declared durable, so that the next recovery does not truncate those
-//! records.
+//! Data that is neither on the device nor in the page cache is damaged. Reading it returns an error, but other records
+//! are not affected. The recovery point moves past the damage before any later record is declared durable, so that the
+//! next recovery does not truncate those records.
 
 use std::io;
 use std::path::Path;
@@ -28,16 +29,17 @@ use crate::sys::{
 };
 use crate::types::FilePos;
 
-/// The ranges of a log that a killed process wrote and that have not been verified yet.
+/// The ranges of a log that a killed process wrote, and that have not yet been verified to be on disk.
 #[derive(Debug, Default)]
 pub(in crate::log) struct UnverifiedLogTail {
-    /// Whether verification is incomplete. Stored while `ranges` is locked. A stale `true` only costs taking that lock.
+    /// Whether some data of the killed process has not yet been verified to be on disk. It is changed only while
+    /// `ranges` is locked. Reading a stale `true` is harmless, and only makes the caller take that lock.
     is_verification_pending: AtomicBool,
     /// Whether verifying the data of a killed process found damage. If so, nothing more is appended to the segment that
     /// was active at the time of the kill.
     is_damaged: AtomicBool,
-    /// The ranges that a killed process wrote and that are not yet verified to be on disk. Locked during verification.
-    /// If the active segment has such a range, it is the last one.
+    /// The ranges that a killed process wrote and that are not yet verified to be on disk, in log order. A range in the
+    /// active segment thus comes last. The mutex is held for the whole verification.
     ranges: Mutex<Vec<UnverifiedRange>>,
 }
 
@@ -50,8 +52,9 @@ pub(in crate::log) struct UnverifiedRange {
     pub(in crate::log) end: SegmentEnd,
 }
 
-/// If the data that a killed process left unverified has at most this many bytes, the first append verifies that it is
-/// on disk. Otherwise the append rolls to a new segment instead of waiting.
+/// The most unverified data, in bytes, for which the first append after a process kill waits. Up to this size, the
+/// append first verifies that the killed process's data in the active segment is on disk. Above it, the append rolls to
+/// a new segment instead.
 const VERIFY_ON_APPEND_BYTES_MAX: FilePos = 4 << 20;
 
 impl UnverifiedLogTail {
@@ -63,12 +66,13 @@ impl UnverifiedLogTail {
         }
     }
 
-    /// Returns whether some data may still be missing from the device.
+    /// Returns whether some data that a killed process wrote has not yet been verified to be on disk.
     pub(in crate::log) fn is_verification_pending(&self) -> bool {
         self.is_verification_pending.load(Ordering::Acquire)
     }
 
-    /// Returns whether verification found data that is neither on the device nor in the page cache.
+    /// Returns whether some data that a killed process wrote turned out to be lost: neither on the device nor in the
+    /// page cache.
     pub(in crate::log) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
@@ -125,14 +129,17 @@ impl UnverifiedLogTail {
         Ok(())
     }
 
-    /// Returns whether the first append of this process may use the active segment, instead of rolling to a new one.
+    /// Returns whether this process may append to the segment `active`. Returns `false` if the segment holds data of a
+    /// killed process that is damaged, or that cannot be quickly verified to be on disk. The caller must then roll to a
+    /// new segment.
     #[inline]
     pub(in crate::log) fn can_append_to(&self, log: &Log, active: &Arc<Segment>) -> bool {
         if active.written_end().file_pos == 0 {
             return true; // the segment is empty
         }
         if self.is_verification_pending() {
-            // Do not wait for another thread's verification, which can take long.
+            // If another thread is verifying the killed process's data, return `false` instead of waiting, because that
+            // can take seconds.
             let Some(mut ranges) = self.ranges.try_lock() else { return false };
             match ranges.last().filter(|range| Arc::ptr_eq(&range.segment, active)).map(UnverifiedRange::len) {
                 Some(len) if VERIFY_ON_APPEND_BYTES_MAX < len || self.verify_last_range(log, &mut ranges).is_err() => {
@@ -163,16 +170,18 @@ impl UnverifiedRange {
     }
 }
 
-/// Syncs a range and verifies it on the device, replacing the file with a copy if necessary. Returns `false` if the
-/// range is damaged.
+/// Makes a range that a killed process wrote durable, and verifies its checksums by reading it from the device. If the
+/// device lacks the data, replaces the segment file with a copy made from the page cache. Returns `false` if the range
+/// is damaged even then.
 fn verify_range(log: &Log, range: &UnverifiedRange) -> io::Result<bool> {
     let (disk, path) = (&*log.context.disk, range.segment.path());
     let file = disk.open(&path, OpenMode::Write);
     if range.segment.is_removed() {
         return Ok(true); // the path may now name another file
     }
-    // Read before syncing: direct reads write the dirty pages back piece by piece, whereas one large fsync would block
-    // other users of the device for its whole duration.
+    // Read the range with direct I/O before calling fsync. Each direct read makes the kernel write back the dirty pages
+    // that it covers, a little at a time. One large fsync would instead block other users of the device for its whole
+    // duration.
     let file = file?;
     let is_on_device = disk.open(&path, OpenMode::Direct).and_then(|device| range.is_intact_in(&*device));
     match is_on_device {

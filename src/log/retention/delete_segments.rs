@@ -1,14 +1,16 @@
 //! Retention: deleting the start of a log by age, by size and on request.
 //!
-//! The steps are ordered so that no crash can lose or resurrect records. The new log start offset is written to the
-//! checkpoint and then published to readers. Next the segments are removed from the segment list, and only then are
-//! their files deleted. The next open deletes any files that a crash leaves. A new start in the middle of a segment
-//! first waits until everything below it is durable, so that the log cannot end before it starts. At a segment's base
-//! offset, a durable file name is enough.
+//! The steps are ordered so that no crash can lose records or bring deleted ones back. The new log start offset is
+//! written to the checkpoint, and then published to readers. Next the segments are removed from the segment list, and
+//! only then are their files deleted. The next open deletes any files that a crash leaves.
 //!
-//! Every segment that lies entirely below the log start offset is deleted, including the active one, which a new
-//! segment replaces. Kafka keeps the active segment. Each partition without records could then still occupy a whole
-//! segment of a disk, or of a size-limited directory, that has no space for the next record.
+//! If the new log start offset is in the middle of a segment, all records below it are synced first. Otherwise a crash
+//! could leave a log that ends before its start offset. If it is the base offset of a segment, it is enough that this
+//! segment's directory entry is durable.
+//!
+//! Every segment that lies entirely below the log start offset is deleted. Unlike in Kafka, that includes the active
+//! segment, which is replaced by an empty one. Otherwise each partition without records could still occupy a whole
+//! segment's worth of space on a full disk.
 //!
 //! A slice of a deleted segment stays readable. The file is unlinked immediately, and its space is freed when the last
 //! slice is dropped.
@@ -26,11 +28,12 @@ use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::{Offset, Timestamp};
 
-/// The first segment of a log, as a candidate for eviction.
+/// The oldest segment of a log, as a candidate for deletion when disk space must be freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OldestSegment {
     pub(crate) base: Offset,
-    /// The log end offset when the candidate was chosen.
+    /// The log end offset when this segment was selected for deletion. An active segment is not deleted if records have
+    /// been appended since.
     log_end: Offset,
     /// The segment's largest record timestamp, or the file's modification time if no record has one.
     pub(crate) largest_timestamp: Timestamp,
@@ -53,14 +56,15 @@ impl std::ops::AddAssign for RetentionStats {
 /// The owner of a log's retention state. It decides which segments to delete, and serializes the deletions.
 #[derive(Debug)]
 pub(in crate::log) struct Retention {
-    /// Held while segments are deleted or replaced. The `bool` tells whether the log is closed, after which another log
-    /// may own the directory.
+    /// Held while segments are deleted or replaced. The `bool` is `true` once the log is closed. No file may be deleted
+    /// after that, because another log may use the directory.
     removing: RankedMutex<bool>,
     /// The offset below which all share groups have durably finished every record. It is raised as the share groups
     /// make progress, and lowered when a group starts or is reset.
     ///
-    /// A stale lower value only retains a segment for longer. Lowering the value does not stop a deletion that has
-    /// already loaded the higher one: that deletion acts as if it had run before the group started.
+    /// Reading a stale, lower value only retains a segment for longer. If a share group starts while a deletion is
+    /// running, the deletion may still use the earlier, higher value. The result is the same as if it had finished
+    /// before the group started.
     share_finished_below: AtomicI64,
     /// The number of times that a share group has started or been reset on this log. When it changes, any set of
     /// unfinished offsets that was computed earlier is outdated.
@@ -68,7 +72,8 @@ pub(in crate::log) struct Retention {
 }
 
 impl Retention {
-    /// Creates the state of an open log in which share groups have not finished any record.
+    /// Creates the retention state of a newly opened log. It assumes that share groups have not finished any record
+    /// yet.
     pub(in crate::log) fn new() -> Self {
         Retention {
             removing: RankedMutex::new(LockRank::Removing, false),
@@ -135,10 +140,12 @@ impl Retention {
     /// Deletes the segments that the topic's settings allow at `now`. Applies `retention.ms` only if `expire_by_age` is
     /// set.
     ///
-    /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It deletes by log start offset, then by size, then by age, each
-    /// from the oldest segment up to the first that does not qualify, and never above the high watermark. The active
-    /// segment is rolled and deleted like any other. Unlike in Kafka, that also applies if it lies below the log start
-    /// offset.
+    /// Follows Kafka's `UnifiedLog.deleteOldSegments`. It first deletes the segments below the log start offset, then
+    /// those that exceed `retention.bytes`, and then those that exceed `retention.ms`. Each step starts at the oldest
+    /// segment, and stops at the first one that must be kept. Records at or above the high watermark are never deleted.
+    ///
+    /// If the active segment qualifies, the log is rolled and the segment is deleted. Unlike in Kafka, that also
+    /// happens if the active segment lies below the log start offset.
     pub(in crate::log) fn enforce_retention(
         &self,
         log: &Log,
@@ -156,8 +163,9 @@ impl Retention {
         Ok(removed)
     }
 
-    /// Returns the first segment if it is fully visible and the settings allow deleting it. With `is_active`, returns
-    /// it only if it is the active segment; otherwise only if it is not.
+    /// Returns the oldest segment, if all its records are below the high watermark and the topic's settings allow
+    /// deleting it to free disk space. If `is_active` is set, the segment is returned only if it is the active segment.
+    /// Otherwise it is returned only if it is not the active segment.
     pub(in crate::log) fn oldest_evictable_segment(
         &self,
         log: &Log,
@@ -195,8 +203,8 @@ impl Retention {
         guard.ok_or_else(|| Error::new(ErrorKind::Closed).in_partition(log.partition()))
     }
 
-    /// Returns the end (exclusive) of the offsets that retention may delete: the high watermark, and with
-    /// `retention.share.hold` at most the offset that all share groups have finished.
+    /// Returns the offset below which retention may delete records. That is the high watermark. With
+    /// `retention.share.hold`, it is further limited to the first offset that some share group has not finished.
     fn deletable_end_offset(&self, log: &Log) -> Offset {
         let high_watermark = log.high_watermark();
         if !log.config().get_retention_share_hold() {
@@ -248,7 +256,8 @@ fn remove_first_segments(log: &Log, count: usize, log_end: Offset, now: Timestam
         return Ok(RetentionStats::default());
     }
     let count = match roll_if_deleting_all(log, count, log_end) {
-        // On a full disk, deleting the other segments frees space, so that the next run can roll.
+        // The roll failed, for example on a full disk, so keep the active segment. Deleting the other segments frees
+        // space, so that the next retention check can roll.
         Err(error) if error.is_retriable() && count > 1 => count - 1,
         outcome => outcome?,
     };
@@ -260,8 +269,9 @@ fn remove_first_segments(log: &Log, count: usize, log_end: Offset, now: Timestam
     remove_records_below(log, first_kept.base(), now)
 }
 
-/// Returns whether `retention.ms` has passed for a segment. A queue with zero retention does not consult the clock, so that
-/// neither a clock jump nor a timestamp in the future keeps its finished jobs.
+/// Returns whether a segment is older than `retention.ms`. For a job queue with `retention.ms=0`, it is always `true`
+/// without looking at the clock. Finished jobs are then deleted even if the clock jumps back or their timestamps are in
+/// the future.
 pub(in crate::log) fn is_past_retention(log: &Log, segment: &Arc<Segment>, now: Timestamp) -> bool {
     let Some(limit) = log.config().get_retention() else { return false };
     if limit.is_zero() && log.is_job_queue() {
@@ -281,8 +291,11 @@ pub(in crate::log) fn largest_timestamp(segment: &Arc<Segment>, now: Timestamp) 
     }
 }
 
-/// Rolls if the first `count` segments include the active one, because a log always needs an active segment. Returns
-/// how many can be deleted, which excludes the active one if the log has grown beyond `log_end`.
+/// Prepares the deletion of the first `count` segments. If they include the active segment, rolls the log, because a
+/// log always needs an active segment.
+///
+/// Returns how many segments can be deleted. That is one less than `count` if records were appended to the active
+/// segment since the log ended at `log_end`.
 fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usize> {
     let mut writer = log.writer.lock();
     let view = log.view.load_full();
@@ -295,8 +308,8 @@ fn roll_if_deleting_all(log: &Log, count: usize, log_end: Offset) -> Result<usiz
     Ok(count)
 }
 
-/// Rolls so that the active segment can be deleted. The new segment file must be created before any space is freed, so
-/// it may use the disk space reserve.
+/// Rolls the log so that the current active segment can be deleted. On a full disk, creating the new segment file may
+/// use the disk space reserve, because it must happen before the deletion frees any space.
 fn roll_for_deletion(log: &Log, writer: &mut LogWriter) -> Result<()> {
     log.context.disk_space_reserve.retry_releasing_space(
         || log.roll_without_preallocation(writer),

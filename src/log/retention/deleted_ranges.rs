@@ -7,8 +7,8 @@ use std::ops::Range;
 use crate::sync::Mutex;
 use crate::types::{Offset, TopicPartition};
 
-/// The offsets deleted since they were last collected, as one range per partition. Shared by all logs of a data
-/// directory.
+/// The offsets that were deleted from the start of each partition since the last call of `take`, as one range per
+/// partition. Shared by all logs of a data directory.
 #[derive(Debug, Default)]
 pub(in crate::log) struct DeletedRanges(Mutex<HashMap<TopicPartition, Range<Offset>>>);
 
@@ -16,7 +16,8 @@ impl DeletedRanges {
     /// Records that the offsets `deleted` were deleted from `partition`.
     pub(in crate::log) fn record(&self, partition: &TopicPartition, deleted: Range<Offset>) {
         match self.0.lock().entry(partition.clone()) {
-            // A range that does not continue the previous one comes from a recreated topic, and replaces it.
+            // Extend the partition's recorded range if the new range continues it. Otherwise the topic has been
+            // recreated, and the new range replaces the old one.
             Entry::Occupied(mut known) if known.get().end == deleted.start => known.get_mut().end = deleted.end,
             Entry::Occupied(mut known) => _ = known.insert(deleted),
             Entry::Vacant(vacant) => _ = vacant.insert(deleted),
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consecutive_deleted_offset_ranges_of_a_partition_are_merged_until_collected() {
+    fn adjacent_deleted_offset_ranges_are_merged() {
         let deletions = DeletedRanges::default();
         let [old, other] = [0, 1].map(|number| TopicPartition::new("t", number));
         deletions.record(&old, 0..10);

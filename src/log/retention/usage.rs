@@ -12,8 +12,8 @@ use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The total size of all logs in a data directory, shared by those logs.
 ///
-/// A log adds its size when it is opened and each appended batch, and subtracts what it deletes. Without a limit, no
-/// producer checks the total or waits on it.
+/// A log adds its size to the total when it is opened, adds each batch that it appends, and subtracts what it deletes.
+/// If the data directory has no size limit, producers never check the total or wait for space.
 #[derive(Debug, Default)]
 pub(crate) struct DiskUsage {
     /// Bytes of record batches in all logs. Each log updates this counter whenever its size changes. The counter
@@ -25,14 +25,15 @@ pub(crate) struct DiskUsage {
     total_appended_bytes: CachePadded<AtomicU64>,
     /// The size limit in bytes, if there is one.
     limit_bytes: Option<u64>,
-    /// Held from checking `bytes` until the wait on `space_freed` starts, and taken before notifying, so that no wake-up is
-    /// lost.
+    /// The mutex for the condition variable `space_freed`. A waiting thread holds it from checking `bytes` until it
+    /// starts to wait. A thread that frees space takes it before notifying, so that no wake-up is lost.
     space_wait_lock: Mutex<()>,
     space_freed: Condvar,
     /// Held by the thread that evicts records to free space.
     eviction_lock: Mutex<()>,
-    /// Whether a record was rejected for exceeding the size limit since the background thread last read this flag. A
-    /// stale value delays reclaiming disk space until that thread's next check.
+    /// Whether a record has been rejected because the data directory reached its size limit. The background thread that
+    /// reclaims disk space reads and clears this flag. If it reads a stale value, it reclaims space at its next check
+    /// instead.
     has_rejected_append: AtomicBool,
     deleted_segments_in_use: Mutex<Vec<DeletedSegmentInUse>>,
     deletions: DeletedRanges,
@@ -59,7 +60,7 @@ pub(crate) struct DeletedSpaceInUse {
 }
 
 impl DiskUsage {
-    /// Creates an empty total with an optional `limit` in bytes.
+    /// Creates a disk usage counter that starts at zero bytes, with an optional size `limit` in bytes.
     pub(crate) fn new(limit: Option<u64>) -> Self {
         DiskUsage { limit_bytes: limit, ..DiskUsage::default() }
     }
@@ -91,8 +92,9 @@ impl DiskUsage {
         self.limit_bytes.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
     }
 
-    /// Returns the total size in bytes to which eviction must shrink the logs to admit `size` more bytes. At least 5 %
-    /// of the limit is left free, so that the next record does not trigger eviction again.
+    /// Returns the total size in bytes to which the logs must shrink, by deleting old segments, before a record of
+    /// `size` bytes is accepted. It leaves at least 5 % of the size limit free, so that the next record does not need
+    /// another deletion.
     pub(crate) fn eviction_target_bytes(&self, size: u64) -> u64 {
         self.limit_bytes.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
     }
@@ -129,7 +131,8 @@ impl DiskUsage {
         self.eviction_lock.lock()
     }
 
-    /// Builds the error for a record that exceeds the size limit, and records that one was rejected.
+    /// Builds the error for a record that does not fit within the data directory's size limit. Also sets
+    /// `has_rejected_append`, so that the background thread reclaims space.
     #[cold]
     pub(crate) fn reject_as_full(&self) -> Error {
         self.has_rejected_append.store(true, Ordering::Relaxed);
@@ -165,7 +168,8 @@ impl DiskUsage {
         }
     }
 
-    /// Tracks a segment of `bytes` that was removed from its log at `now`, for as long as it has readers.
+    /// Remembers a deleted segment of `bytes` bytes that readers still hold open, so that its disk space is reported as
+    /// in use until they drop it. `now` is the time of the deletion.
     pub(in crate::log) fn track_deleted_segment_in_use(
         &self,
         readers: Weak<ReaderLivenessToken>,
@@ -184,8 +188,8 @@ impl DiskUsage {
         self.deletions.record(partition, deleted);
     }
 
-    /// Returns the offsets deleted from the start of each log since the last call, for comparison with the consumed
-    /// offsets.
+    /// Returns the offsets that were deleted from the start of each log since the last call. The caller compares them
+    /// with the consumers' offsets to detect records that were deleted unread.
     pub(crate) fn take_deleted_ranges(&self) -> HashMap<TopicPartition, Range<Offset>> {
         self.deletions.take()
     }
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_available_only_up_to_limit() {
+    fn has_space_is_false_above_size_limit() {
         let usage = DiskUsage::new(Some(100));
         usage.add(90);
         assert!(usage.has_space(10) && !usage.has_space(11) && !usage.has_space(u64::MAX));
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_space_returns_on_cancellation_and_deadline() {
+    fn wait_for_space_gives_up_when_cancelled_or_timed_out() {
         let usage = DiskUsage::new(Some(100));
         usage.add(100);
         assert!(!usage.wait_for_space(1, None, || true));
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_segments_count_as_pinned_space_until_their_readers_are_dropped() {
+    fn deleted_segment_occupies_disk_space_until_readers_drop_it() {
         let (usage, first, second) =
             (DiskUsage::default(), Arc::new(ReaderLivenessToken), Arc::new(ReaderLivenessToken));
         usage.track_deleted_segment_in_use(Weak::new(), 1000, 0);

@@ -1,23 +1,26 @@
-//! The workspace of a queue: the disk space that is reserved so that the queue can be drained on a full disk.
+//! The part of the disk space reserve that is set aside for a job queue (its workspace), so that its jobs can still be
+//! processed and deleted on a full disk.
 //!
-//! Finishing jobs writes share state and dead letters, and freeing a segment may first copy its unfinished jobs. Two
-//! rules ensure space for that: a queue's segments are small relative to its log, and the reserve grows with the log.
+//! Emptying a queue needs disk space. Finishing jobs writes share group state and dead letters, and a segment's
+//! unfinished jobs may have to be copied before the segment is deleted. Two rules ensure that this space exists: a
+//! queue's segments are kept small relative to its log, and the disk space reserve grows with the log.
 
 use crate::log::log::Log;
 use crate::types::FilePos;
 
-/// A queue rolls its segments before `segment.bytes` to keep them small, but not before they have this many bytes.
+/// The minimum size in bytes at which a job queue rolls a segment early. Queues roll before reaching `segment.bytes`,
+/// so that a segment can be rewritten with little free disk space.
 const QUEUE_EARLY_ROLL_BYTES_MIN: u64 = 1 << 20;
 
 /// Maximum number of bytes that a queue adds to the disk space reserve for share group state. It covers the state
 /// snapshots for 100,000 waiting records, the default limit.
 const SHARE_STATE_DISK_WORKSPACE_BYTES_MAX: u64 = 8 << 20;
 
-/// A queue's share of the disk space reserve (its workspace) changes in multiples of this many bytes. For a queue that
-/// needs less, `store.reserve.bytes` suffices.
+/// The disk space that is reserved for a job queue is rounded down to a multiple of this many bytes. A queue that needs
+/// less than that relies on the general reserve, `store.reserve.bytes`.
 const DISK_WORKSPACE_STEP_BYTES: u64 = 512 << 10;
 
-/// A queue's share of the disk space reserve (its workspace) is recomputed whenever a segment has grown by this many
+/// The disk space that is reserved for a job queue is recomputed whenever its active segment has grown by this many
 /// bytes.
 const DISK_WORKSPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 10;
 
@@ -28,7 +31,9 @@ impl Log {
         config.get_retention_share_hold() && config.get_cleanup_policy().deletes()
     }
 
-    /// Returns whether a queue's active segment of `len` bytes has reached a sixteenth of the log.
+    /// Returns whether this log is a job queue whose active segment, of `len` bytes, should be rolled before it reaches
+    /// `segment.bytes`. That is the case once the segment holds a sixteenth of the log, unless it is very small or
+    /// preallocated.
     pub(in crate::log) fn should_roll_queue_segment_early(&self, len: FilePos) -> bool {
         let len = u64::from(len);
         QUEUE_EARLY_ROLL_BYTES_MIN <= len
@@ -46,8 +51,8 @@ impl Log {
             * DISK_WORKSPACE_STEP_BYTES
     }
 
-    /// Grows the disk space reserve after a queue has grown by `bytes`. If the disk has no space for that, the next
-    /// append is rejected.
+    /// Enlarges the disk space reserve to match the size of this job queue, after `bytes` were appended to it. If the
+    /// disk has no space for the larger reserve, the next append is rejected.
     pub(in crate::log) fn grow_queue_disk_workspace(&self, bytes: usize) {
         let end = u64::from(self.view.load().active().written_end().file_pos);
         let has_crossed_boundary = end % DISK_WORKSPACE_CHECK_INTERVAL_BYTES <= bytes as u64;
@@ -56,8 +61,8 @@ impl Log {
         }
     }
 
-    /// Returns the bytes of reserved disk space that this queue still needs in order to be drained on a full disk.
-    /// Allows for large segments that remain from a time when the queue was longer.
+    /// Returns how many bytes of disk space must stay reserved so that this job queue can be emptied on a full disk. It
+    /// accounts for rewriting the largest segment, which may date from a time when the queue was longer.
     pub(crate) fn required_queue_disk_workspace(&self) -> u64 {
         let largest = self.view.load().segments().iter().map(|segment| segment.written_end().file_pos).max();
         self.queue_disk_workspace_for_log_size()

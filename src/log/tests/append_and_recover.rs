@@ -105,7 +105,7 @@ fn high_watermark_catches_up_across_rolled_segments() {
 }
 
 #[test]
-fn checkpoint_is_written_before_records_in_new_segment_are_reported_durable() {
+fn sync_after_segment_roll_writes_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     for offset in 0..20 {
@@ -128,7 +128,7 @@ fn recovery_point(dir: &Path) -> Offset {
 }
 
 #[test]
-fn fetch_beyond_high_watermark_is_empty_and_does_not_advance_next_offset() {
+fn fetch_beyond_high_watermark_returns_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for end in 1..=40 {
@@ -158,7 +158,7 @@ fn truncate_file(path: &Path, len: u64) {
 }
 
 #[test]
-fn emptied_first_segment_recovers_as_empty_log() {
+fn log_whose_first_segment_lost_its_content_recovers_empty() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     while !append(&log, &[&[7; 50]]).unwrap().has_rolled_segment {}
@@ -169,8 +169,9 @@ fn emptied_first_segment_recovers_as_empty_log() {
     }
 }
 
+/// Offset gaps are allowed only in the imported part of a log, and not in records that were appended later.
 #[test]
-fn recovery_truncates_at_offset_gap_in_records_appended_after_log_was_imported() {
+fn recovery_truncates_imported_log_at_new_offset_gap() {
     let dir = tempfile::tempdir().unwrap();
     let os = || TopicConfig::new().durability(Durability::Os).internal_segment_bytes(300);
     let (log, _) = open(dir.path(), os());
@@ -213,7 +214,7 @@ fn records_can_be_deleted_on_a_full_disk() {
 }
 
 #[test]
-fn retention_deletes_sealed_segments_when_roll_fails_on_full_disk() {
+fn retention_deletes_old_segments_even_if_roll_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300)); // timestamps are from 1970
     for _ in 0..10 {
@@ -245,7 +246,7 @@ fn log_start_does_not_advance_if_checkpoint_write_fails() {
 
 /// Windows cannot rename a directory that contains an open file.
 #[test]
-fn abandoned_log_closes_all_files() {
+fn log_marked_for_deletion_closes_all_files() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"a"]).unwrap();
@@ -253,9 +254,9 @@ fn abandoned_log_closes_all_files() {
     assert_eq!(Arc::strong_count(&faults), 2, "only the disk and this test should hold a reference, and no open file");
 }
 
-/// After a close or abandon, the directory may belong to another log.
+/// After the log is closed or marked for deletion, its directory may belong to another log.
 #[test]
-fn concurrent_sealing_writes_no_checkpoint_after_close_or_abandon() {
+fn background_segment_sealing_writes_no_checkpoint_after_close() {
     let ends: [fn(&Log); 2] =
         [|log| log.close().unwrap(), |log| log.abandon_before_deletion(Error::new(ErrorKind::Closed), 0)];
     for end in ends.into_iter().cycle().take(search_size(2, 20)) {
@@ -324,7 +325,7 @@ fn sync_error_fails_all_later_syncs_of_the_file() {
 }
 
 #[test]
-fn sealing_segments_after_close_does_not_move_checkpoint_backwards() {
+fn late_segment_sealing_does_not_move_checkpoint_backwards() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), fsync().internal_segment_bytes(300));
     for _ in 0..5 {
@@ -336,8 +337,9 @@ fn sealing_segments_after_close_does_not_move_checkpoint_backwards() {
     assert_eq!(Log::open(log.context.clone(), crate::log::LastShutdown::Close).unwrap().1.scanned_bytes, 0);
 }
 
+/// A disk-full error is the exception, and does not cause a roll.
 #[test]
-fn write_error_other_than_full_disk_makes_next_append_roll_the_segment() {
+fn write_error_makes_next_append_roll_the_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -352,8 +354,9 @@ fn write_error_other_than_full_disk_makes_next_append_roll_the_segment() {
     assert_eq!(values(&log), [&b"first"[..], b"second", b"third"]);
 }
 
+/// An empty segment file would hide the records that are later appended to the previous segment.
 #[test]
-fn failed_roll_leaves_no_empty_segment_file_that_would_hide_later_records() {
+fn failed_roll_leaves_no_empty_segment_file() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync().internal_segment_bytes(300));
     append(&log, &[&[7; 100]]).unwrap();
@@ -374,7 +377,7 @@ fn failed_roll_leaves_no_empty_segment_file_that_would_hide_later_records() {
 
 /// Defends D10.
 #[test]
-fn failed_sync_rejects_appends_and_keeps_visible_records() {
+fn log_is_read_only_after_failed_sync() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"good"]).unwrap();
@@ -412,7 +415,7 @@ fn failed_write_is_undone_and_its_offset_reused() {
 }
 
 #[test]
-fn write_that_cannot_be_undone_fails_the_log() {
+fn log_rejects_appends_if_failed_write_cannot_be_undone() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), fsync());
     append(&log, &[b"first"]).unwrap();
@@ -574,7 +577,7 @@ fn periodic_checkpoint_bounds_recovery_scan() {
 }
 
 #[test]
-fn idle_segment_rolls_by_wall_clock_only_if_roll_timer_is_enabled() {
+fn idle_segment_rolls_only_if_roll_timer_is_enabled() {
     for (on, rolls) in [(false, false), (true, true)] {
         let dir = tempfile::tempdir().unwrap();
         let config = fsync().segment_age(std::time::Duration::from_millis(50)).segment_roll_timer(on);
@@ -594,7 +597,7 @@ fn idle_segment_rolls_by_wall_clock_only_if_roll_timer_is_enabled() {
 /// A reader has the segment mapped when the owner stops and the disk is full. Reopening must not need any free space.
 #[test]
 #[cfg_attr(any(not(unix), thalweg_portable), ignore = "segments are not memory-mapped on this platform")]
-fn log_can_be_reopened_on_full_disk_while_a_reader_has_it_mapped() {
+fn memory_mapped_log_can_be_reopened_on_full_disk() {
     use crate::sys::{Disk, FileBytes, OpenMode};
     use crate::types::ReadMode;
 

@@ -126,7 +126,7 @@ fn append_enforces_every_sequence_and_epoch_rule() {
 }
 
 #[test]
-fn wrapped_sequences_are_deduplicated_after_reopen() {
+fn retries_across_sequence_wraparound_are_deduplicated_after_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LastShutdown::Crash);
     let first = append_from(&log, 7, 0, i32::MAX, 3).unwrap();
@@ -282,8 +282,9 @@ fn producer_state_is_replayed_when_snapshots_are_unusable() {
     }
 }
 
+/// After the crash, the log is opened and cleanly closed without ever loading the producer state.
 #[test]
-fn producer_state_survives_crash_then_clean_close_without_being_loaded() {
+fn producer_state_survives_crash_followed_by_clean_restart() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
@@ -301,8 +302,9 @@ fn producer_state_survives_crash_then_clean_close_without_being_loaded() {
     assert!(!append(&open(dir.path(), LastShutdown::Close), 0).unwrap().is_duplicate);
 }
 
+/// A damaged snapshot file in such a log is deleted when the log is opened.
 #[test]
-fn log_without_producers_writes_no_snapshot_and_deletes_a_damaged_snapshot() {
+fn log_without_idempotent_producers_keeps_no_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     for _ in 0..20 {
@@ -347,7 +349,7 @@ fn producer_state_survives_deletion_of_its_records() {
 
 /// After a crash there may be no snapshot, so the state exists only in the batches that are about to be deleted.
 #[test]
-fn retry_after_crash_and_delete_records_is_a_duplicate() {
+fn retry_is_deduplicated_after_crash_and_record_deletion() {
     let dir = tempfile::tempdir().unwrap();
     let offsets = fill(&open(dir.path(), LastShutdown::Close), 3);
     let log = open(dir.path(), LastShutdown::Crash);
@@ -356,8 +358,9 @@ fn retry_after_crash_and_delete_records_is_a_duplicate() {
     assert_deduplicates(&log, &offsets);
 }
 
+/// Retention runs before the producer state has been loaded into memory.
 #[test]
-fn producer_state_not_yet_loaded_into_memory_survives_retention() {
+fn producer_state_survives_retention_right_after_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_with(dir.path(), small_segments(), LastShutdown::Crash);
     let offsets = fill(&log, 7);
@@ -452,7 +455,7 @@ fn backup_preserves_producer_state() {
 
 /// Compares the snapshots that Kafka wrote with the state replayed from Kafka's own logs.
 #[test]
-fn producer_state_replayed_from_kafka_logs_equals_state_in_kafka_snapshots() {
+fn replayed_producer_state_matches_snapshots_written_by_kafka() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/kafka-4.2.1");
     let mut compared = 0;
     for fixture in std::fs::read_dir(fixtures).unwrap().map(|entry| entry.unwrap().path()) {

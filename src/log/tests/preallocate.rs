@@ -103,7 +103,7 @@ fn write_at(dir: &Path, bytes: &[u8], pos: u64) {
 }
 
 #[test]
-fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
+fn only_active_segment_keeps_preallocated_space() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     assert_eq!(file_lens(dir.path()), [0], "an unused partition should not be preallocated");
@@ -128,7 +128,7 @@ fn active_segment_is_preallocated_and_sealed_segments_are_trimmed() {
 }
 
 #[test]
-fn kill_at_any_point_loses_no_record_and_reports_no_damage() {
+fn preallocated_log_recovers_cleanly_after_kill_at_any_point() {
     let ways = [LastShutdown::Crash, LastShutdown::Kill].map(|left_by| (Durability::Os, left_by));
     for (durability, left_by) in ways.into_iter().chain([(Durability::Fsync, LastShutdown::Crash)]) {
         let dir = tempfile::tempdir().unwrap();
@@ -204,7 +204,7 @@ fn crash_at_every_operation(left_by: LastShutdown, config: &TopicConfig) {
 }
 
 #[test]
-fn failed_preallocation_rejects_append_and_leaves_files_unchanged() {
+fn failed_preallocation_rejects_append_without_changing_files() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     let assert_rejected = |offset| {
@@ -244,7 +244,7 @@ fn appends_work_without_file_system_support_for_preallocation() {
 
 /// Defends D12 and D15.
 #[test]
-fn failed_write_truncates_preallocated_space_and_written_bytes_never_reappear() {
+fn bytes_of_failed_write_never_reappear_in_preallocated_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 1);
@@ -270,7 +270,7 @@ fn failed_write_truncates_preallocated_space_and_written_bytes_never_reappear() 
 }
 
 #[test]
-fn torn_batch_is_truncated_without_quarantining_preallocated_tail() {
+fn recovery_does_not_quarantine_preallocated_zeros_after_torn_batch() {
     let large = config().internal_segment_bytes(1 << 20);
     let whole = tempfile::tempdir().unwrap();
     let (log, _) = open(whole.path(), large.clone());
@@ -295,7 +295,7 @@ fn torn_batch_is_truncated_without_quarantining_preallocated_tail() {
 }
 
 #[test]
-fn truncation_does_not_quarantine_later_segments_that_contain_only_zeros() {
+fn recovery_does_not_quarantine_segments_of_only_zeros() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
@@ -314,8 +314,9 @@ fn first_segment_size(dir: &Path) -> u64 {
     sizes(&reopen(left.path(), config(), LastShutdown::Crash).0)[0]
 }
 
+/// The failure only keeps the recovery point from advancing until the trim succeeds.
 #[test]
-fn failure_to_trim_preallocated_space_delays_recovery_point_but_not_durability() {
+fn sync_succeeds_even_if_trimming_preallocated_space_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (log, faults) = open(dir.path(), config());
     fill(&log, 4);
@@ -337,7 +338,7 @@ fn failure_to_trim_preallocated_space_delays_recovery_point_but_not_durability()
 }
 
 #[test]
-fn roll_right_after_reopen_leaves_no_preallocated_zeros_in_rolled_segment() {
+fn segment_rolled_right_after_reopen_is_not_preallocated_again() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), config());
     fill(&log, 3);
@@ -355,7 +356,7 @@ fn roll_right_after_reopen_leaves_no_preallocated_zeros_in_rolled_segment() {
 }
 
 #[test]
-fn preallocate_setting_can_change_while_active_segment_is_preallocated() {
+fn preallocate_setting_can_change_while_log_is_open() {
     let dir = tempfile::tempdir().unwrap();
     let plain = config().preallocate(false).durability(Durability::Os);
     let (log, _) = open(dir.path(), config());
@@ -377,7 +378,7 @@ fn preallocate_setting_can_change_while_active_segment_is_preallocated() {
 /// Accessing a mapped byte that the owner has truncated would kill the process.
 #[test]
 #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
-fn read_only_log_never_accesses_preallocated_tail() {
+fn read_only_log_never_reads_preallocated_zeros() {
     let large = config().internal_segment_bytes(20_000).durability(Durability::Os);
     let dir = tempfile::tempdir().unwrap();
     let (owner, _) = open(dir.path(), large.clone());
@@ -405,7 +406,7 @@ fn read_only_log_never_accesses_preallocated_tail() {
 
 #[test]
 #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "this platform does not preallocate")]
-fn close_trims_preallocated_space_even_if_checkpoint_is_up_to_date() {
+fn close_trims_preallocated_space_even_right_after_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, _) = open(dir.path(), config().internal_segment_bytes(20 << 20));
     for _ in 0..5 {
@@ -426,7 +427,7 @@ fn close_trims_preallocated_space_even_if_checkpoint_is_up_to_date() {
 }
 
 #[test]
-fn recovery_scans_nothing_if_only_preallocated_zeros_follow_the_checkpoint() {
+fn recovery_does_not_scan_preallocated_zeros_after_checkpoint() {
     let large = config().internal_segment_bytes(20 << 20).durability(Durability::Os);
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = open(dir.path(), large.clone());

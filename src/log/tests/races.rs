@@ -156,7 +156,7 @@ fn read_all(log: &Log) -> Vec<Offset> {
 }
 
 #[test]
-fn retention_does_not_delete_record_appended_while_it_selects_segments() {
+fn retention_does_not_delete_concurrently_appended_record() {
     let dir = tempfile::tempdir().unwrap();
     let disk = HookDisk::default();
     let config = os().retention(Some(std::time::Duration::from_millis(1000)));
@@ -289,7 +289,7 @@ fn read_only_log_does_not_retry_failed_sync() {
 }
 
 #[test]
-fn read_only_log_does_not_skip_damage_after_roll() {
+fn read_only_log_does_not_silently_skip_corrupt_batch() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(2000);
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -319,7 +319,7 @@ fn read_only_log_does_not_skip_damage_after_roll() {
 }
 
 #[test]
-fn recovery_truncation_keeps_slices_of_read_only_log_readable() {
+fn read_only_fetch_result_survives_truncation_by_recovery() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(1 << 20);
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone()));
@@ -408,8 +408,9 @@ fn transient_refresh_error_leaves_read_only_log_consistent() {
     assert_eq!(read_all(&reader), [0, 1, 2, 3, 4]);
 }
 
+/// The listing reports an outdated length for the rolled segment, which the reader must not trust.
 #[test]
-fn read_only_log_does_not_trust_stale_file_length_if_writer_rolls_during_listing() {
+fn read_only_log_handles_roll_during_directory_listing() {
     let dir = tempfile::tempdir().unwrap();
     let config = os().internal_segment_bytes(500);
     let log = Arc::new(open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())));
@@ -426,7 +427,7 @@ fn read_only_log_does_not_trust_stale_file_length_if_writer_rolls_during_listing
 }
 
 #[test]
-fn rolled_segment_awaits_sealing_even_if_the_append_that_rolled_it_fails() {
+fn failed_append_still_leaves_rolled_segment_due_for_sealing() {
     let dir = tempfile::tempdir().unwrap();
     let (log_context, faults) = faulty_context(dir.path(), os().internal_segment_bytes(300));
     let log = open(&log_context);
@@ -441,7 +442,7 @@ fn rolled_segment_awaits_sealing_even_if_the_append_that_rolled_it_fails() {
 }
 
 #[test]
-fn close_writes_index_files_even_if_checkpoint_is_up_to_date() {
+fn close_writes_index_files_even_right_after_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os()));
     for _ in 0..50 {
@@ -455,7 +456,7 @@ fn close_writes_index_files_even_if_checkpoint_is_up_to_date() {
 
 /// Defends D16.
 #[test]
-fn recovery_does_not_rewrite_index_of_segment_that_it_leaves_damaged() {
+fn recovery_keeps_index_of_damaged_segment_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os().index_interval_bytes(0));
     let log = open(&log_context);
@@ -477,7 +478,7 @@ fn recovery_does_not_rewrite_index_of_segment_that_it_leaves_damaged() {
 }
 
 #[test]
-fn slice_stays_readable_when_recovery_truncates_its_segment() {
+fn fetched_records_stay_readable_when_recovery_truncates_segment() {
     let dir = tempfile::tempdir().unwrap();
     let (first, faults) = faulty_context(dir.path(), os());
     let log = open(&first);
@@ -509,7 +510,7 @@ fn retention_frees_space_on_full_disk() {
 }
 
 #[test]
-fn max_timestamp_lookup_returns_none_if_that_record_is_above_high_watermark() {
+fn max_timestamp_lookup_returns_none_for_record_above_high_watermark() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(&log_context(Arc::new(RealDisk::default()), dir.path(), os().durability(Durability::Fsync)));
     append_at(&log, 10, b"x");
@@ -523,7 +524,7 @@ fn max_timestamp_lookup_returns_none_if_that_record_is_above_high_watermark() {
 }
 
 #[test]
-fn leader_epoch_comes_from_epoch_file_or_last_batch() {
+fn leader_epoch_is_recovered_from_last_batch_without_epoch_file() {
     let dir = tempfile::tempdir().unwrap();
     let log_context = log_context(Arc::new(RealDisk::default()), dir.path(), os());
     let log = open(&log_context);

@@ -119,7 +119,7 @@ fn fail_each_read<T: PartialEq + std::fmt::Debug>(has_indexes: bool, read: impl 
 }
 
 #[test]
-fn fetch_read_error_names_segment_file() {
+fn io_error_during_fetch_names_segment_file() {
     for has_indexes in [true, false] {
         let errors = fail_each_read(has_indexes, |log| {
             let fetched = log.fetch(RECORDS / 3, FetchBudget::new(200))?;
@@ -148,7 +148,7 @@ fn fetch_returns_batches_read_before_error() {
 }
 
 #[test]
-fn timestamp_lookup_read_error_names_segment_file() {
+fn io_error_during_timestamp_lookup_names_segment_file() {
     for (spec, has_indexes) in [
         (OffsetSpec::MaxTimestamp, true),
         (OffsetSpec::MaxTimestamp, false),

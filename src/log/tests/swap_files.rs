@@ -152,7 +152,7 @@ fn expected(bases: &[Offset], committed: bool) -> Vec<(Offset, Vec<u8>)> {
 }
 
 #[test]
-fn interrupted_segment_replacement_recovers_to_either_old_or_new_segments() {
+fn interrupted_segment_replacement_leaves_old_or_new_segments() {
     for bases in NEW {
         for (step, (files, committed)) in states(bases).into_iter().enumerate().step_by(search_size(2, 1)) {
             let dir = tempfile::tempdir().unwrap();
@@ -167,7 +167,7 @@ fn interrupted_segment_replacement_recovers_to_either_old_or_new_segments() {
 }
 
 #[test]
-fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
+fn recovery_of_segment_replacement_survives_second_crash() {
     let dir = tempfile::tempdir().unwrap();
     let (mut interrupted, stride) = (0, search_size(17, 1));
     for bases in NEW {
@@ -197,7 +197,7 @@ fn crash_while_recovery_completes_segment_replacement_does_not_change_result() {
 }
 
 #[test]
-fn corrupt_swap_file_fails_open_without_changing_files() {
+fn corrupt_swap_file_prevents_log_from_opening() {
     let log_name = format!("{}.swap", file_name(0, "log"));
     let all = states(NEW[0]);
     for (files, _) in all.into_iter().filter(|(files, committed)| *committed && files.contains_key(&log_name)) {

@@ -179,8 +179,9 @@ fn bases(log: &Log) -> Vec<Offset> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(search_size(8, 48)))]
 
+    /// Checks both the log that is being written and a read-only log on the same directory.
     #[test]
-    fn writable_and_read_only_logs_return_committed_records_below_last_stable_offset(
+    fn read_committed_returns_committed_records_below_last_stable_offset(
         steps in vec((0..3i64, 0..9u8, 1..4usize, any::<bool>()), 1..50),
         segment_bytes in 400..3000u64,
         budget in 1..1500usize,
@@ -253,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn log_is_scanned_for_transactions_only_once_read_committed_fetch_meets_one() {
+fn aborted_transactions_are_scanned_only_when_fetch_needs_them() {
     let mut script = TransactionScript::new(400);
     (0..20).for_each(|_| script.append_plain(5, 2));
     script.send(5, Compression::None, 1);
@@ -297,8 +298,9 @@ fn fetch_from_outdated_segment_list_is_retried() {
     assert!(matches!(again.kind(), ErrorKind::OffsetOutOfRange { .. }), "{again}");
 }
 
+/// Covers a control record of an unknown type, and a marker batch that compaction has emptied.
 #[test]
-fn unknown_control_records_and_empty_markers_do_not_affect_transaction_outcomes() {
+fn unusual_control_batches_do_not_change_transaction_outcomes() {
     let mut script = TransactionScript::new(1 << 20);
     script.send(1, Compression::None, 1); // 0
     let control = BatchFields { control: true, base_sequence: -1, ..transactional(1) };
@@ -317,7 +319,7 @@ fn unknown_control_records_and_empty_markers_do_not_affect_transaction_outcomes(
 
 /// A rewritten segment has no transaction index, in which Kafka would look for its aborted transactions.
 #[test]
-fn compaction_removes_aborted_records_even_beyond_range_of_offset_map() {
+fn compaction_removes_aborted_records_even_with_full_offset_map() {
     let mut script = TransactionScript::new(1 << 20);
     let plain = BatchFields { producer_id: -1, ..BatchFields::default() };
     script.append(plain, Compression::None, &[(b"a", b"1")]); // 0

@@ -68,8 +68,9 @@ fn damage(dir: &Path, offset: u64) {
     fs::write(path, content).unwrap();
 }
 
+/// The recovered records do not count as durable until they have been synced.
 #[test]
-fn recovery_after_kill_scans_only_headers_and_trusts_nothing_as_durable() {
+fn recovery_after_process_kill_scans_only_batch_headers() {
     for count in [1, 20, 200] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LastShutdown::Crash).0, count);
@@ -113,7 +114,7 @@ fn log_in_fsync_mode_is_fully_scanned_after_process_kill() {
 
 /// Nothing is appended after unverified data in the same file, but a small amount is verified by the append itself.
 #[test]
-fn first_append_after_process_kill_rolls_segment_unless_little_data_is_unverified() {
+fn append_after_process_kill_rolls_large_unsynced_segment() {
     for (count, expected) in [(20, &[0][..]), (60, &[0, 60])] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LastShutdown::Crash).0, count);
@@ -135,7 +136,7 @@ fn first_append_after_process_kill_rolls_segment_unless_little_data_is_unverifie
 
 /// Damage loses only the records that contain it, both immediately and after the next recovery.
 #[test]
-fn damage_in_data_of_killed_process_does_not_lose_records_synced_later() {
+fn corruption_before_process_kill_does_not_lose_later_records() {
     for (count, is_synced) in [(20, true), (60, true), (60, false)] {
         let dir = tempfile::tempdir().unwrap();
         fill(&open(dir.path(), LastShutdown::Crash).0, count);
@@ -175,7 +176,7 @@ fn torn_last_batch_is_truncated_after_kill() {
 
 /// If the files show anything that a process kill cannot explain, full recovery runs.
 #[test]
-fn damage_that_a_process_kill_cannot_cause_triggers_full_recovery_scan() {
+fn corruption_found_after_process_kill_triggers_full_recovery() {
     let garbage: [fn(Vec<u8>) -> Vec<u8>; 3] = [
         |whole| [&whole[..], &[0xff; 5000]].concat(), // after the last batch
         |whole| [&whole[..whole.len() - 10], &[7; 10]].concat(), // inside the last batch

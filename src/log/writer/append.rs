@@ -16,12 +16,12 @@ use crate::types::{Offset, Timestamp, TimestampType};
 pub(crate) struct AppendInfo {
     /// Offset of the batch's first record.
     pub(crate) base_offset: Offset,
-    /// The offset after the batch's last record. The batch is durable or visible once the durable offset or high
-    /// watermark reaches it.
+    /// The offset after the batch's last record. The batch is durable once the log's durable offset has reached this
+    /// value, and visible once the high watermark has.
     pub(crate) end_offset: Offset,
     /// The timestamp of all its records, if the topic uses `LogAppendTime`.
     pub(crate) log_append_time: Option<Timestamp>,
-    /// Whether the append rolled a segment, so that [`Log::seal_rolled_segments`] has work to do.
+    /// Whether the append rolled to a new segment. If so, [`Log::seal_rolled_segments`] should be called later.
     pub(crate) has_rolled_segment: bool,
     /// Whether the batch duplicates an earlier one of its producer. Nothing was written then, and the offsets and
     /// timestamp are those of the original.
@@ -72,7 +72,8 @@ impl Log {
         if self.context.may_use_disk_space_reserve || is_transaction_marker(batch) {
             return reserve.retry_releasing_space(|| self.append_without_retry(batch, now, limit), is_disk_full);
         }
-        // Refilling the disk space reserve takes priority over ordinary appends.
+        // If the disk space reserve was used up while the disk was full, refill it first. An ordinary append fails
+        // until that succeeds.
         let refilled = reserve.restore_if_depleted();
         refilled
             .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
@@ -119,8 +120,9 @@ impl Log {
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let rolled = self.must_roll(&mut writer, &batch, now);
         if rolled {
-            // An append that may use the disk space reserve must not refill the reserve here. It would take back the
-            // space that was just released for it, and retry forever.
+            // Refill the disk space reserve before creating a new segment, but only for appends that may not use the
+            // reserve. For the others, reserved space may have just been released so that they can succeed. Taking it
+            // back would make them fail and retry forever.
             if !self.context.may_use_disk_space_reserve && !self.is_job_queue() && !batch.is_control() {
                 let _ = self.context.disk_space_reserve.reacquire(); // refill it before creating a new file
             }
@@ -176,8 +178,9 @@ impl Log {
         Err(Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(self.partition()))
     }
 
-    /// Opens the active segment for writing, on this process's first append to it. Returns whether it rolled instead,
-    /// because the segment has unverified or damaged data.
+    /// Opens the active segment for writing, if this process has not yet done so. Rolls to a new segment instead, and
+    /// returns `true`, if the active segment is damaged or has data of a killed process that is not yet verified to be
+    /// on disk.
     fn open_for_writing(&self, writer: &mut LogWriter) -> Result<bool> {
         if writer.segment_writer.is_none() {
             if !self.unverified_tail.can_append_to(self, &writer.active) {
@@ -187,7 +190,8 @@ impl Log {
             let active = &writer.active;
             let opened = active.writer(self.append_options()).map_err(|error| self.open_error(active, error))?;
             writer.segment_writer = Some(opened);
-            // Readers cannot scan past a damaged header, so they would not find a batch that is appended after it.
+            // Roll to a new segment if the active one has a corrupt batch header. Readers cannot scan past that header,
+            // so they would never find a batch appended after it.
             let (active, end) = (&writer.active, writer.active.written_end());
             let reader = active.reader().map_err(|error| self.open_error(active, error))?;
             if end.file_pos > 0
@@ -216,7 +220,8 @@ impl Log {
                 let error = Error::io("write to the log", &active.path(), error).in_partition(self.partition());
                 *must_roll = !error.is_retriable();
                 if *must_roll && file_pos == 0 {
-                    // An empty segment cannot be rolled, because the next one would have the same name.
+                    // After this kind of write error, the log must roll to a new segment. That is impossible if the
+                    // segment is empty, because the new one would have the same file name, so mark the log as failed.
                     let reason = "the first write to a segment failed, so the partition accepts no more writes; close the \
                      broker and open it again";
                     return self.mark_failed(Error::storage(reason).at_file(&active.path()).caused_by(error));
@@ -245,7 +250,9 @@ fn is_transaction_marker(batch: &[u8]) -> bool {
 }
 
 /// A guard that marks the log as failed if an append panics, because the content of the segment file is then unknown.
-/// It ignores a panic that started before the append, as when unwinding drops a producer that flushes its records.
+///
+/// It does nothing if the thread was already panicking before the append. That happens when unwinding drops a producer,
+/// which then flushes its buffered records.
 struct AppendPanicGuard<'a> {
     log: &'a Log,
     was_panicking: bool,

@@ -14,27 +14,30 @@ use crate::types::{Durability, Offset, Timestamp, TimestampType};
 /// map costs as much as several writes.
 const WRITES_BEFORE_MAPPING: u32 = 8;
 
-/// The conditions under which a batch may be appended through the current write map.
+/// The state for appending batches by copying them into a writable memory map of the active segment (the write map). It
+/// caches the limits that a batch must meet for that.
 #[derive(Debug, Default)]
 pub(super) struct MappedAppendState {
-    /// Maximum size of a mapped batch in bytes, or 0 if there is no write map.
+    /// Maximum size in bytes of a batch that may be appended through the writable memory map, or 0 if no such map is
+    /// open.
     batch_bytes_max: usize,
-    /// The largest batch timestamp that does not roll the segment.
+    /// The largest batch timestamp that can be appended without rolling the segment because of `segment.ms`.
     max_timestamp_before_roll: Timestamp,
     /// Whether the topic uses `LogAppendTime`.
     uses_log_append_time: bool,
-    /// Whether the write map has been used since the last idle check.
+    /// Whether a batch has been appended through the writable memory map since the last call of `close_idle_write_map`.
     used_since_idle_check: bool,
-    /// Number of small batches written with `pwrite` since this state was reset.
+    /// Number of small batches written with `pwrite` since the writable memory map was last opened or closed. A new map
+    /// is opened when it reaches `WRITES_BEFORE_MAPPING`.
     small_pwrite_count: u32,
 }
 
-/// The error for a batch that does not fit into the current write map.
+/// The error for a batch that does not fit into the rest of the segment's writable memory map.
 struct WriteMapFull;
 
 impl Log {
-    /// Appends a batch through the write map if that needs neither a system call nor waiting for the writer lock.
-    /// Returns its base offset.
+    /// Appends a batch by copying it into the segment's writable memory map, and returns its base offset. Returns
+    /// `None` without appending if that would need a system call or waiting for the writer lock.
     #[inline]
     pub(crate) fn try_append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<Offset> {
         let mut writer = self.writer.try_lock()?;
@@ -44,8 +47,8 @@ impl Log {
         self.copy_into_map(&mut writer, batch, now)?.ok()
     }
 
-    /// Appends a batch through the write map, renewing the map if it is full. Returns `None` if the batch needs the
-    /// regular path.
+    /// Appends a batch by copying it into the segment's writable memory map, and opens a new map if the current one is
+    /// full. Returns `None` without appending if the batch must be written with `pwrite` instead.
     #[inline]
     pub(super) fn append_mapped(&self, batch: &mut [u8], now: Timestamp) -> Option<AppendInfo> {
         let mut writer = self.writer.lock();
@@ -73,7 +76,8 @@ impl Log {
         })
     }
 
-    /// Copies a batch into the write map and returns its base offset, or `None` if it needs the regular path.
+    /// Copies a batch into the segment's writable memory map, and returns its base offset. Returns `None` without
+    /// appending if the batch must be written with `pwrite` instead.
     #[inline]
     fn copy_into_map(
         &self,
@@ -110,7 +114,8 @@ impl Log {
         Some(Ok(base_offset))
     }
 
-    /// Counts a batch that was written with `pwrite`, and opens a write map after enough small ones.
+    /// Counts a batch that was written with `pwrite`. After `WRITES_BEFORE_MAPPING` small batches, switches to
+    /// appending through a writable memory map.
     pub(super) fn on_batch_written_with_pwrite(&self, writer: &mut LogWriter, size: usize) {
         if size > MAPPED_APPEND_BYTES_MAX as usize {
             return writer.close_write_map(); // it may have passed the end of the write map
@@ -122,7 +127,8 @@ impl Log {
         }
     }
 
-    /// Opens a write map, if the settings and the disk allow it.
+    /// Opens a writable memory map at the end of the active segment for appending small batches, if the topic's
+    /// settings and the file system allow it.
     #[cold]
     fn open_write_map(&self, writer: &mut LogWriter) {
         writer.close_write_map();
@@ -132,7 +138,8 @@ impl Log {
             return; // the next batch takes the regular path, which rolls
         }
         self.grow_queue_disk_workspace(usize::MAX); // mapped appends do not grow the queue's workspace, so do it now
-        // Refilling the disk space reserve takes priority over allocating file space for a write map.
+        // A writable memory map allocates file space ahead of the appends. Open one only if the disk space reserve is
+        // intact or can be refilled first.
         let may_map = config.get_durability() == Durability::Os
             && !writer.must_roll
             && self.context.disk_space_reserve.restore_if_depleted().is_ok();
@@ -141,8 +148,8 @@ impl Log {
         let (Some(timestamp_max), Some(segment_writer)) = (timestamp_max.filter(|_| may_map), segment_writer) else {
             return;
         };
-        // A write map can extend up to the segment's capacity. Do not open one if `segment.bytes` has since been
-        // lowered below that capacity.
+        // Appends through the memory map are limited only by the capacity that the segment was opened with. Do not open
+        // a map if `segment.bytes` has since been lowered below that capacity.
         let is_possible = segment_writer.capacity() <= self.segment_bytes() && segment_writer.supports_write_maps();
         if is_possible && active.open_write_map(segment_writer).is_ok() {
             let size_max = config.get_max_message_bytes().min(MAPPED_APPEND_BYTES_MAX as usize);
@@ -157,8 +164,8 @@ impl Log {
         }
     }
 
-    /// Closes the write map if it has not been used since the last call, and shrinks later maps if the append rate is
-    /// low.
+    /// Closes the segment's writable memory map if no append has used it since the last call. Also resets the size of
+    /// the next map to the minimum, so that a log with few appends allocates little space ahead.
     pub(super) fn close_idle_write_map(&self, writer: &mut LogWriter) {
         if !std::mem::take(&mut writer.mapped_append_state.used_since_idle_check) {
             writer.close_write_map(); // also allows a failed open to be retried
@@ -173,7 +180,7 @@ impl Log {
 }
 
 impl LogWriter {
-    /// Closes the write map, so that batches take the regular path until a new one is opened.
+    /// Closes the segment's writable memory map. Batches are written with `pwrite` until a new map is opened.
     pub(in crate::log) fn close_write_map(&mut self) {
         self.mapped_append_state = MappedAppendState::default();
         if let Some(segment_writer) = &mut self.segment_writer {
@@ -245,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn mapped_appends_produce_same_files_as_pwrite() {
+    fn mmap_appends_produce_same_files_as_pwrite() {
         let config = TopicConfig::new().durability(Durability::Os).internal_segment_bytes(30_000);
         let config = config.segment_age(std::time::Duration::from_secs(60));
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -266,7 +273,7 @@ mod tests {
 
     /// The log is dropped without a close, as when the process is killed.
     #[test]
-    fn mapped_appends_survive_process_kill() {
+    fn mmap_appends_survive_process_kill() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
@@ -280,8 +287,9 @@ mod tests {
         assert_eq!(append(&log, 100, 1000, 100).base_offset, 100);
     }
 
+    /// The map is also closed when the durability changes from `os`, and is not used after the log has failed.
     #[test]
-    fn writable_mmap_is_closed_when_idle_and_used_only_with_os_durability() {
+    fn writable_mmap_is_closed_when_log_is_idle() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config);
@@ -316,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_check_trims_zeros_preallocated_for_mmap_after_a_large_batch() {
+    fn periodic_check_frees_unused_space_preallocated_for_mmap() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..20).for_each(|number| _ = append(&log, number, 1000, 100));
@@ -329,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn mapped_append_sets_log_append_time() {
+    fn mmap_append_sets_log_append_time() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);
         let log = open(dir.path(), ReadMode::Mmap, &config.message_timestamp_type(TimestampType::LogAppendTime));
@@ -346,7 +354,7 @@ mod tests {
 
     /// A mapped append must update the producer state like any other.
     #[test]
-    fn retry_of_batch_appended_through_mmap_is_detected_as_duplicate() {
+    fn retry_of_mmap_append_is_detected_as_duplicate() {
         let dir = tempfile::tempdir().unwrap();
         let log = open(dir.path(), ReadMode::Mmap, &TopicConfig::new().durability(Durability::Os));
         (0..30).for_each(|number| _ = append(&log, number, 1000, 100));

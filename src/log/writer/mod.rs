@@ -35,14 +35,16 @@ pub(super) struct LogWriter {
     /// The time of this process's first append to the active segment. If the records have no timestamps, the segment's
     /// age for `segment.ms` is measured from this time.
     first_append_time: Option<Timestamp>,
-    /// The random amount by which the active segment rolls earlier than `segment.ms`. Drawn on first use.
+    /// The random amount by which the active segment rolls earlier than `segment.ms`. It is chosen when first needed,
+    /// once per segment.
     roll_jitter: Option<Duration>,
-    /// Whether a write to the active segment failed for a reason other than a lack of space. The next append then
-    /// rolls, because some file systems report success for another write to the same location and read back zeros.
+    /// Whether the next append must roll to a new segment. It is set when a write fails for a reason other than a lack
+    /// of space. Retrying at the same file position is unsafe, because some file systems then report success but read
+    /// back zeros.
     must_roll: bool,
     /// The state of the idempotent producers.
     producers: ProducerStateManager,
-    /// The conditions under which a batch may take the mapped fast path.
+    /// The state for appending small batches through a writable memory map, without a system call.
     mapped_append_state: MappedAppendState,
     /// Whether the log has been closed and rejects appends.
     closed: bool,

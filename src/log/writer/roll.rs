@@ -19,8 +19,8 @@ impl Log {
     /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
     pub(super) fn must_roll(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
         let (base, end) = (writer.active.base(), writer.active.written_end());
-        // A segment that was already larger than `segment.bytes` when it was opened has a larger capacity, but
-        // `segment.bytes` still limits appends to it.
+        // Use the smaller of the segment's capacity and `segment.bytes`. The capacity can be larger if the file already
+        // exceeded `segment.bytes` when it was opened.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
         let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
             || self.should_roll_queue_segment_early(end.file_pos);
@@ -41,15 +41,17 @@ impl Log {
         age > age_max
     }
 
-    /// Returns the largest batch timestamp that does not roll the active segment, or `None` if its age depends on the
+    /// Returns the largest batch timestamp that can be appended without rolling the active segment because of
+    /// `segment.ms`. Returns `None` if the segment's first batch has no timestamp, so that its age is measured by the
     /// wall clock.
     pub(super) fn max_timestamp_before_roll(&self, writer: &mut LogWriter) -> Option<Timestamp> {
         let age_max = self.segment_age_max_ms(writer);
         first_timestamp(writer).map(|first| first.saturating_add(age_max))
     }
 
-    /// Rolls the active segment if `segment.roll.timer` is set and the segment is old enough at `now`. Returns whether
-    /// it rolled, in which case [`seal_rolled_segments`](Log::seal_rolled_segments) has work to do. Also closes an idle write map.
+    /// Rolls the active segment if `segment.roll.timer` is set and the segment is older than `segment.ms` at `now`.
+    /// Returns whether it rolled. If so, [`seal_rolled_segments`](Log::seal_rolled_segments) should be called later.
+    /// Also closes the segment's writable memory map if it is idle.
     ///
     /// # Errors
     ///
@@ -61,8 +63,8 @@ impl Log {
         if !self.config().get_segment_roll_timer() || is_empty || writer.closed || self.fatal_error.get().is_some() {
             return Ok(false);
         }
-        // For data from an earlier process, take the age from the first batch's timestamp, unless that is in the
-        // future.
+        // If this process has not appended to the segment yet, measure its age from the timestamp of its first batch.
+        // Use `now` instead if that timestamp is in the future.
         let written = first_timestamp(&writer).filter(|timestamp| *timestamp <= now).unwrap_or(now);
         let began = *writer.first_append_time.get_or_insert(written);
         if now.saturating_sub(began) <= self.segment_age_max_ms(&mut writer) {

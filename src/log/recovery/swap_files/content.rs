@@ -1,4 +1,5 @@
-//! The offsets that a segment, or a file left by an interrupted segment replacement, contains according to its batches.
+//! Functions that read a segment file, or a file left by an interrupted segment replacement, to find out which offsets
+//! it contains.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +17,7 @@ pub(super) struct SegmentFileScan {
     pub(super) valid_end: SegmentEnd,
     /// Number of records in the valid batches that end after the log start offset.
     pub(super) record_count: u64,
-    /// The damage after the valid batches, unless the file ends there.
+    /// What is wrong with the bytes after the last valid batch. `None` if the file ends with that batch.
     pub(super) damage: Option<Damage>,
 }
 
@@ -42,7 +43,8 @@ impl SegmentFileScan {
 
 /// Returns the first offset in any of `ranges` that is contained in a valid batch of the file at `path`.
 ///
-/// Batches after corrupt bytes count only below `durable_end`, because they could be the payload of a torn batch.
+/// If the file is corrupt, the search continues with the valid batches after the corruption, but accepts only offsets
+/// below `durable_end` from them. Otherwise record data inside a torn batch could be mistaken for a batch.
 pub(super) fn first_stored_offset_in_ranges(
     disk: &dyn Disk,
     path: &Path,

@@ -37,7 +37,7 @@ use crate::types::{Offset, OnCorruption};
 
 const DELETED_SUFFIX: &str = ".deleted";
 
-/// Temporary names of copies that replace a segment.
+/// The temporary file names under which a copy of a segment is written before it is renamed over the original.
 const SEGMENT_COPY_TEMP_FILES: [&str; 2] = [SEGMENT_COPY_TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME];
 
 /// Extensions of the files that are named after an offset.
@@ -52,8 +52,9 @@ pub(in crate::log) struct SwapRecoveryOutcome {
     pub(in crate::log) quarantined: Vec<DamagedFile>,
 }
 
-/// Completes the interrupted segment replacements that were committed, and deletes the redundant files that
-/// replacements left behind. `names` lists the partition's directory.
+/// Cleans up after segment replacements, such as those of compaction, that a crash interrupted. Completes a replacement
+/// whose new segments were already renamed to `.swap`, and deletes the files that are no longer needed. `names` lists
+/// the files in the partition's directory.
 pub(in crate::log) fn recover_interrupted_segment_swaps(
     context: &LogContext,
     names: &[String],
@@ -61,8 +62,9 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     last_shutdown: LastShutdown,
 ) -> Result<SwapRecoveryOutcome> {
     let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
-    // Searching for old segments whose deletion was undone costs one read per compacted segment. Skip the search after
-    // a process kill, which cannot undo a deletion.
+    // A power cut can bring back old segments that compaction had replaced and deleted, if the deletion was not yet
+    // durable. Searching for such segments costs one read per compacted segment. Skip the search after a process kill,
+    // which cannot bring deleted files back.
     let may_have_superseded = checkpoint.is_some_and(|checkpoint| match last_shutdown {
         LastShutdown::Kill => false,
         LastShutdown::Crash => checkpoint.offset_gaps_allowed_below > 0,
@@ -88,8 +90,9 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
             format!("the .swap file that should replace older segments is damaged: {damage}"),
         ));
     }
-    // Ignore temporary copies of segments here. Such a copy replaces its segment in a single rename, so recovery
-    // detects a missing segment without this check.
+    // Refuse to open the log if a leftover file holds records that no segment has. Exempt the files in
+    // `SEGMENT_COPY_TEMP_FILES`. Each replaces its segment in a single rename, so if that segment is missing, normal
+    // recovery detects it.
     let blocking =
         plan.files_with_unique_records.iter().find(|(name, _)| !SEGMENT_COPY_TEMP_FILES.contains(&name.as_str()));
     if let Some((name, offset)) = blocking
@@ -128,8 +131,8 @@ pub(in crate::log) fn segment_files_in_ranges<'a>(
     })
 }
 
-/// Rolls back an unfinished segment replacement that no reader has seen. The first step marks the replacement as
-/// uncommitted, so that recovery would discard it too.
+/// Deletes the new files of an unfinished segment replacement, which no reader may have seen. It first renames the
+/// lowest `.swap` file back to `.cleaned`. If a crash interrupts the rest, recovery then discards the new files too.
 pub(in crate::log) fn roll_back_segment_replacement(context: &LogContext) -> io::Result<()> {
     let (disk, dir) = (&*context.disk, &*context.dir);
     let names = disk.names(dir)?;
@@ -145,8 +148,8 @@ pub(in crate::log) fn roll_back_segment_replacement(context: &LogContext) -> io:
     written.rev().try_for_each(|name| disk.remove_file(&dir.join(name)))
 }
 
-/// One file operation of the cleanup. The operations run in order, and the next open completes any that a crash
-/// interrupts.
+/// One file operation in the cleanup after an interrupted segment replacement. The operations run in order. If a crash
+/// interrupts them, the next open completes the cleanup.
 enum SwapCleanupStep {
     Remove(String),
     /// Deletes a file and ignores a failure, because the file only wastes space.
@@ -198,10 +201,11 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
     rejected.sort_by_key(|(_, name)| name.ends_with(".log.swap")); // so that no index is left without its `.log.swap`
     steps.extend(rejected.into_iter().map(remove));
     steps.push(SwapCleanupStep::Sync);
-    // Delete the `.cleaned` files in descending order, because the one with the smallest base offset marks the later
-    // `.swap` files as uncommitted.
+    // Delete the `.cleaned` file with the smallest base offset last. As long as it exists, recovery knows that the
+    // `.swap` files after it belong to an unfinished replacement.
     steps.extend(ending_in(CLEANED_SUFFIX).rev().map(remove));
-    // Delete the old file before its `.swap` is renamed over it, as Kafka does.
+    // Delete the old segment files that the `.swap` files replace. As in Kafka, this happens before the `.swap` files
+    // are renamed.
     let is_replaced = |(base, name): &(Offset, &String)| {
         plan.replaces_segment_at(*base) && (!plan.superseded_base_offsets.contains(base) || name.ends_with(".snapshot"))
     };
@@ -248,7 +252,7 @@ fn run_cleanup_steps(context: &LogContext, steps: Vec<SwapCleanupStep>) -> io::R
     Ok(SwapRecoveryOutcome { count, quarantined: kept }) // the next open repeats any step that a power cut undoes
 }
 
-/// Returns the offset in the name of a log file, or `None` for any other name.
+/// Returns the offset in the name of a segment, index or snapshot file, or `None` for any other file name.
 fn parse_base_offset(name: &str) -> Option<Offset> {
     let (stem, kind) = name.split_once('.')?;
     let is_offset = stem.len() == 20 && stem.bytes().all(|byte| byte.is_ascii_digit());

@@ -1,5 +1,5 @@
-//! The decision what to do with each file that an interrupted segment replacement left behind. Planning modifies
-//! nothing, so recovery and read-only brokers share it.
+//! Deciding what to do with each file that an interrupted segment replacement left behind. This module modifies no
+//! file, so read-only brokers use it as well as recovery.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,17 +17,20 @@ use crate::types::Offset;
 /// The plan for the files that an interrupted segment replacement left in a partition's directory.
 #[derive(Debug, Default)]
 pub(crate) struct SwapRecoveryPlan {
-    /// The offset range of each `.log.swap` that replaces the segments starting in that range.
+    /// The offset range of each `.log.swap` file that is to become a segment. It replaces all old segments whose base
+    /// offset is in that range.
     pub(crate) swap_file_offset_ranges: Vec<Range<Offset>>,
-    /// The name of a committed `.log.swap` that is corrupt, with the position and kind of the damage.
+    /// A `.log.swap` file that should replace old segments but is corrupt: its name, the position of the damage, and
+    /// the kind of damage.
     pub(crate) corrupt_swap_file: Option<(String, SegmentEnd, Damage)>,
-    /// Base offsets of the segments that an earlier segment has replaced.
+    /// Base offsets of old segments whose files still exist, although compaction has merged their records into an
+    /// earlier segment.
     pub(crate) superseded_base_offsets: Vec<Offset>,
-    /// The files of an interrupted replacement that hold the only copy of some record, each with the first offset that
-    /// no segment contains.
+    /// The files left by an interrupted segment replacement that must not be deleted, because they hold records that no
+    /// segment has. Each file name is paired with the first such offset.
     pub(crate) files_with_unique_records: Vec<(String, Offset)>,
-    /// The `.swap` files with this base offset or a higher one are uncommitted, because a `.cleaned` file precedes
-    /// them.
+    /// The smallest base offset of any `.cleaned` file. A `.swap` file at or above it may belong to a replacement that
+    /// was still being written, so its name does not prove that it replaces the old segments.
     pub(super) first_uncommitted_swap_offset: Offset,
 }
 
@@ -103,8 +106,8 @@ impl SwapRecoveryPlanner<'_> {
         let swaps = names
             .iter()
             .filter_map(|name| Some((SegmentFile::Log.parse_base_offset(name.strip_suffix(SWAP_SUFFIX)?)?, name)));
-        // Group adjacent `.swap` files if an old segment spans the boundary between them. Each group is installed or
-        // rejected as a whole.
+        // One old segment may have been split into several `.swap` files. Group such files, because they must be either
+        // all installed or all discarded.
         let mut groups: Vec<Vec<SegmentFileScan>> = Vec::new();
         for (base, name) in swaps.collect::<BTreeMap<_, _>>() {
             let swap = SegmentFileScan::read(self.disk, &self.dir.join(name), base, self.log_start())?;
@@ -134,8 +137,9 @@ impl SwapRecoveryPlanner<'_> {
     fn should_install_swap_files(&mut self, group: &[SegmentFileScan]) -> io::Result<bool> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(false) };
         let range = first.base..last.valid_end.offset;
-        // If an existing segment extends beyond this group of `.swap` files, that segment is newer than the group. The
-        // exception is Kafka's cleaner, which can drop the last records of a later segment.
+        // If an existing segment crosses the start or the end of the offsets in these `.swap` files, that segment is
+        // newer, and the `.swap` files are discarded. There is one exception, for a log from Kafka: its cleaner can
+        // drop the last records of the segments that it merges, so a valid `.swap` file can end inside an old segment.
         if self.base_of_segment_spanning(range.start)?.is_some() {
             return Ok(false);
         }
@@ -164,8 +168,9 @@ impl SwapRecoveryPlanner<'_> {
             } else if let Some(base) = log_base(SWAP_SUFFIX).filter(|base| !self.plan.installs_swap_file_at(*base)) {
                 (base, self.log_start()..Offset::MAX)
             } else if let Some(base) = log_base(DELETED_SUFFIX) {
-                // Kafka's retention renames segments to `.deleted` before it records the new log start offset, so the
-                // recorded offset may be too low.
+                // Without a checkpoint, take the base offset of the first segment as the log start offset. Kafka's
+                // retention renames segments to `.deleted` before it records the new log start offset, so Kafka's own
+                // value may be too low.
                 let bases = self
                     .segment_base_offsets
                     .iter()
@@ -191,16 +196,17 @@ impl SwapRecoveryPlanner<'_> {
         Ok(())
     }
 
-    /// Returns the first offset in `range` that the file at `path`, left by an interrupted replacement, contains and
-    /// that the recovered log would lack.
+    /// Returns the first offset in `range` that would be lost if the file at `path` were deleted, because no segment of
+    /// the recovered log contains it. The file was left by an interrupted segment replacement, and `leftover` is the
+    /// result of scanning it.
     fn first_offset_missing_from_log(
         &mut self,
         path: &Path,
         leftover: &SegmentFileScan,
         range: Range<Offset>,
     ) -> io::Result<Option<Offset>> {
-        // A torn file may have valid batches anywhere up to the end of the range. Start with the offsets of its valid
-        // prefix, and read further segments only if it has later batches.
+        // To avoid reading many segments, first read only those that overlap the file's valid batches. If the file is
+        // corrupt, it may have more valid batches after the corruption. Further segments are read only if it does.
         let mut read_range = range.start..range.end.min(leftover.valid_end.offset);
         let mut held = self.plan.swap_file_offset_ranges.clone();
         loop {
@@ -217,7 +223,8 @@ impl SwapRecoveryPlanner<'_> {
                 return Ok(None);
             }
             match first_stored_offset_in_ranges(self.disk, path, leftover.base, &gaps, self.durable_end_offset())? {
-                // Double the examined offset range each time, which bounds the number of passes over the file.
+                // The segments for this offset have not been read yet. Read a range that doubles in size each time, so
+                // that the leftover file is scanned only a few times.
                 Some(offset) if read_range.end <= offset => {
                     read_range = offset..offset.saturating_add(offset - leftover.base + 1).min(range.end);
                 }
@@ -244,8 +251,8 @@ impl SwapRecoveryPlanner<'_> {
         Ok(found)
     }
 
-    /// Returns the base offset of the segment that starts before `offset` and continues past it. A segment whose end is
-    /// unknown is assumed to reach the next one.
+    /// Returns the base offset of the segment that starts before `offset` and ends after it, if there is one. If the
+    /// end of a segment cannot be read, it is assumed to extend to the next segment.
     fn base_of_segment_spanning(&self, offset: Offset) -> io::Result<Option<Offset>> {
         let index = self.segment_base_offsets.partition_point(|base| *base < offset);
         let Some(base) = index.checked_sub(1).and_then(|index| self.segment_base_offsets.get(index)) else {

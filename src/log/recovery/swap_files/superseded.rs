@@ -1,7 +1,8 @@
-//! Detection of segments that compaction merged into an earlier one, and whose deletion a power cut has undone.
+//! Detection of old segment files that reappear after a power cut, although compaction had merged them into an earlier
+//! segment and deleted them.
 //!
-//! Such a segment would hide the rest of the merged one, because a reader looks for an offset in the last segment that begins at or
-//! before it.
+//! Such a file must be removed. A reader looks for an offset in the last segment that starts at or before it, so it
+//! would read the old file instead of the merged segment.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -13,8 +14,9 @@ use crate::segment::{SegmentFile, end_offset, scan_until, segment_path};
 use crate::sys::{Disk, OpenMode, is_out_of_handles};
 use crate::types::{FilePos, Offset};
 
-/// Returns those of the sorted `bases` whose segments lie inside an earlier segment. Only segments below `gaps_below` can have been
-/// compacted.
+/// Returns the base offsets of the old segments that compaction has already merged into an earlier segment. `bases`
+/// lists all segments in ascending order. Only segments below `gaps_below` are examined, because compaction has not
+/// touched later ones.
 pub(super) fn find_superseded_segments(
     disk: &dyn Disk,
     dir: &Path,
@@ -36,15 +38,17 @@ pub(super) fn find_superseded_segments(
     Ok(found)
 }
 
-/// Counts the segments at the start of `later_bases` that the segment at `base` has replaced.
+/// Counts how many of the segments that directly follow the one at `base` were merged into it by compaction.
+/// `later_bases` lists the base offsets of all later segments.
 fn count_segments_replaced_by(disk: &dyn Disk, dir: &Path, base: Offset, later_bases: &[Offset]) -> io::Result<usize> {
     // Compaction keeps the last batch of the segments that it merges, so a merged segment ends exactly where another
     // segment begins.
     let Some(end) = end_offset(disk, dir, base)? else { return Ok(0) };
     let Ok(count) = later_bases.binary_search(&end) else { return Ok(0) };
     let Some(last_inside) = count.checked_sub(1).and_then(|at| later_bases.get(at)) else { return Ok(0) };
-    // No checksum covers a base offset, so a corrupt one can make the segment merely look as if it covered later
-    // segments. Detect that by comparing its last batch with the later segment's batch at the same offset.
+    // The segment at `base` seems to overlap later segments, but a corrupt base offset in a batch header could cause
+    // that too, because no checksum covers it. To rule that out, check that its last batch matches the batch at the
+    // same offset in the last overlapped segment.
     let Some(merged) = batch_ending_at(disk, dir, base, end)? else { return Ok(0) };
     let is_merged = match batch_ending_at(disk, dir, *last_inside, end)? {
         Some(old) => {
