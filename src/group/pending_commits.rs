@@ -32,9 +32,9 @@ impl CommitsAwaitingDurability {
     /// Takes records that were just appended to `partition`, each with its log offset, and applies or queues them. The
     /// offset [`Offset::MAX`] marks a record whose append failed.
     ///
-    /// An offset commit is applied to `machine` immediately if it is already durable, and is queued otherwise. A
-    /// membership record that was appended is applied immediately even if it is not durable. Instead, the response to
-    /// the member is held back until it is.
+    /// An offset commit is applied to `machine` immediately if it is already durable and no earlier record of the
+    /// partition is queued. Otherwise it is queued. A membership record that was appended is applied immediately even
+    /// if it is not durable. The caller must hold back any response that needs the record to be durable.
     pub(super) fn push(
         &mut self,
         partition: &Arc<Partition>,

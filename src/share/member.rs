@@ -16,9 +16,9 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) member_number: u32,
     topic_order: ShareTopicOrder,
-    /// Whether this member is a handle to a job queue that has no stored settings. When it first acquires a record, it
-    /// applies default settings to the group and clears this flag. Reading a stale `true` only repeats that step, which
-    /// is harmless.
+    /// Whether this member is a handle to a job queue that has no stored settings. Its first attempt to acquire a
+    /// record clears this flag. Before that, it applies the queue's last known settings or the defaults, unless another
+    /// member in this process has applied settings. Reading a stale `true` only repeats that step, which is harmless.
     is_queue_handle_without_settings: AtomicBool,
     subscription: Mutex<Arc<ResolvedSubscription>>,
     /// The index of the partition that the next acquisition tries first, for round-robin order.

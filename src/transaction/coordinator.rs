@@ -163,8 +163,9 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Aborts the transactions of producers that were dropped or closed. For transactions that stay open, appends state
-    /// records with all offsets acknowledged so far. These records are synced when the topics are closed.
+    /// Ends the transactions whose deadline has passed, including those of producers that were dropped or closed. One
+    /// whose commit was already decided is committed, and the others are aborted. For transactions that stay open,
+    /// appends state records with all offsets acknowledged so far. These records are synced when the topics are closed.
     pub(crate) fn close(&self) {
         self.run(self.clock.instant());
         for entry in self.all_entries() {

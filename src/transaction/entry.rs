@@ -36,7 +36,8 @@ pub(super) struct TransactionEntryState {
 }
 
 /// Grants one thread exclusive use of a transactional id for an operation that waits for several fsyncs, such as a
-/// commit. The id's mutex is not held meanwhile. While this guard exists, nothing can be added to the transaction.
+/// commit. This guard does not hold the id's mutex, which the operation locks separately when it needs the state. While
+/// this guard exists, nothing can be added to the transaction.
 pub(super) struct ExclusiveOperation<'a> {
     entry: &'a TransactionEntry,
     /// The partitions that the operation has synced. Their waiters are woken when the guard is dropped.

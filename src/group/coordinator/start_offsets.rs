@@ -43,9 +43,9 @@ impl GroupCoordinator {
     }
 
     /// Commits offset 0 on behalf of each subscribed group, for each partition of `topic` that was created after the
-    /// group subscribed. The group then reads those partitions from the beginning even after a restart. The commits are
-    /// durable on return. A failure is only logged, because the subscription is still known in memory until the broker
-    /// closes.
+    /// group subscribed and has no committed offset. The group then reads those partitions from the beginning even
+    /// after a restart. The commits are durable on return. A failure is only logged, because the subscription is still
+    /// known in memory until the broker closes.
     pub(crate) fn commit_start_offsets_for_new_partitions(&self, topic: &Topic) {
         let (subscriptions, groups) = {
             let state = self.state();

@@ -105,9 +105,9 @@ impl SharePartition {
         }
     }
 
-    /// Marks the next records as acquired in memory. If the next record is corrupt, starts to archive it instead.
-    /// Either change takes effect only after the caller has passed the returned `BatchedStateWrite` to
-    /// `write_state_changes`.
+    /// Marks the next records as acquired in memory, so that no other member can take them. If the next record is
+    /// corrupt, starts to archive it instead. Either change is pending until it is appended to the share state log, so
+    /// the caller must pass the returned `BatchedStateWrite` to `write_state_changes`.
     fn stage_acquisition(
         self: &Arc<Self>,
         rules: &GroupRules,
