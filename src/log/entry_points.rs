@@ -45,8 +45,9 @@ impl Log {
         self.group_commit.try_become_sync_leader(self)
     }
 
-    /// Acquires the exclusive right to perform the fsync that other threads are waiting for. Returns `None` if no
-    /// thread is waiting for the next fsync.
+    /// Acquires the exclusive right to perform the fsync that other threads are waiting for. Call this only after the
+    /// previous sync leader has handed that fsync off, because it does not check for a running fsync. Returns `None` if
+    /// no thread is waiting for the next fsync.
     #[inline]
     pub(crate) fn take_over_as_sync_leader(&self) -> Option<SyncLeader<'_>> {
         self.group_commit.take_over_as_sync_leader(self)

@@ -312,8 +312,8 @@ pub(crate) fn nonzero_data_end(file: &dyn DiskFile, from: FilePos, end: FilePos)
 }
 
 /// Returns whether the invalid batch at which a scan stopped looks like an interrupted write into preallocated space.
-/// That is the case if the batch consists of zeros from some sector boundary to its end, because a device writes whole
-/// sectors. A fully written but corrupt batch is unlikely to look like that.
+/// That is the case if the file holds only zeros from some sector boundary inside the batch onward, because a device
+/// writes whole sectors. A fully written but corrupt batch is unlikely to look like that.
 fn ends_in_preallocated_tail(file: &dyn DiskFile, result: &ScanResult) -> io::Result<bool> {
     let mut header = ChunkBuffer::default();
     header.fill(file, result.valid_end, HEADER_LEN as FilePos)?;

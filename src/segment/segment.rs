@@ -434,8 +434,8 @@ impl Segment {
         let end = SegmentEnd { offset: header.next_offset(), file_pos: file_pos + batch.len() as FilePos };
         written.file.publish_up_to(end.file_pos);
         self.written_end.set(self.base(), end);
-        // A plain store cannot move `visible_end` backward here. The only other thread that updates it is one that has
-        // finished an fsync, and that thread never sets it beyond the end of this batch.
+        // A plain store cannot move `visible_end` backward here. The only thread that can update it concurrently is one
+        // that has finished an fsync, and that thread never sets it beyond the end of this batch.
         self.visible_end.set(self.base(), end);
         true
     }

@@ -4,9 +4,9 @@ use crate::broker::Broker;
 use crate::error::Result;
 
 impl Broker {
-    /// Does the work of the threads `thalweg-flush` and `thalweg-settle` on the calling thread: syncs all unsynced
-    /// data, without waiting for flush intervals. An error is reported by the partition's next append or
-    /// acknowledgement.
+    /// Does the work of the threads `thalweg-flush` and `thalweg-settle` on the calling thread: syncs the data that a
+    /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
+    /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_manually(&self) {
         let topics = &self.engine().topics;
         for partition in &topics.partitions_unsynced_after_process_kill() {

@@ -359,7 +359,7 @@ impl StoredCheckpoint {
     /// - If the primary has the higher one, the copy is used if the segments still reach back to the copy's log start
     ///   offset. The higher offset then comes from another partition, or from a record deletion that never finished.
     ///   This holds because the copy is made durable before a deletion removes any segment or returns, unless writing
-    ///   the copy fails.
+    ///   the copy fails. A primary that thalweg 0.1.0 wrote is kept, because that release does not update the copy.
     fn is_overridden_by_copy(&self, copy: &Checkpoint, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
         let log_start = self.checkpoint.log_start;
         if log_start <= copy.log_start {

@@ -66,8 +66,9 @@ impl GroupCommit {
         Ok(())
     }
 
-    /// Waits for an fsync that starts after this call. All threads that wait at the same time share that fsync, and one
-    /// of them performs it. Afterwards, the caller checks the log's durable offset to see which records are durable.
+    /// Waits for an fsync that starts after this call. All threads that arrive before it starts share that fsync. One
+    /// of them performs it, unless it is handed off to the sync thread. Afterwards, the caller checks the log's durable
+    /// offset to see which records are durable.
     ///
     /// If `target` is given and the fsync that is already running covers that offset, this waits only for the running
     /// fsync.
@@ -271,7 +272,7 @@ impl FsyncWaiterGroup {
 }
 
 /// The exclusive right to perform one fsync of a log, on behalf of all threads that wait for it. If it is dropped
-/// during a panic, the log is marked as failed and the waiting threads are woken.
+/// without a call to `finish`, as after a panic, the log is marked as failed and the waiting threads are woken.
 #[derive(Debug)]
 pub(crate) struct SyncLeader<'a> {
     log: &'a Log,

@@ -32,8 +32,8 @@ pub(in crate::log) struct RecoveryPointPosition {
     pub(in crate::log) end: SegmentEnd,
 }
 
-/// Number of bytes that must be appended after a checkpoint before a new one is written. For fewer bytes, scanning them
-/// in recovery is cheaper than the fsyncs of a checkpoint.
+/// Number of bytes that must be appended to the active segment after a checkpoint before `checkpoint_if_due` writes a
+/// new one. For fewer bytes, scanning them in recovery is cheaper than the fsyncs of a checkpoint.
 const CHECKPOINT_INTERVAL_BYTES: FilePos = 4 << 20;
 
 /// The owner of a log's recovery point. It seals rolled segments and writes the checkpoint.
@@ -204,8 +204,8 @@ impl Checkpointer {
         self.advance_log_start_to_segment_base(log, log.log_start())
     }
 
-    /// Advances the log start offset to `log_start`, which must be the base offset of a segment. The new offset is
-    /// written to the checkpoint before readers see it.
+    /// Advances the log start offset to `log_start`, which must be the base offset of a segment or the current log
+    /// start offset. The new offset is written to the checkpoint before readers see it.
     ///
     /// The records below `log_start` are not synced. It does not matter if a crash damages them, because recovery
     /// ignores all segments below the log start offset.
@@ -258,8 +258,8 @@ fn store_checkpoint(
         active_segment_size: end.file_pos,
     };
     let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
-    // If the disk is full, release at most half of the disk space reserve for this write, and keep the rest for offset
-    // commits. Without a limit, retrying could release the whole reserve, because another process may take each
+    // If the disk is full, release reserved disk space for this write, but keep half of `store.reserve.bytes` for
+    // offset commits. Without a limit, retrying could release the whole reserve, because another process may take each
     // released part before this write does.
     let stored = match reserve.retry_io_releasing_up_to_half(|| checkpoint.store(&**disk, dir)) {
         Err(full) if is_disk_full_error(&full) => match checkpoint.store_in_place(&**disk, dir) {

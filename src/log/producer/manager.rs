@@ -201,7 +201,8 @@ impl ProducerStateManager {
 
     /// Ensures that the producer state outlives the deletion of the segments and snapshots below `first_base`. If no
     /// later snapshot exists, copies the state for a snapshot at the log end offset `end`, and returns `true`. The
-    /// caller must then write that snapshot. The caller holds the writer lock.
+    /// caller must then write that snapshot. Returns `false` if there is no state to preserve, or if it cannot be
+    /// loaded. The caller holds the writer lock.
     pub(in crate::log) fn preserve_state_before_segment_deletion(
         &mut self,
         log: &Log,

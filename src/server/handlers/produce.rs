@@ -56,8 +56,9 @@ impl PendingBatch {
         PendingWrite::new(Arc::clone(&self.partition), self.batch.last_offset + 1)
     }
 
-    /// Returns whether the `Produce` response must wait until this batch is durable. That is the case with `acks=all`.
-    /// It is also the case for a transactional batch, which its producer cannot resend after a server restart.
+    /// Returns whether the `Produce` response must wait until this batch is as durable as its topic requires. That is
+    /// the case with `acks=all`. It is also the case for a transactional batch, which its producer cannot resend after
+    /// a server restart.
     fn needs_durability(&self, request: &ProduceRequest) -> bool {
         request.acks == ACKS_ALL || self.producer.is_some()
     }

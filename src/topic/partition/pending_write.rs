@@ -55,8 +55,8 @@ impl PendingWrite {
         }
     }
 
-    /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`. With
-    /// `Durability::Interval`, this does nothing, and the sync happens at the normal flush interval.
+    /// Asks the flush thread to sync the records now, if the topic or this write requires `Durability::Fsync`.
+    /// Otherwise this does nothing, so a sync that is due at the flush interval is not brought forward.
     pub(crate) fn request_sync(&self) {
         self.partition.request_immediate_sync_if_needed(match self.requirement {
             CompletionCondition::Acknowledgeable => Durability::Os,
