@@ -38,7 +38,7 @@ impl Reconciliation<'_> {
         group: &PersistedGroupState,
         member_id: &str,
         has_subscription_changed: bool,
-        subscribed_topic_ids: &dyn TopicsImage,
+        topics: &dyn TopicsImage,
     ) -> Self {
         let member = group.member(member_id);
         let target_epoch = group.target_epoch().epoch;
@@ -49,8 +49,7 @@ impl Reconciliation<'_> {
             (BTreeSet::new(), target.collect())
         } else {
             let names = group.topics_of(&member);
-            let subscribed: BTreeSet<_> =
-                names.into_iter().filter_map(|name| Some(subscribed_topic_ids.find(name)?.id)).collect();
+            let subscribed: BTreeSet<_> = names.into_iter().filter_map(|name| Some(topics.find(name)?.id)).collect();
             let target = target.filter(|partition| subscribed.contains(&partition.topic_id)).collect();
             (subscribed, target)
         };
