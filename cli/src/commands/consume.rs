@@ -245,7 +245,10 @@ impl Consume {
                 }
             }
             if self.partition.is_some_and(|selected| !(0..count).contains(&selected)) {
-                return Err(CommandError::Failed(format!("{name} has partitions 0 to {}", count - 1)));
+                return Err(CommandError::Failed(format!(
+                    "no such partition: topic {name} has partitions 0 to {}",
+                    count - 1
+                )));
             }
         }
         // A start offset that is valid in one partition may be past the end of other partitions. In those partitions,

@@ -68,7 +68,7 @@ struct GroupNameArg {
     /// The name of the group
     #[arg(value_name = "GROUP")]
     argument: Option<String>,
-    #[arg(long = "group", hide = true)]
+    #[arg(long = "group", hide = true, value_name = "GROUP")]
     flag: Option<String>,
 }
 

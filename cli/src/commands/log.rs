@@ -30,12 +30,13 @@ pub(crate) struct Log {
 enum LogCommand {
     /// Print the contents of a log segment, an index or a checkpoint file
     Dump {
+        /// The file or directory to print
         file: PathBuf,
         /// Also print the records of each batch
         #[arg(long)]
         records: bool,
     },
-    /// Read all data and report corruption. While an application has the directory open, only completed writes are
+    /// Read all data and report corruption. While an application has the directory open, only sealed segments are
     /// checked
     Verify,
     /// Preview the repair of corrupt data, or repair it with --execute
@@ -62,7 +63,10 @@ enum LogCommand {
     /// Compact the compacted topics now: remove records that have a later record with the same key
     Compact,
     /// Write a consistent backup of the data directory
-    Checkpoint { target: PathBuf },
+    Checkpoint {
+        /// The directory for the backup, which must be empty or not exist
+        target: PathBuf,
+    },
 }
 
 /// Returns whether the directory could not be locked, because an application has it open or because this user cannot

@@ -44,6 +44,7 @@ enum QueueCommand {
     List,
     /// Print the next jobs without acquiring them
     Peek {
+        /// The name of the queue
         queue: String,
         /// The maximum number of jobs to print
         #[arg(short = 'n', long, default_value_t = 10, value_name = "COUNT")]
@@ -54,7 +55,9 @@ enum QueueCommand {
     },
     /// Add jobs from the arguments, or from the lines of files or standard input
     Push {
+        /// The name of the queue
         queue: String,
+        /// The jobs to add, one per argument
         jobs: Vec<String>,
         /// A file with one job per line; can be repeated
         #[arg(short, long, value_name = "FILE")]
@@ -64,9 +67,13 @@ enum QueueCommand {
         delay: Option<i64>,
     },
     /// Print the dead-lettered jobs and the reason for each
-    DeadLetters { queue: String },
+    DeadLetters {
+        /// The name of the queue
+        queue: String,
+    },
     /// Count the dead letters that would be sent again, or send them with --execute
     Redrive {
+        /// The name of the queue
         queue: String,
         /// Select only dead letters whose reason contains this text
         #[arg(long, value_name = "TEXT")]

@@ -75,7 +75,7 @@ struct TopicNameArg {
     /// The name of the topic
     #[arg(value_name = "TOPIC")]
     argument: Option<String>,
-    #[arg(long = "topic", hide = true)]
+    #[arg(long = "topic", hide = true, value_name = "TOPIC")]
     flag: Option<String>,
 }
 

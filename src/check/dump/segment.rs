@@ -87,7 +87,7 @@ impl LogDump<'_> {
         }
         let result = match Batch::parse_first(&self.bytes) {
             Ok(Some(batch)) => Ok(batch.size() as FilePos),
-            Ok(None) => Err(format!("the file ends within a batch, {remaining} bytes behind its beginning")),
+            Ok(None) => Err(format!("the file ends within a batch, {remaining} bytes after the start of that batch")),
             Err(malformed) => Err(malformed.to_string()),
         };
         if result.is_err() {

@@ -276,7 +276,7 @@ settings! {
         /// let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact);
         /// # assert_ne!(config, TopicConfig::new());
         /// ```
-        "cleanup.policy" in "delete, compact, both separated by a comma, or empty";
+        "cleanup.policy" in "delete, compact, both of them (separated by a comma), or empty";
         cleanup_policy: CleanupPolicy = CleanupPolicy::Delete;
         fn cleanup_policy(policy: CleanupPolicy) = policy, get_cleanup_policy;
 

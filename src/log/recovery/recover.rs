@@ -560,8 +560,9 @@ impl LogRecovery<'_> {
     /// appends, will fail with an error that includes `reason`.
     fn record_damage(&mut self, from: Offset, to: Offset, path: &Path, file_pos: FilePos, reason: &str) {
         let reason = format!(
-            "{reason}; the records from {from} to {to} cannot be read, and appends are rejected until the file \
-             is restored, the directory is repaired, or on.corruption is set to truncate or quarantine"
+            "{reason}; the records from offset {from} up to but not including {to} cannot be read, and appends are \
+             rejected until the file is restored, the directory is repaired, or on.corruption is set to truncate or \
+             quarantine"
         );
         let error = corruption_error(self.context, path, SegmentEnd { offset: from, file_pos }, reason);
         self.recovery.damage.get_or_insert_with(|| error.clone());

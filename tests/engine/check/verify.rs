@@ -366,7 +366,10 @@ fn dump_continues_after_corruption() {
     let lines: Vec<_> = text.lines().skip(1).collect();
     assert!(lines[0].starts_with("damage at position: 80 "), "{text}");
     assert!(lines[1].starts_with("baseOffset: 1 ") && lines[1].contains(" position: 83 "), "{text}");
-    assert_eq!(lines[2], "damage at position: 154 the file ends within a batch, 46 bytes behind its beginning");
+    assert_eq!(
+        lines[2],
+        "damage at position: 154 the file ends within a batch, 46 bytes after the start of that batch"
+    );
 }
 
 #[test]
