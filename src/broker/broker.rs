@@ -488,10 +488,7 @@ mod tests {
 
     /// Defends D7.
     #[test]
-    #[cfg_attr(
-        any(not(target_os = "linux"), thalweg_portable),
-        ignore = "on these platforms, opening the log itself needs free space"
-    )]
+    #[cfg_attr(any(not(target_os = "linux"), thalweg_portable), ignore = "recovery needs free space on this platform")]
     fn open_fails_if_a_committed_offset_cannot_be_clamped() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
