@@ -174,7 +174,11 @@ fn try_one(dir: &Path, job: &MutationJob) -> CaseResult {
         Mutation::Missing | Mutation::Empty | Mutation::Truncated(_) | Mutation::Directory | Mutation::Other(_)
     );
     let is_log = kind(path) == ".log";
-    let loss_undetectable = content.lacks_checkpoint && removes_data && is_log;
+    // Zeros from a batch boundary to the end of the file look like a preallocated tail, so they equal a truncation.
+    let good = &content.files.0[path];
+    let zeroes_whole_batches =
+        is_log && matches!(mutation, Mutation::ZeroTail(len) if in_base_offset(good, good.len() - len));
+    let loss_undetectable = content.lacks_checkpoint && (removes_data || zeroes_whole_batches) && is_log;
     let has_gaps = !content.files.0.contains_key(&path.with_file_name("thalweg-checkpoint"));
     let base_offset_changed = has_gaps
         && is_log
