@@ -16,7 +16,7 @@
 //! let producer = broker.producer(ProducerConfig::new())?;
 //! let sent = producer.send(ProducerRecord::new("orders", "two pears"))?.wait()?;
 //!
-//! Cut the power here. Acknowledged records must survive, whatever happens to unsynced data.
+//! // Cut the power here. Acknowledged records must survive, whatever happens to unsynced data.
 //! let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
 //! disk.cut(&cut).write(&data, &after)?;
 //! let broker = Broker::open(&after)?;
