@@ -15,7 +15,6 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::topic::UnwrittenProducerBatches;
 use crate::types::{Durability, Timestamp};
 #[cfg(feature = "kafka")]
 use crate::wait::OneShot;
@@ -149,7 +148,8 @@ impl Ack {
     /// Blocks until the record is acknowledged. With `acks=all`, it is then as durable as its topic requires.
     ///
     /// The record's batch stops lingering, and is written as soon as it can be synced. The calling thread performs the sync
-    /// unless another thread is already syncing.
+    /// unless another thread is already syncing. That sync includes the producer's other records that need one, in all
+    /// partitions, so that waiting for them afterwards takes no further sync.
     ///
     /// After a transient error, such as a full disk, the batch is retried until `delivery.timeout.ms` expires.
     ///
@@ -191,13 +191,15 @@ impl Ack {
         let Some(sent) = self.batched_record_to_await()? else { return self.metadata() };
         let BatchedRecord { batch, requested_durability, offset_delta: delta, .. } = sent;
         let partition = &batch.partition;
+        if let Some(metadata) = sent.metadata_if_synced() {
+            return Ok(metadata);
+        }
         if is_in_callback() {
             return self.try_metadata().and_then(|found| found.ok_or_else(callback_deadlock_error));
         }
         let waits_for_sync = batch.acks == Acks::All;
-        if waits_for_sync && !batch.is_completed() && partition.requires_fsync(*requested_durability)? {
-            let queue: Arc<dyn UnwrittenProducerBatches> = Arc::clone(&batch.queue) as _;
-            partition.write_and_sync(&queue)?;
+        if sent.needs_fsync() {
+            batch.queue.sync_pending_records(batch)?;
         }
         batch.queue.wait(batch, None);
         let (_, appended) =
@@ -315,13 +317,13 @@ impl Ack {
         partition.log()?.check_not_failed().map(|()| None)
     }
 
-    /// Ends the linger time of the record's batch and writes it, unless it has already completed.
+    /// Ends the linger time of the record's batch and writes it, unless it has already completed. If the record needs
+    /// an fsync, also starts that for all pending records of the producer.
     pub(super) fn write_batch_now(&self) {
-        if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state
-            && batch.partition.check_not_forked().is_ok()
-            && batch.acks != Acks::None
-            && !batch.is_completed()
-        {
+        let Ok(Some(sent @ BatchedRecord { batch, .. })) = self.batched_record_to_await() else { return };
+        if sent.needs_fsync() {
+            batch.queue.start_sync_of_pending_records(batch);
+        } else if !batch.is_completed() {
             batch.queue.write_now(batch);
         }
     }
@@ -404,6 +406,33 @@ impl Completion for Ack {
 }
 
 impl BatchedRecord {
+    /// Returns whether the acknowledgement still waits for an fsync.
+    fn needs_fsync(&self) -> bool {
+        let SentBatch { partition, acks, .. } = &*self.batch;
+        let is_unsynced = |end| partition.durable_end_offset() < end;
+        *acks == Acks::All
+            && (!self.batch.is_completed() || self.batch.end_offset().is_some_and(is_unsynced))
+            && partition.requires_fsync(self.requested_durability).is_ok_and(|is_required| is_required)
+    }
+
+    /// Returns the metadata if the record is synced and visible, which is the usual case after waiting for an earlier
+    /// record.
+    #[inline]
+    fn metadata_if_synced(&self) -> Option<RecordMetadata> {
+        let (appended, partition) = (self.batch.appended_whole()?, &self.batch.partition);
+        let durable_offset = partition.durable_end_offset();
+        let is_synced = appended.end_offset <= durable_offset && partition.check_exists().is_ok();
+        is_synced.then(|| RecordMetadata {
+            partition: partition.name().clone(),
+            offset: appended.base_offset + i64::from(self.offset_delta),
+            timestamp: appended.log_append_time.unwrap_or(self.info.timestamp),
+            key_size: self.info.sizes.key(),
+            value_size: self.info.sizes.value(),
+            durability: Durability::Fsync,
+            durable_offset,
+        })
+    }
+
     fn metadata(&self) -> Result<Option<RecordMetadata>> {
         let BatchedRecord {
             batch,

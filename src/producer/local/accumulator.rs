@@ -13,6 +13,7 @@
 //! Waiters and callbacks are notified with no lock held, because a woken task may run inline and send again.
 
 mod direct_append;
+mod syncing;
 mod timers;
 mod writing;
 
@@ -32,7 +33,7 @@ use crate::client::ProducerRecord;
 use crate::config::Acks;
 use crate::producer::stats::DirectAppendCounts;
 use crate::record::BatchBuilder;
-use crate::sync::{Arc, AtomicI64, AtomicU64, CachePadded, Mutex, MutexGuard, Ordering, Weak};
+use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, CachePadded, Mutex, MutexGuard, Ordering, Weak};
 use crate::sys::prefetch_for_write;
 use crate::topic::{Partition, UnwrittenProducerBatches};
 use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
@@ -48,6 +49,8 @@ pub(in crate::producer) struct BatchLimits {
     pub(in crate::producer) compression: Compression,
     pub(super) level: Option<i32>,
     pub(in crate::producer) acks: Acks,
+    /// The topic's durability.
+    pub(super) durability: Durability,
 }
 
 /// The batches of one partition that have not been appended to its log yet.
@@ -68,6 +71,9 @@ pub(in crate::producer) struct PartitionQueue {
     /// End offset of the last append from this queue, or -1 if there was none. Increased while the `writer` lock is
     /// held.
     last_append_end_offset: AtomicI64,
+    /// Whether the queue is in the producer's list of unsynced queues. A sender sets it, and the waiter that takes the
+    /// queue from the list clears it before it writes the open batch. A stale value only costs a separate sync.
+    is_listed_as_unsynced: AtomicBool,
     /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) direct_stats: Arc<DirectAppendCounts>,
     pub(in crate::producer) callbacks: Callbacks,
@@ -172,6 +178,7 @@ impl PartitionQueue {
             writer: Mutex::default().into(),
             queued_bytes: AtomicU64::new(0),
             last_append_end_offset: AtomicI64::new(-1),
+            is_listed_as_unsynced: AtomicBool::new(false),
             direct_stats: core.stats.register_partition(),
             callbacks: Callbacks::default(),
             unnotified: Mutex::default(),
@@ -223,7 +230,12 @@ impl PartitionQueue {
                 prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_BYTES_MAX)));
                 let delta = builder.last_offset_delta() - attempt.following_added as i32; // a batch's record count fits
                 attempt.pushed = PushResult { delta, size, is_full };
-                pending.durability = pending.durability.max(record.durability);
+                if pending.durability < record.durability {
+                    pending.durability = record.durability;
+                    if record.durability == Durability::Fsync {
+                        self.list_as_unsynced(core);
+                    }
+                }
                 if is_full {
                     self.close_open_batch(&mut state);
                 }
@@ -288,6 +300,9 @@ impl PartitionQueue {
             split_progress,
         };
         state.open_batch = Some(pending);
+        if limits.durability.max(record.durability) == Durability::Fsync {
+            self.list_as_unsynced(core);
+        }
         if is_full {
             self.close_open_batch(&mut state);
         }
@@ -330,9 +345,15 @@ impl PartitionQueue {
 
     /// Writes the closed batches on the calling thread, unless another thread is already writing.
     fn write_closed_batches(self: &Arc<Self>, core: &ProducerCore) {
+        self.write_ready_batches(core, false);
+    }
+
+    /// Like [`write_closed_batches`](PartitionQueue::write_closed_batches). `synced_by_caller` means that the caller
+    /// will sync the partition or request its sync.
+    fn write_ready_batches(self: &Arc<Self>, core: &ProducerCore, synced_by_caller: bool) {
         let mut batches_written = 0;
         loop {
-            let resume_at = match self.write_next_batch(core, self.writer.try_lock(), false) {
+            let resume_at = match self.write_next_batch(core, self.writer.try_lock(), synced_by_caller) {
                 WriteAttempt::WriterBusy => return,
                 WriteAttempt::Empty => None,
                 WriteAttempt::Completed(batch, granted) => {

@@ -98,6 +98,15 @@ impl SentBatch {
         self.outcome.get().is_some()
     }
 
+    /// Returns the batch's append, if it has been written and was not split.
+    #[inline]
+    pub(in crate::producer) fn appended_whole(&self) -> Option<&AppendInfo> {
+        match self.outcome.get()? {
+            BatchResult::Whole(appended) => appended.as_ref().ok(),
+            BatchResult::Split(_) => None,
+        }
+    }
+
     /// Returns whether the batch was split into parts with separate results.
     pub(in crate::producer) fn is_split(&self) -> bool {
         matches!(self.outcome.get(), Some(BatchResult::Split(_)))

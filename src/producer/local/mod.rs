@@ -10,6 +10,7 @@
 //! | `sending` | validates a record, chooses its partition and adds it to a batch |
 //! | `topic_queues`, `lazy_queues`, `missing_topics` | find or create the queue of a partition |
 //! | `accumulator` | queues the batches of one partition, and appends them when they are full, have lingered or are waited for |
+//! | `unsynced_queues` | the queues that the next waiter syncs together |
 //! | `batch`, `callbacks` | the result of a batch, and the callbacks that report it in send order |
 //! | `memory`, `store_limit` | enforce `buffer.memory` and `store.max.bytes` |
 //! | `compression_ratio`, `split` | estimate the compressed size of batches, and split those that turn out too large |
@@ -34,3 +35,4 @@ mod store_limit;
 pub(super) mod sync_sender;
 pub(super) mod topic_queues;
 pub(super) mod transaction_manager;
+mod unsynced_queues;

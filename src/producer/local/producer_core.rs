@@ -8,6 +8,7 @@ use super::memory::BufferPool;
 use super::missing_topics::MissingTopics;
 use super::topic_queues::QueuesByTopic;
 use super::transaction_manager::{TransactionManager, TxnNumber};
+use super::unsynced_queues::UnsyncedQueues;
 use crate::broker::Engine;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -29,6 +30,7 @@ pub(in crate::producer) struct ProducerCore {
     pub(super) linger_schedule: LingerSchedule,
     pub(super) expiry: Arc<DeliveryTimeoutTask>,
     pub(in crate::producer) queues: QueuesByTopic,
+    pub(super) unsynced: UnsyncedQueues,
     pub(in crate::producer) interceptors: Interceptors,
     pub(super) missing: MissingTopics,
     producer_id: OnceLock<i64>,
@@ -53,6 +55,7 @@ impl ProducerCore {
             linger_schedule: LingerSchedule::default(),
             expiry: Arc::new(DeliveryTimeoutTask { core: Weak::clone(this), is_scheduled: AtomicBool::new(false) }),
             queues: QueuesByTopic::default(),
+            unsynced: UnsyncedQueues::default(),
             interceptors: Interceptors::new(&config),
             missing: MissingTopics::default(),
             producer_id: OnceLock::new(),

@@ -305,6 +305,7 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
         compression,
         level,
         acks: config.get_acks(),
+        durability: topic.get_durability(),
     }
 }
 

@@ -54,12 +54,25 @@ impl Flusher {
 
     /// Schedules a flush of `partition` at `deadline`. The partition is responsible for avoiding duplicate requests.
     pub(in crate::topic) fn request(&self, partition: &Arc<Partition>, flush: FlushUrgency, deadline: Instant) {
+        self.request_all([partition], flush, deadline);
+    }
+
+    /// Like [`request`](Flusher::request), for several partitions that become due together.
+    pub(in crate::topic) fn request_all<'a>(
+        &self,
+        partitions: impl IntoIterator<Item = &'a Arc<Partition>>,
+        flush: FlushUrgency,
+        deadline: Instant,
+    ) {
         let mut state = self.state.lock();
         if state.stopped {
             return; // the thread has stopped, so the entry would never be removed
         }
-        let is_earliest =
-            state.requests_by_deadline.add(deadline, FlushRequest { partition: Arc::clone(partition), urgency: flush });
+        let mut is_earliest = false;
+        for partition in partitions {
+            let request = FlushRequest { partition: Arc::clone(partition), urgency: flush };
+            is_earliest |= state.requests_by_deadline.add(deadline, request);
+        }
         drop(state);
         if is_earliest {
             self.changed.notify_one();

@@ -321,6 +321,16 @@ impl Partition {
         self.log.as_ref().ok()?.try_append_mapped(batch, now)
     }
 
+    /// Requests an immediate background sync of the partitions in `targets`. The flush thread receives the requests at
+    /// once, so that it syncs the partitions together.
+    pub(crate) fn request_immediate_syncs(targets: &[(Arc<Partition>, Offset)]) {
+        let Some((first, _)) = targets.first() else { return };
+        let partitions = targets.iter().map(|(partition, _)| partition);
+        let unrequested =
+            partitions.filter(|partition| partition.flush_state.try_mark_flush_pending(FlushUrgency::Now));
+        first.flusher.request_all(unrequested, FlushUrgency::Now, first.clock.instant());
+    }
+
     /// Wakes the waiters whose offset or byte position the high watermark has reached. Woken tasks may run on this
     /// thread, so the caller must hold no lock.
     pub(crate) fn wake_waiters(&self) {

@@ -14,4 +14,5 @@ mod misuse;
 mod partitioning;
 mod retries;
 mod send;
+mod shared_syncs;
 mod sync_wakers;

@@ -1,0 +1,75 @@
+//! Syncs on behalf of a waiter, which also cover the pending records of the producer's other partitions.
+
+use super::PartitionQueue;
+use crate::error::Result;
+use crate::producer::local::batch::SentBatch;
+use crate::producer::local::producer_core::ProducerCore;
+use crate::sync::{Arc, Ordering};
+use crate::topic::{Partition, UnwrittenProducerBatches};
+use crate::types::Offset;
+
+/// A partition, and the offset up to which it must be synced.
+type SyncTarget = (Arc<Partition>, Offset);
+
+impl PartitionQueue {
+    /// Adds this queue to the producer's unsynced queues, unless it is listed already.
+    pub(super) fn list_as_unsynced(self: &Arc<Self>, core: &ProducerCore) {
+        if !self.is_listed_as_unsynced.swap(true, Ordering::AcqRel) {
+            core.unsynced.add(self);
+        }
+    }
+
+    /// Writes and syncs the producer's records that need an fsync, for a thread that waits for `batch`. The caller must
+    /// hold no lock, and must check the batch and its durability afterwards.
+    ///
+    /// The errors of other partitions are left to the acknowledgements of their own records.
+    pub(in crate::producer) fn sync_pending_records(self: &Arc<Self>, batch: &SentBatch) -> Result<()> {
+        let Some(core) = self.core.upgrade() else { return Ok(()) };
+        let (was_listed, mut targets) = self.write_other_unsynced_queues(&core);
+        if !targets.is_empty() {
+            targets.extend(self.write_for_sync(&core));
+            core.engine.topics.flusher().sync_thread.sync_to(&targets);
+        } else if was_listed || !batch.is_completed() {
+            // The open batch keeps accepting the records of other threads until its fsync can start.
+            let batches: Arc<dyn UnwrittenProducerBatches> = Arc::clone(self) as _;
+            batch.partition.write_and_sync(&batches)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`sync_pending_records`](PartitionQueue::sync_pending_records), but leaves the syncs to the flush thread.
+    pub(in crate::producer) fn start_sync_of_pending_records(self: &Arc<Self>, batch: &SentBatch) {
+        let Some(core) = self.core.upgrade() else { return };
+        let (was_listed, mut targets) = self.write_other_unsynced_queues(&core);
+        if was_listed || !batch.is_completed() || !targets.is_empty() {
+            targets.extend(self.write_for_sync(&core));
+            Partition::request_immediate_syncs(&targets);
+        }
+    }
+
+    /// Takes the producer's unsynced queues, and writes the batches of all except this one. Returns whether this queue
+    /// was among them, and the partitions that the caller must sync.
+    fn write_other_unsynced_queues(self: &Arc<Self>, core: &ProducerCore) -> (bool, Vec<SyncTarget>) {
+        let (was_listed, others) = core.unsynced.take(self);
+        if was_listed {
+            self.is_listed_as_unsynced.store(false, Ordering::Release);
+        }
+        let write = |queue: &Arc<PartitionQueue>| {
+            queue.is_listed_as_unsynced.store(false, Ordering::Release);
+            queue.write_for_sync(core)
+        };
+        (was_listed, others.iter().filter_map(write).collect())
+    }
+
+    /// Closes the open batch and writes all batches, unless another thread is already writing. Returns what the caller
+    /// must sync, because no background sync is scheduled for these batches.
+    fn write_for_sync(self: &Arc<Self>, core: &ProducerCore) -> Option<SyncTarget> {
+        let mut state = self.state.lock();
+        let partition = state.partition.clone()?;
+        self.close_open_batch(&mut state);
+        drop(state);
+        self.write_ready_batches(core, true);
+        let end = self.last_append_end_offset.load(Ordering::Acquire);
+        (partition.durable_end_offset() < end).then_some((partition, end))
+    }
+}
