@@ -82,6 +82,9 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
 
     /// Syncs several files like [`DiskFile::sync`], but concurrently where possible. Returns one result per file, in
     /// order. A failure on one file does not prevent the others from being synced.
+    ///
+    /// For more than 64 files, Linux may sync the whole file system instead, which is several times faster but also
+    /// waits for the data of other programs. Callers must not rely on that for files that they do not pass.
     fn sync_together(&self, files: &[&dyn DiskFile], point: SyncPoint) -> Vec<io::Result<()>> {
         files.iter().map(|file| file.sync(point)).collect()
     }
@@ -94,6 +97,11 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
 
     /// Syncs `dir`, which makes earlier creations, renames and removals of its entries durable.
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()>;
+
+    /// Like [`sync_together`](Disk::sync_together), but for directories. Needs only one descriptor at a time.
+    fn sync_dirs_together(&self, dirs: &[&Path], point: SyncPoint) -> Vec<io::Result<()>> {
+        dirs.iter().map(|dir| self.sync_dir(dir, point)).collect()
+    }
 }
 
 /// An open file.

@@ -7,7 +7,7 @@
 //! - [`OpenFiles`] limits a broker's open descriptors and maps, and `map_count` limits the maps of the whole process.
 //! - [`write_atomically`] replaces a small file so that a power loss leaves either the old or the new content.
 //! - [`DiskSpaceReserve`] holds back disk space and inodes for use when the disk is full.
-//! - `SyncMany` syncs several files concurrently.
+//! - `SyncMany` syncs several files concurrently, and `FileSystemSync` replaces very many syncs with one `syncfs`.
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
 //! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
 //! - [`PinnedDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.

@@ -75,6 +75,9 @@ impl EvictionQueue {
 /// segments. If the user sets a lower value, it also limits the maps of active segments.
 const MAPS_MAX_DEFAULT: usize = 1024;
 
+/// The largest number of files that are opened to be synced together. Larger groups are no faster per file.
+const FILES_PER_SYNC_MAX: usize = 512;
+
 /// The descriptors and maps that a broker has open, with their limits and the read mode.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
@@ -139,6 +142,11 @@ impl OpenFiles {
     #[cfg(feature = "server")]
     pub(crate) fn reads_use_mmap(&self) -> bool {
         self.read_mode == ReadMode::Mmap && !crate::sys::FileBytes::has_mmap_ever_failed()
+    }
+
+    /// Returns how many files an operation on many partitions may keep open in order to sync them together.
+    pub(crate) fn max_files_per_sync(&self) -> usize {
+        (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX)
     }
 
     /// Forbids opening further files by path. Files that are already open stay open.

@@ -84,6 +84,11 @@ impl PinnedDirectory {
         &self.path
     }
 
+    /// Returns the descriptor that was opened together with the directory.
+    pub(super) fn as_file(&self) -> &File {
+        &self.dir
+    }
+
     /// Locks the directory until [`release`](PinnedDirectory::release) is called. Fails immediately if it is already
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {

@@ -6,6 +6,7 @@ mod barrier;
 mod cache_identity;
 mod direct_read;
 mod directory_lock;
+mod file_system_sync;
 mod held_directory;
 mod map_count;
 #[allow(unsafe_code, reason = "mmap and sync_file_range; see the SAFETY comments")]

@@ -1,5 +1,6 @@
 //! The real file system on Unix.
 
+use std::borrow::Borrow;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -18,6 +19,7 @@ use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::barrier::barrier_sync;
 use super::cache_identity::{mount_id, read_cache_identity};
 use super::direct_read::{DIRECT, DirectReader};
+use super::file_system_sync::FileSystemSync;
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{WriteMap, overwrites_in_place};
 #[cfg(target_os = "linux")]
@@ -33,6 +35,7 @@ use crate::types::{FilePos, ReadMode, Timestamp};
 #[derive(Debug, Default)]
 pub(crate) struct RealDisk {
     syncer: SyncMany,
+    file_system_sync: FileSystemSync,
     read_mode: ReadMode,
     /// The data directory, once it is [pinned](Disk::pin_directory).
     data_dir: OnceLock<Arc<PinnedDirectory>>,
@@ -71,6 +74,22 @@ impl RealDisk {
     fn open_dir(&self, dir: &Path) -> io::Result<File> {
         let data_dir = self.data_dir.get().map_or(Ok(None), |data_dir| data_dir.open_dir(dir))?;
         data_dir.map_or_else(|| open_dir(CWD, dir), Ok)
+    }
+
+    /// Tries to sync `members` through their file system, and then flushes the device's cache with `sync_first`, which
+    /// syncs the first member. Returns one result per member, or `None` if each must be synced individually.
+    fn try_sync_file_system(
+        &self,
+        members: impl ExactSizeIterator<Item = io::Result<impl Borrow<File>>>,
+        sync_first: impl FnOnce() -> io::Result<()>,
+    ) -> Option<Vec<io::Result<()>>> {
+        let (data_dir, count) = (self.data_dir.get()?, members.len());
+        if !self.file_system_sync.try_sync(data_dir.as_file(), members) {
+            return None;
+        }
+        let flushed = sync_first(); // all members depend on it, and a retry would prove nothing
+        let copy = |error: &io::Error| error.raw_os_error().map_or(error.kind().into(), io::Error::from_raw_os_error);
+        Some((0..count).map(|_| flushed.as_ref().copied().map_err(copy)).collect())
     }
 }
 
@@ -183,7 +202,10 @@ impl Disk for RealDisk {
         if let Err(error) = self.data_dir.get().map_or(Ok(()), |data_dir| data_dir.check_not_lost_or_forked()) {
             return fail_all(error);
         }
-        let results = self.syncer.sync(&files.iter().map(|file| file.as_file()).collect::<Vec<_>>());
+        let files: Vec<_> = files.iter().map(|file| file.as_file()).collect();
+        let sync_first = || files.first().map_or(Ok(()), |file| (self.syncer.sync_file)(file));
+        let results = self.try_sync_file_system(files.iter().copied().map(Ok), sync_first);
+        let results = results.unwrap_or_else(|| self.syncer.sync(&files));
         self.check_ownership().map_or_else(fail_all, |()| results)
     }
 
@@ -193,6 +215,12 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path, _point: SyncPoint) -> io::Result<()> {
         self.open_dir(dir)?.sync_all()
+    }
+
+    fn sync_dirs_together(&self, dirs: &[&Path], point: SyncPoint) -> Vec<io::Result<()>> {
+        let sync_first = || dirs.first().map_or(Ok(()), |dir| self.sync_dir(dir, point));
+        self.try_sync_file_system(dirs.iter().map(|dir| self.open_dir(dir)), sync_first)
+            .unwrap_or_else(|| dirs.iter().map(|dir| self.sync_dir(dir, point)).collect())
     }
 }
 
