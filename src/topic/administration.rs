@@ -44,7 +44,8 @@ impl Topics {
         }
         let created = self.create_reserved(name, partitions, config);
         self.on_demand_creation.lock().release_name(name);
-        created
+        drop(admin);
+        created.inspect(|_| self.topic_change_waiters().wake_all())
     }
 
     /// Creates a topic on disk and makes it visible to clients. The caller must hold the `admin` lock, and must have
@@ -119,6 +120,7 @@ impl Topics {
         }
         self.update_topic_map(&topic.name, Some(&topic));
         drop((materialization, admin));
+        self.topic_change_waiters().wake_all();
         for partition in &topic.partitions {
             partition.wake_waiters();
         }
@@ -148,6 +150,8 @@ impl Topics {
             }
         })?;
         self.update_topic_map(&topic.name, Some(&topic));
+        drop(admin);
+        self.topic_change_waiters().wake_all();
         Ok(topic)
     }
 
@@ -190,6 +194,7 @@ impl Topics {
         admin.deletions.insert(name.to_owned(), PendingDeletion { file, error: None });
         let outcome = self.finish_deletion(&mut admin, name, &delete_topic_state);
         drop(admin);
+        self.topic_change_waiters().wake_all();
         for partition in &topic.partitions {
             partition.wake_all();
         }
@@ -296,4 +301,52 @@ fn validate_new_topic(name: &str, partitions: i32, config: &TopicConfig) -> Resu
     check_partition_count(partitions, 1)?;
     config.check()?;
     config.check_codec()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Wake, Waker};
+
+    use super::*;
+    use crate::broker::Broker;
+    use crate::sync::{AtomicUsize, Ordering};
+    use crate::wait::Waiter;
+
+    /// A waker that runs its task inline. The task creates and deletes a topic.
+    struct InlineTask {
+        topics: Arc<Topics>,
+        runs: AtomicUsize,
+    }
+
+    impl Wake for InlineTask {
+        fn wake(self: Arc<Self>) {
+            let is_unlocked = self.topics.admin.try_lock().is_some();
+            assert!(is_unlocked && self.topics.on_demand_creation.try_lock().is_some(), "the task would deadlock");
+            self.topics.create("inline", 1, TopicConfig::new()).unwrap();
+            self.topics.delete("inline", None, |_| Ok(())).unwrap();
+            self.runs.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    #[test]
+    fn waker_of_topic_change_can_change_topics_inline() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let topics = &broker.engine().topics;
+        let changes: [fn(&Topics) -> Result<()>; 5] = [
+            |topics| topics.create("t", 1, TopicConfig::new()).map(drop),
+            |topics| topics.alter("t", TopicConfig::new()).map(drop),
+            |topics| topics.create_partitions("t", 2).map(drop),
+            |topics| topics.delete("t", None, |_| Ok(())),
+            |topics| topics.get_or_create_on_demand("dlq.t", 1, Some(0), TopicConfig::new()).map(drop),
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let task = Arc::new(InlineTask { topics: Arc::clone(topics), runs: AtomicUsize::new(0) });
+            let waiter = Arc::<Waiter>::default();
+            topics.topic_change_waiters().add_without_target(&waiter);
+            assert!(!waiter.poll(&Waker::from(Arc::clone(&task))));
+            change(topics).unwrap();
+            assert_eq!(task.runs.load(Ordering::SeqCst), 1, "change {number}");
+        }
+    }
 }

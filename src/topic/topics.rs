@@ -183,8 +183,10 @@ impl Topics {
     }
 
     /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments
-    /// `topic_map_version` and wakes `topic_change_waiters`. Callers hold the `admin` or `on_demand_creation` lock, so
-    /// the wakers run under that lock.
+    /// `topic_map_version`.
+    ///
+    /// The caller holds the `admin` or `on_demand_creation` lock, and must wake `topic_change_waiters` after releasing
+    /// it, because a waker may run a task inline that changes a topic too.
     pub(super) fn update_topic_map(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),
@@ -199,7 +201,6 @@ impl Topics {
                 partition.mark_added_to_topic_map(version);
             }
         }
-        self.topic_change_waiters.wake_all();
     }
 
     /// Applies the retention settings to all partitions, and continues after a failure. Returns the total removed and

@@ -76,6 +76,8 @@ impl Topics {
             None => self.layout.write_on_demand_topic_file(name, &file)?,
         }
         self.update_topic_map(name, Some(&topic));
+        drop(creation_guard);
+        self.topic_change_waiters().wake_all();
         Ok(topic)
     }
 
