@@ -75,9 +75,19 @@ impl InternalTopic {
 
     /// Returns partition `number`, after durably creating the topic and the partition if necessary.
     pub(crate) fn partition(&self, number: i32) -> Result<Arc<Partition>> {
+        self.get_or_create_partition(|_| number)
+    }
+
+    /// Returns the partition that stores the records of `key`, after durably creating the topic and the partition if necessary.
+    pub(crate) fn partition_for(&self, key: &str) -> Result<Arc<Partition>> {
+        self.get_or_create_partition(|count| partition_for_group(key, count))
+    }
+
+    /// Returns the partition whose number `choose` computes from the topic's partition count.
+    fn get_or_create_partition(&self, choose: impl Fn(i32) -> i32) -> Result<Arc<Partition>> {
         let topic = match (self.get_if_exists()?, self.layout) {
             (Some(topic), _) => topic,
-            (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(number))?,
+            (None, TopicLayout::OnDemand { partitions }) => self.get_or_create(partitions, Some(choose(partitions)))?,
             (None, TopicLayout::Single) => match self.topics.create(self.name, 1, self.config.clone()) {
                 // Another thread has just created the topic, so use that one.
                 Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
@@ -86,21 +96,7 @@ impl InternalTopic {
                 created => created?,
             },
         };
-        let partition = topic.partition(number)?;
-        self.topics.create_partition(partition)?;
-        Ok(Arc::clone(partition))
-    }
-
-    /// Returns the partition that stores the records of `key`, after durably creating the topic and the partition if necessary.
-    pub(crate) fn partition_for(&self, key: &str) -> Result<Arc<Partition>> {
-        let topic = match (self.get_if_exists()?, self.layout) {
-            (Some(topic), _) => topic,
-            (None, TopicLayout::OnDemand { partitions }) => {
-                self.get_or_create(partitions, Some(partition_for_group(key, partitions)))?
-            }
-            (None, TopicLayout::Single) => return self.partition(0),
-        };
-        let partition = topic.partition(partition_for_group(key, topic.partition_count()))?;
+        let partition = topic.partition(choose(topic.partition_count()))?;
         self.topics.create_partition(partition)?;
         Ok(Arc::clone(partition))
     }
