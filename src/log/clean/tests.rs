@@ -330,26 +330,26 @@ fn compacted_segment_takes_max_timestamp_from_retained_records() {
 /// Defends D19.
 #[test]
 fn failed_compaction_loses_nothing_and_can_be_repeated() {
-    let positions = || (0..).step_by(search_size(7, 1));
-    for (breaks, changes) in
-        [false, true].into_iter().flat_map(|breaks| positions().map(move |changes| (breaks, changes)))
-    {
-        if breaks && changes == 0 {
-            println!("now with permanent failures");
-        }
+    fail_each_compaction_operation(false);
+    fail_each_compaction_operation(true);
+}
+
+/// If `is_permanent`, all operations after the first failure fail too, until the log is reopened.
+fn fail_each_compaction_operation(is_permanent: bool) {
+    for changes in (0..).step_by(search_size(7, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let (log, faults) = open_faulty(dir.path(), config());
         append_hundred_values(&log);
         log.seal_rolled_segments().unwrap();
         let all: BTreeMap<_, _> = read(&log).into_iter().map(|(_, sent)| sent).collect();
         let latest = |log: &Log| read(log).into_iter().map(|(_, sent)| sent).collect::<BTreeMap<_, _>>();
-        faults.keeps_failing.store(breaks, Ordering::SeqCst);
+        faults.keeps_failing.store(is_permanent, Ordering::SeqCst);
         *faults.mutations_until_failure.lock() = Some(changes);
         let outcome = log.clean(MEMORY, DAY, &|_| true);
         let is_enough = faults.has_mutations_left_before_failure();
         assert!(outcome.is_ok() || !is_enough, "{outcome:?}");
-        assert_eq!(latest(&log), all, "{breaks} {changes}: {outcome:?}");
-        if !breaks {
+        assert_eq!(latest(&log), all, "{is_permanent} {changes}: {outcome:?}");
+        if !is_permanent {
             *faults.mutations_until_failure.lock() = None;
             if log.check_not_failed().is_ok() {
                 clean(&log, DAY);
@@ -361,16 +361,13 @@ fn failed_compaction_loses_nothing_and_can_be_repeated() {
         }
         drop(log);
         let (log, _) = open_faulty(dir.path(), config());
-        assert_eq!(latest(&log), all, "{breaks} {changes}: after reopening");
+        assert_eq!(latest(&log), all, "{is_permanent} {changes}: after reopening");
         clean(&log, DAY);
         assert_eq!(latest(&log), all);
         assert!(log.size() < 2500, "{}", log.size());
         if is_enough {
             assert!(changes > 8);
-            if breaks {
-                return;
-            }
-            break;
+            return;
         }
     }
 }
