@@ -481,7 +481,7 @@ fn negative_control_missing_transaction_fsync_is_detected() {
 /// Defends D25.
 #[test]
 fn transaction_stays_atomic_when_disk_fails_during_commit() {
-    for count in 0.. {
+    for count in (0..).step_by(search_size(2, 1)) {
         let SimulatedBroker { broker, disk, store } = with_input();
         let producer = begin(&broker, "id");
         fill(&broker, &producer, 1);
@@ -524,6 +524,7 @@ fn transactions_are_atomic_in_backups() {
     let (store, copies, is_over) = (TestDir::new(), tempfile::tempdir().unwrap(), AtomicBool::new(false));
     let broker = store.open_with_topic(3, TopicConfig::new());
     let copy = |number: usize| copies.path().join(number.to_string());
+    let backups = search_size(4, 10);
     thread::scope(|scope| {
         scope.spawn(|| {
             let producer = begin(&broker, "id");
@@ -532,13 +533,13 @@ fn transactions_are_atomic_in_backups() {
                 end(&producer, number % 3 != 0);
             }
         });
-        for number in 0..10 {
+        for number in 0..backups {
             eventually("another commit", || committed(&broker, 1).len() > number);
             broker.checkpoint(copy(number)).unwrap();
         }
         is_over.store(true, Ordering::Relaxed);
     });
-    for number in 0..10 {
+    for number in 0..backups {
         let found = atomic_commits(&open(copy(number)).unwrap()).unwrap();
         assert!(found.len() > number && found.iter().all(|number| number % 3 != 0), "{found:?}");
     }

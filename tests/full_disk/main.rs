@@ -16,6 +16,7 @@ mod soak;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use search_size::search_size;
 use small::{FileSystem, SmallFileSystem};
 use thalweg::{
     AutoOffsetReset, Broker, Consumer, ConsumerConfig, Durability, Error, ErrorKind, FetchOptions, Offset,
@@ -77,6 +78,12 @@ fn inode_exhaustion_is_reported_and_deletion_still_works() {
 /// Defends D11.
 #[test]
 fn scheduled_records_wait_for_free_space() {
+    check_scheduled_records_wait(1500);
+}
+
+/// Starts again with a longer `delay_ms` if the records become due before the disk is full, which happens on a busy machine.
+#[expect(clippy::print_stdout, reason = "reports a skipped test")]
+fn check_scheduled_records_wait(delay_ms: i64) {
     let disk = match SmallFileSystem::mount(FileSystem::Tmpfs) {
         Ok(disk) => disk,
         Err(reason) => return println!("skipped: tmpfs cannot be mounted here: {reason}"),
@@ -87,7 +94,7 @@ fn scheduled_records_wait_for_free_space() {
     let mut consumer = consumer(&broker);
     consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap();
     let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
-    let (producer, at) = (broker.producer(ProducerConfig::new()).unwrap(), clock() + 1500);
+    let (producer, at) = (broker.producer(ProducerConfig::new()).unwrap(), clock() + delay_ms);
     let schedule = |number: usize| {
         let value = format!("{number:01000}");
         producer.schedule(ProducerRecord::new("u", &value), at)?.wait()
@@ -98,6 +105,9 @@ fn scheduled_records_wait_for_free_space() {
     disk.fill_except(FREE_BYTES);
     assert_eq!(fill(&broker, 1000).kind(), &ErrorKind::StorageFull);
     disk.fill_completely();
+    if at <= clock() {
+        return check_scheduled_records_wait(4 * delay_ms);
+    }
     let (error, taken) = (500..).find_map(|number| Some((schedule(number).err()?, number))).unwrap();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
     while clock() < at + 100 {
@@ -125,7 +135,8 @@ fn run_all_scenarios(kind: FileSystem) {
         return;
     }
     for durability in [Durability::Os, Durability::Fsync] {
-        for preallocate in [false, true] {
+        // The sample preallocates in one of the two modes.
+        for preallocate in search_size(vec![durability == Durability::Fsync], vec![false, true]) {
             check_delete_records_frees_space(kind, config().durability(durability).preallocate(preallocate));
         }
     }
@@ -186,7 +197,7 @@ fn on_a_full_disk(kind: FileSystem, config: TopicConfig, free: impl Fn(&Broker))
     }
     disk.fill_completely();
     let mut committed = 0;
-    for round in 0..3 {
+    for round in 0..search_size(2, 3) {
         assert_eq!(fill(&broker, 4).kind(), &ErrorKind::StorageFull);
         let before = count_records(&broker);
         assert!(before > 300);

@@ -8,6 +8,7 @@ use thalweg::{
     Result, TimestampType, TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::{
     TestDir, all_values, consumer, eventually, is_unknown_topic, no_fsync, poll_values, producer, send_each,
     skip_without_mmap, tp,
@@ -303,7 +304,7 @@ fn appends_racing_with_topic_deletion_succeed_or_fail_cleanly() {
                 })
             })
             .collect();
-        for round in 0..20 {
+        for round in 0..search_size(8, 20) {
             broker.delete_topic("t").unwrap();
             let config = if round % 2 == 0 { TopicConfig::new() } else { no_fsync() };
             broker.create_topic("t", 2, config.internal_segment_bytes(2000)).unwrap();

@@ -148,7 +148,7 @@ fn repair_can_truncate_log_at_corrupt_batch() {
 fn truncating_repair_keeps_all_records_before_the_corrupt_batch() {
     let options = RepairOptions::new().cut_damage(true);
     for segment in (0..8).step_by(search_size(7, 1)) {
-        for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1] {
+        for byte in [7, 11, 16, 30, 98 * 3 + 8, 98 * 7 - 1].into_iter().step_by(search_size(2, 1)) {
             let store = store();
             let Some(log) = logs(&store).get(segment).cloned() else { continue };
             if byte >= fs::read(&log).unwrap().len() {
@@ -283,7 +283,7 @@ fn repair_can_rebuild_corrupt_topic_metadata_file() {
 
 #[test]
 fn repair_can_truncate_log_to_any_offset() {
-    for offset in [0, 1, 6, 7, 8, 33, COUNT - 1, COUNT, COUNT + 1] {
+    for offset in [0, 1, 6, 7, 8, 33, COUNT - 1, COUNT, COUNT + 1].into_iter().step_by(search_size(2, 1)) {
         let store = store();
         let report = run(&store, &RepairOptions::new().truncate_to(tp(0), offset));
         assert!(report.left.is_empty(), "{report}");

@@ -105,7 +105,7 @@ fn waiting_fetches_never_hang_while_topic_is_recreated() {
                     done.send(()).unwrap();
                 });
             }
-            for round in 0..60 {
+            for round in 0..search_size(20, 60) {
                 send(&broker, round % 2, 4);
                 if round % 3 == 0 {
                     let partition = broker.partition(&tp(0)).unwrap();
@@ -363,7 +363,7 @@ fn process_exits_cleanly_while_segments_are_being_unmapped() {
         let broker = Broker::open(&path).unwrap();
         broker.create_topic("t", 1, fast().segment_bytes(32 << 20)).unwrap();
         let producer = broker.producer(ProducerConfig::new()).unwrap();
-        for _ in 0..200 {
+        for _ in 0..search_size(80, 200) {
             producer.send(ProducerRecord::new("t", &vec![7; 500_000]).partition(0)).unwrap().wait().unwrap();
         }
         let partition = broker.partition(&tp(0)).unwrap();

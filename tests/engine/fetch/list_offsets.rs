@@ -7,6 +7,7 @@ use thalweg::{
     TopicConfig,
 };
 
+use crate::search_size::search_size;
 use crate::support::{SimulatedBroker, TestDir, no_fsync, tp};
 
 const START: Timestamp = 1_700_000_000_000;
@@ -58,7 +59,7 @@ impl LogModel {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: search_size(8, 24), ..ProptestConfig::default() })]
 
     #[test]
     fn list_offset_returns_same_offsets_as_linear_scan_of_timestamps(

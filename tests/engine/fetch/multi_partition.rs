@@ -11,6 +11,7 @@ use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, ConsumerConfig, ErrorKind, FetchOptions, Fetcher, Offset, TopicConfig,
 };
 
+use crate::search_size::search_size;
 use crate::support::{SimulatedBroker, TestDir, WakeCounter, block_on, no_fsync, ready, send_batch, tp};
 
 fn fetcher(broker: &Broker, options: FetchOptions, positions: &[(i32, Offset)]) -> Fetcher {
@@ -127,7 +128,7 @@ fn fetcher_moves_partitions_that_returned_data_to_end_of_fetch_order() {
 #[test]
 fn fetcher_does_not_let_busy_partition_starve_quiet_ones() {
     const PARTITIONS: i32 = 6;
-    for (hot, first) in (0..PARTITIONS).flat_map(|hot| [(hot, 0), (hot, 3)]) {
+    for (hot, first) in (0..PARTITIONS).step_by(search_size(5, 1)).flat_map(|hot| [(hot, 0), (hot, 3)]) {
         let simulated = SimulatedBroker::with_topic(PARTITIONS, no_fsync());
         let trickling: Vec<_> = (0..PARTITIONS).filter(|partition| *partition != hot).collect();
         let order: Vec<_> = (0..PARTITIONS).map(|number| ((number + first) % PARTITIONS, 0)).collect();

@@ -446,7 +446,7 @@ fn dropping_futures_during_wakeups_leaves_partition_usable() {
                 }
             });
         }
-        for number in 0..3000 {
+        for number in 0..search_size(1000, 3000) {
             send(&broker, number % 2);
         }
         ended.store(true, std::sync::atomic::Ordering::Relaxed);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig, GroupProtocol, ProducerConfig, ProducerRecord};
 
+use crate::search_size::search_size;
 use crate::support::{SimulatedBroker, consumer, no_fsync, tp};
 
 type Subscribe = fn(&mut Consumer);
@@ -44,7 +45,8 @@ fn partitions_created_between_polls_are_read_from_start_after_restart() {
     let ways = ways
         .into_iter()
         .flat_map(|(protocols, subscribe)| protocols.iter().map(move |protocol| (*protocol, subscribe)));
-    for ((protocol, subscribe), is_killed) in ways.flat_map(|way| [(way, false), (way, true)]) {
+    let cases = ways.flat_map(|way| [(way, false), (way, true)]);
+    for ((protocol, subscribe), is_killed) in cases.step_by(search_size(3, 1)) {
         let SimulatedBroker { broker, disk, store } = SimulatedBroker::with_topic(1, no_fsync());
         send(&broker, "t", 0);
         let mut consumer = member(&broker, protocol, subscribe);

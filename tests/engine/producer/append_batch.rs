@@ -10,6 +10,7 @@ use thalweg::{
     TopicConfig, TopicPartition,
 };
 
+use crate::search_size::search_size;
 use crate::support::{
     SimulatedBroker, TestDir, all_values, no_fsync, open_read_only, pending_fetch, producer, ready, send_each, tp,
 };
@@ -96,7 +97,7 @@ fn append_batch_recompresses_only_if_topic_sets_a_different_codec() {
     };
     for (id, source) in codecs().map(|codec| (codec_id(codec), codec)) {
         assert_eq!(codec_of_log(source, no_fsync()), (id, true), "{source}");
-        for target in codecs() {
+        for target in codecs().step_by(search_size(2, 1)) {
             let expected = (codec_id(target), target == source);
             assert_eq!(codec_of_log(source, no_fsync().compression_type(target)), expected, "{source} to {target}");
         }

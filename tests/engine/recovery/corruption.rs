@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use thalweg::{Broker, ErrorKind, Offset, OnCorruption, ProducerRecord, TopicConfig};
 
 use crate::recovery::open::segments;
+use crate::search_size::search_size;
 use crate::support::{TestDir, all_values, no_fsync, producer, send_each, tp};
 
 const COUNT: Offset = 50;
@@ -229,8 +230,10 @@ fn recovery_applies_corruption_policy_to_damage_at_log_end() {
         (DamageKind::Torn, DamageLocation::BelowStart, [ReadOnly, ReadOnly, ReadOnly]),
         (DamageKind::StartMissing, DamageLocation::BelowRecoveryPoint, [ReadOnly, MovedStart, MovedStart]),
     ];
-    for (kind, location, cells) in rows {
-        for (on_corruption, expected) in [FAIL, TRUNCATE, QUARANTINE].into_iter().zip(cells) {
+    // The sample has one policy for each row, in turn.
+    for (row, (kind, location, cells)) in rows.into_iter().enumerate() {
+        let cells = [FAIL, TRUNCATE, QUARANTINE].into_iter().zip(cells);
+        for (on_corruption, expected) in cells.skip(search_size((row + 1) % 3, 0)).take(search_size(1, 3)) {
             check_cell(kind, location, on_corruption, expected);
         }
     }

@@ -438,7 +438,7 @@ fn corrupt_offset_index_entry_is_not_trusted() {
     broker.close().unwrap();
     let path = store.file("00000000000000000000.index");
     let index = fs::read(&path).unwrap();
-    for byte in (0..index.len()).step_by(7) {
+    for byte in (0..index.len()).step_by(search_size(3 * 7, 7)) {
         for bit in [0, 5] {
             let mut wrong = index.clone();
             wrong[byte] ^= 1 << bit;

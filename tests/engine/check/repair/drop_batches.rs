@@ -13,6 +13,7 @@ use thalweg::{
 };
 
 use super::{COUNT, files, flip, logs, run, store, value};
+use crate::search_size::search_size;
 use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
 
 fn drop_damaged() -> RepairOptions {
@@ -78,7 +79,7 @@ fn store_of(values: &[Vec<u8>]) -> TestDir {
 fn repair_drops_only_the_corrupt_batch_whichever_field_is_damaged() {
     let values: Vec<_> = (0..COUNT).map(value).collect();
     // Base offset (far and near), length (far and near), magic, last offset delta, payload.
-    for byte in [2, 7, 9, 11, 16, 26, 80] {
+    for byte in [2, 7, 9, 11, 16, 26, 80].into_iter().step_by(search_size(2, 1)) {
         let store = store();
         // The log's first batch, batches in the middle and at the edges of sealed segments, and the log's last batch.
         let damaged = [0, 10, 20, 28, 57, COUNT - 1];
