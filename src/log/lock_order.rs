@@ -10,7 +10,8 @@ use std::ops::{Deref, DerefMut};
 
 use crate::sync::{Mutex, MutexGuard};
 
-/// The ranked locks of a log, in acquisition order. A thread holds the locks of only one log at a time.
+/// The ranked locks of a log, in acquisition order. A thread holds the locks of only one log at a time, except that
+/// closing takes the sealing locks of many logs, with `try_lock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LockRank {
     /// Held for the duration of a compaction run.

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::clean::CleanerState;
 use super::counts::LogCounts;
 use super::flush::group_commit::GroupCommit;
-use super::flush::seal::{Checkpointer, RecoveryPointPosition, SegmentSealScope};
+use super::flush::seal::{Checkpointer, RecoveryPointPosition};
 use super::follow::ReadOnlyLogState;
 use super::leader_epochs::LeaderEpochs;
 use super::lock_order::{LockRank, RankedMutex};
@@ -159,12 +159,15 @@ impl Log {
         }
     }
 
-    /// Creates an empty log whose directory does not exist yet. It can be read, but appends need a log from
-    /// [`open`](Log::open), which creates the files.
-    pub(crate) fn empty_without_directory(mut context: LogContext) -> Self {
+    /// Creates a log that has never had a record, without accessing the disk. It can be read at once. Before the first
+    /// append, its directory must durably contain an empty segment 0 and the checkpoint of an empty log.
+    pub(crate) fn empty(mut context: LogContext) -> Self {
         context.offset_gaps_allowed_below = 0;
-        let segment = Segment::open(context.segment_context(0), SegmentEnd { offset: 0, file_pos: 0 });
-        Log::new(context, Vec::new(), Arc::new(segment), RecoveredState::empty())
+        let end = SegmentEnd { offset: 0, file_pos: 0 };
+        let segment = Segment::open(context.segment_context(0), end);
+        let recovery_point_position = Some(RecoveryPointPosition { base: 0, end });
+        let state = RecoveredState { recovery_point_position, ..RecoveredState::empty() };
+        Log::new(context, Vec::new(), Arc::new(segment), state)
     }
 
     /// Returns the partition that this log belongs to.
@@ -239,20 +242,6 @@ impl Log {
     /// `CleanerThrottle` callback, it stops only after that callback has returned.
     pub(crate) fn request_cleaner_stop(&self) {
         self.cleaner_state.request_stop();
-    }
-
-    /// Syncs everything, writes the index files and the checkpoint, and rejects further appends.
-    pub(crate) fn close(&self) -> Result<()> {
-        self.retention.close();
-        self.cleaner_state.stop();
-        if !self.view.damaged_ranges().is_empty() || self.read_only_state.is_some() {
-            return Ok(()); // a damaged or read-only log has not been modified
-        }
-        if self.writer.lock().close() {
-            return Ok(());
-        }
-        self.sync_to(self.log_end())?;
-        self.checkpointer.seal_and_checkpoint(self, SegmentSealScope::All)
     }
 
     /// Prepares the log for the deletion of its directory. Afterwards the log never opens a file by path again, because

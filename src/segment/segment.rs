@@ -516,8 +516,14 @@ impl Segment {
     /// Syncs a rolled segment and writes its index files, unless it is already sealed. No append may run concurrently,
     /// and later appends need a new [`writer`](Segment::writer).
     pub(crate) fn seal(self: &Arc<Self>) -> io::Result<()> {
-        let Some(written) = self.files.lock().active.clone() else { return Ok(()) };
         self.sync(SyncPoint::SealedSegment)?;
+        self.seal_after_sync();
+        Ok(())
+    }
+
+    /// Like [`seal`](Segment::seal), for a segment that has been synced since it was last changed.
+    pub(crate) fn seal_after_sync(self: &Arc<Self>) {
+        let Some(written) = self.files.lock().active.clone() else { return };
         if !self.is_removed() {
             self.context.write_indexes(&written.indexes);
         }
@@ -525,7 +531,15 @@ impl Segment {
         if self.is_open_for_reading() {
             self.register_sealed_reader_for_eviction(); // the map now counts as that of a sealed segment
         }
-        Ok(())
+    }
+
+    /// Creates the index files of an empty segment if they are missing. A new partition has none until it is sealed,
+    /// but Kafka and `verify` expect them in a cleanly closed log.
+    pub(crate) fn create_index_files_if_empty(&self) {
+        let SegmentContext { disk, .. } = &self.context;
+        if self.written_end().file_pos == 0 && disk.entry(&self.context.path(SegmentFile::TimeIndex)).is_err() {
+            self.context.write_indexes(&Indexes::default());
+        }
     }
 
     /// Returns the segment's largest timestamp, if any record has one, and the last offset of the first batch that has

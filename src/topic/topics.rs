@@ -326,7 +326,7 @@ impl Topics {
         let partitions = topics.iter().flat_map(|topic| &topic.partitions);
         let ends = partitions.clone().filter_map(|partition| Some((Arc::clone(partition), partition.log_end().ok()?)));
         self.flusher().sync_thread.sync_to(&ends.collect::<Vec<_>>()); // closing each partition reports the same errors
-        let outcome = partitions.map(|partition| partition.close()).fold(Ok(()), Result::and);
+        let outcome = Partition::close_together(&partitions.map(Arc::as_ref).collect::<Vec<_>>());
         self.topic_change_waiters.wake_all();
         outcome
     }

@@ -108,7 +108,8 @@ settings! {
         /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647.
         ///
         /// Smaller: appends to many partitions have to reopen files often. Larger: fewer handles remain for the application.
-        /// The broker briefly uses a few more handles while it opens, reads or creates files.
+        /// The broker briefly uses a few more handles while it opens, reads or creates files. While it creates or closes
+        /// many partitions, it uses up to half as many again, but at most 512.
         ///
         /// ```
         /// # use thalweg::BrokerConfig;

@@ -49,7 +49,11 @@ use std::path::{Path, PathBuf};
 use super::checkpoint_owner::{OwningPartition, contradicts_segments, first_segment_base_offset};
 use crate::log::recovery::report::DamagedFile;
 use crate::segment::SegmentEnd;
-use crate::sys::{Disk, OpenMode, SyncPoint, describe_unparsable_file, write_atomically, write_redundant_copy};
+use crate::sync::Arc;
+use crate::sys::{
+    Disk, DiskFile, OpenMode, SyncPoint, TEMP_FILE_NAME, create_temporary, describe_unparsable_file, write_atomically,
+    write_redundant_copy,
+};
 use crate::types::{FilePos, Offset};
 
 /// Name of the checkpoint file in a partition's directory.
@@ -105,6 +109,16 @@ impl Checkpoint {
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? }
             .store(disk, dir)
+    }
+
+    /// Begins a [`store`](Checkpoint::store) whose syncs the caller performs. Writes the checkpoint to a temporary file,
+    /// and also returns that file.
+    pub(super) fn stage(&self, disk: &dyn Disk, dir: &Path) -> io::Result<(StagedCheckpoint, Arc<dyn DiskFile>)> {
+        let stored =
+            StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? };
+        let file = create_temporary(disk, &dir.join(TEMP_FILE_NAME))?;
+        file.write_at(stored.to_text(CheckpointFormat::Current).as_bytes(), 0)?;
+        Ok((StagedCheckpoint(stored), file))
     }
 
     /// Rewrites a valid checkpoint so that it names `topic_id` as its topic. Must be called before that id is written
@@ -228,9 +242,9 @@ impl Checkpoint {
         Checkpoint { cleaner_offset, ..known.without_file_positions() }
     }
 
-    /// Returns the checkpoint of a log that has never had a record.
-    pub(crate) fn empty() -> Self {
-        Checkpoint {
+    /// Returns the content of the checkpoint file for a log in `dir` that has never had a record.
+    pub(crate) fn text_for_empty_log(topic_id: &str, dir: &Path) -> String {
+        let checkpoint = Checkpoint {
             recovery_point: 0,
             log_start: 0,
             cleaner_offset: 0,
@@ -238,7 +252,9 @@ impl Checkpoint {
             log_end: 0,
             active_segment_base_offset: 0,
             active_segment_size: 0,
-        }
+        };
+        StoredCheckpoint { checkpoint, owning_partition: OwningPartition::new(topic_id, dir) }
+            .to_text(CheckpointFormat::Current)
     }
 
     /// Returns whether this checkpoint records the active segment and its size. That is false for a checkpoint that was
@@ -258,6 +274,22 @@ impl Checkpoint {
             active_segment_size: 0,
             ..self
         }
+    }
+}
+
+/// A checkpoint in a temporary file, which has yet to replace the current one.
+#[derive(Debug)]
+pub(super) struct StagedCheckpoint(StoredCheckpoint);
+
+impl StagedCheckpoint {
+    /// Replaces the current checkpoint. The temporary file, and everything that it covers, must have been synced.
+    pub(super) fn rename_into_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.rename(&dir.join(TEMP_FILE_NAME), &path(dir))
+    }
+
+    /// Updates the redundant copy. The directory must have been synced since the rename.
+    pub(super) fn update_redundant_copy(&self, disk: &dyn Disk, dir: &Path) {
+        self.0.update_redundant_copy(disk, dir);
     }
 }
 

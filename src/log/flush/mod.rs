@@ -5,6 +5,7 @@
 //! | [`group_commit`] | the durable offset, and one fsync for all threads that wait for it |
 //! | [`multi_log`] | concurrent fsyncs of the logs of many partitions |
 //! | [`seal`] | the recovery point: sealing rolled segments and writing the checkpoint |
+//! | [`close`] | closing the logs of many partitions together |
 //! | [`checkpoint`] | the format of the file `thalweg-checkpoint` |
 //! | [`checkpoint_owner`] | the check that a checkpoint belongs to its directory |
 //!
@@ -22,6 +23,7 @@
 
 pub(super) mod checkpoint;
 pub(super) mod checkpoint_owner;
+mod close;
 pub(super) mod group_commit;
 mod multi_log;
 pub(super) mod seal;

@@ -67,9 +67,14 @@ impl Checkpointer {
         self.sealing.lock()
     }
 
+    /// Takes the sealing lock if it is free.
+    pub(super) fn try_lock_for_sealing(&self) -> Option<RankedGuard<'_, Option<RecoveryPointPosition>>> {
+        self.sealing.try_lock()
+    }
+
     /// Updates the in-memory recovery point, and its file position if known, to match the checkpoint on disk. `sealing`
     /// is the guard of the lock that serializes checkpoint writes.
-    fn publish_checkpoint(
+    pub(super) fn publish_checkpoint(
         &self,
         sealing: &mut RankedGuard<'_, Option<RecoveryPointPosition>>,
         recovery_point: Offset,
@@ -192,7 +197,7 @@ impl Checkpointer {
             SegmentSealScope::All => (active.base(), active.written_end(), active.written_end().offset),
         };
         write_snapshot(log, scope); // the checkpoint's directory sync also covers this file's name
-        store_checkpoint(log, recovery_point, log_start, base, end)?;
+        store_checkpoint(log, build_checkpoint(log, recovery_point, log_start, base, end))?;
         let position = (recovery_point == end.offset).then_some(RecoveryPointPosition { base, end });
         self.publish_checkpoint(&mut sealed, recovery_point, position);
         log.view.raise_log_start(log_start);
@@ -222,7 +227,7 @@ impl Checkpointer {
             self.publish_checkpoint(&mut sealed, old_recovery_point, None);
         }
         let (base, end) = sealed.map_or((open.base(), open.written_end()), |position| (position.base, position.end));
-        store_checkpoint(log, recovery_point, log_start, base, end)?;
+        store_checkpoint(log, build_checkpoint(log, recovery_point, log_start, base, end))?;
         log.group_commit.advance_durable_offset_to_log_start(log_start);
         let position = *sealed;
         self.publish_checkpoint(&mut sealed, recovery_point, position);
@@ -241,14 +246,15 @@ fn trim_preallocated_tail(log: &Log, segment: &Segment) -> Result<()> {
         .map_err(|error| Error::io("trim the segment", &segment.path(), error).in_partition(log.partition()))
 }
 
-fn store_checkpoint(
+/// Returns the checkpoint of `log`, whose active segment starts at `active_base` and ends at `end`.
+pub(super) fn build_checkpoint(
     log: &Log,
     recovery_point: Offset,
     log_start: Offset,
     active_base: Offset,
     end: SegmentEnd,
-) -> Result<()> {
-    let checkpoint = Checkpoint {
+) -> Checkpoint {
+    Checkpoint {
         recovery_point,
         log_start: log_start.max(log.log_start()),
         cleaner_offset: log.cleaner_state.first_dirty_offset().min(end.offset),
@@ -256,7 +262,10 @@ fn store_checkpoint(
         log_end: end.offset,
         active_segment_base_offset: active_base,
         active_segment_size: end.file_pos,
-    };
+    }
+}
+
+fn store_checkpoint(log: &Log, checkpoint: Checkpoint) -> Result<()> {
     let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
     // If the disk is full, release reserved disk space for this write, but keep half of `store.reserve.bytes` for
     // offset commits. Without a limit, retrying could release the whole reserve, because another process may take each
@@ -268,14 +277,17 @@ fn store_checkpoint(
         },
         stored => stored,
     };
-    stored.map_err(|error| {
-        let io_error = Error::io("write the checkpoint", dir, error).in_partition(log.partition());
-        if io_error.is_retriable() {
-            return io_error;
-        }
-        let reason =
-            "the checkpoint could not be written, so the partition accepts no more writes; close the broker and \
-             open it again";
-        log.mark_failed(Error::storage(reason).at_file(dir).caused_by(io_error))
-    })
+    stored.map_err(|error| on_checkpoint_error(log, error))
+}
+
+/// Converts the I/O error from writing a checkpoint into an `Error`, and marks the log as failed unless it is retriable.
+pub(super) fn on_checkpoint_error(log: &Log, error: std::io::Error) -> Error {
+    let dir = &log.context.dir;
+    let io_error = Error::io("write the checkpoint", dir, error).in_partition(log.partition());
+    if io_error.is_retriable() {
+        return io_error;
+    }
+    let reason = "the checkpoint could not be written, so the partition accepts no more writes; close the broker and \
+         open it again";
+    log.mark_failed(Error::storage(reason).at_file(dir).caused_by(io_error))
 }

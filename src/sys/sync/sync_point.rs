@@ -128,6 +128,8 @@ sync_points! {
     /// Syncs an entry of the index of aborted transactions before its marker. Without it, a Kafka broker that takes over
     /// the log can return aborted records.
     AbortedIndex,
+    /// Syncs the names of the files of a new partition before its topic exists. Without it, the partition can lose them.
+    PartitionFileName,
 }
 
 impl std::fmt::Display for SyncPoint {

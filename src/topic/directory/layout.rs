@@ -12,18 +12,16 @@ use super::file_names::{
     TOPIC_FILE_REDUNDANT_COPY,
 };
 use super::small_file::read_text;
-use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata, partition_metadata};
+use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
 use crate::clock::Clock;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::log::{
-    CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint, DamagedFile, DiskUsage, LastShutdown, Log, LogContext,
-};
-use crate::segment::{SegmentFile, segment_path};
+use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, DamagedFile, DiskUsage, Log, LogContext};
+use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{
-    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, OpenMode, SyncPoint, describe_unparsable_file, write_redundant_copy,
+    Disk, DiskEntry, DiskSpaceReserve, OpenFiles, SyncPoint, describe_unparsable_file, write_redundant_copy,
     write_via_temporary,
 };
 use crate::topic::background::flusher::Flusher;
@@ -143,65 +141,8 @@ impl DirectoryLayout {
     }
 
     /// Syncs the data directory, which makes the creations, renames and removals in it durable.
-    fn sync(&self, point: SyncPoint) -> Result<()> {
+    pub(super) fn sync(&self, point: SyncPoint) -> Result<()> {
         self.disk.sync_dir(&self.dir, point).map_err(|error| Error::io("sync", &self.dir, error))
-    }
-
-    /// Durably creates the partitions `numbers` of a topic. Their directories must not exist yet.
-    pub(in crate::topic) fn create_partitions(
-        &self,
-        name: &Arc<str>,
-        file: &TopicFile,
-        numbers: Range<i32>,
-    ) -> Result<Vec<Arc<Partition>>> {
-        let _ = self.disk_space_reserve.reacquire(); // refill the reserve first, so that new partitions cannot use up its inodes
-        let partitions = numbers
-            .map(|number| self.create_partition(&TopicPartition::new(Arc::clone(name), number), file))
-            .collect::<Result<Vec<_>>>()?;
-        self.sync(SyncPoint::PartitionName)?;
-        Ok(partitions)
-    }
-
-    fn create_partition(&self, name: &TopicPartition, file: &TopicFile) -> Result<Arc<Partition>> {
-        let partition = self.partition(name, file.id, Ok(self.create_log(name, file)?));
-        partition.mark_not_yet_in_topic_map();
-        Ok(partition)
-    }
-
-    /// Durably creates the directory of an on-demand partition that so far exists only in memory.
-    pub(in crate::topic) fn create_on_demand_partition_files(
-        &self,
-        name: &TopicPartition,
-        file: &TopicFile,
-    ) -> Result<()> {
-        self.create_log(name, file)?;
-        self.sync(SyncPoint::PartitionName)
-    }
-
-    /// Creates a partition directory with an empty, cleanly closed log. Its files are durable when this returns, but
-    /// the caller must sync the data directory to make the directory's own entry durable. Until a live topic file lists
-    /// the partition, recovery removes the directory after a crash.
-    fn create_log(&self, name: &TopicPartition, file: &TopicFile) -> Result<Log> {
-        let dir = self.partition_dir(name);
-        let create_files = || -> io::Result<()> {
-            self.disk.create_dir(&dir)?;
-            for file in [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex] {
-                self.disk.open(&segment_path(&dir, 0, file), OpenMode::Create)?; // empty, so there is no data to sync
-            }
-            let write = |name: &str, content: String| {
-                let file = self.disk.open(&dir.join(name), OpenMode::Create)?;
-                file.write_at(content.as_bytes(), 0).map(|()| file)
-            };
-            let metadata = write(PARTITION_METADATA_FILE, partition_metadata(file.id))?;
-            let epochs = write(LEADER_EPOCH_FILE, "0\n1\n0 0\n".to_owned())?;
-            let synced = self.disk.sync_together(&[&*metadata, &*epochs], SyncPoint::PartitionFile);
-            synced.into_iter().collect::<io::Result<()>>()?;
-            // Write the checkpoint last: if a crash left a checkpoint but no segment, recovery would report lost
-            // segments. Storing the checkpoint also syncs the partition directory.
-            Checkpoint::empty().store(&*self.disk, &dir)
-        };
-        create_files().map_err(|error| Error::io("create the partition", &dir, error).in_partition(name))?;
-        Ok(Log::open(self.log_context(name, &file.config), LastShutdown::Close)?.0)
     }
 
     /// Returns the directories that an interrupted creation has left for the partitions `numbers` of topic `name`.
@@ -383,7 +324,7 @@ impl DirectoryLayout {
         name: &TopicPartition,
         file: &TopicFile,
     ) -> Arc<Partition> {
-        let log = Log::empty_without_directory(self.log_context(name, &file.config));
+        let log = Log::empty(self.log_context(name, &file.config));
         Arc::new(self.new_partition(name, file.id, Ok(log)).without_directory())
     }
 
@@ -404,7 +345,8 @@ pub(crate) fn is_partially_created_partition_dir(disk: &dyn Disk, dir: &Path, id
     Ok(id.is_none() || found.is_none() || found == id)
 }
 
-/// Returns whether an interrupted [`DirectoryLayout::create_partition`] can have left this entry.
+/// Returns whether an interrupted [`DirectoryLayout::create_partitions`] can have left this entry, in this release or an
+/// earlier one.
 pub(super) fn is_written_by_partition_creation(entry: &DiskEntry) -> bool {
     const PARTITION_CREATION_FILE_NAMES: [&str; 6] = [
         PARTITION_METADATA_FILE,

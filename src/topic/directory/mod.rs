@@ -3,7 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`file_names`], [`topic_file`], [`topic_file_copy`], [`small_file`] | names and formats |
-//! | [`layout`] | the file operations of topic changes |
+//! | [`layout`], [`new_partitions`] | the file operations of topic changes |
 //! | [`lock`], [`load`], [`report`] | opening a directory |
 //! | [`import`], [`kafka_checkpoints`] | logs without a topic file, such as Kafka's |
 //! | [`read_only`], [`backup`] | reading and copying a directory that is in use |
@@ -27,6 +27,7 @@ mod kafka_checkpoints;
 pub(super) mod layout;
 pub(super) mod load;
 pub(super) mod lock;
+mod new_partitions;
 mod read_only;
 pub(super) mod report;
 pub(super) mod small_file;

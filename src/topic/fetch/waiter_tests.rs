@@ -126,7 +126,7 @@ fn partition_change_just_before_fetch_waits_is_not_missed() {
         FetchAttempt::new(&wait_forever(), limits).read(partition, offset, &wait_forever()).unwrap()
     };
     let events: [(PartitionEvent, bool); 3] =
-        [(|_| {}, false), (append, true), (|partition| partition.close().unwrap(), true)];
+        [(|_| {}, false), (append, true), (|partition| Partition::close_together(&[partition]).unwrap(), true)];
     for (event, is_woken) in events {
         let found: Vec<_> = partitions.iter().map(|partition| read(partition, partition.log_end().unwrap())).collect();
         let waiter = Arc::new(Waiter::default());

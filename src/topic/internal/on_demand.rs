@@ -101,7 +101,7 @@ impl Topics {
     /// Creates the directory of a partition and then adds the partition to the topic file. Each of these is synced
     /// before the next:
     ///
-    /// 1. The partition's files, with the checkpoint last, and their directory entries.
+    /// 1. The partition's files and their directory entries.
     /// 2. The entry of the partition's directory. If the topic file listed a directory that a crash had lost, the next
     ///    open would report data loss.
     /// 3. The topic file and its directory entry. This precedes the first append, because an unlisted partition reads

@@ -111,7 +111,7 @@ impl Partition {
         }
     }
 
-    /// Marks a new partition as having no directory yet. See [`Log::empty_without_directory`].
+    /// Marks a new partition as having no directory yet. See [`Log::empty`].
     pub(super) fn without_directory(mut self) -> Self {
         self.has_directory = AtomicBool::new(false);
         self
@@ -399,15 +399,19 @@ impl Partition {
         self.wake_all();
     }
 
-    /// Syncs and closes the log, and wakes all waiters. Appends then fail, but reads still work.
-    pub(crate) fn close(&self) -> Result<()> {
-        self.cancel_compaction();
-        let outcome = match &self.log {
-            Ok(log) if self.has_directory() => log.close(),
-            _ => Ok(()), // no files to close
-        };
-        self.closed.store(true, Ordering::Release);
-        self.wake_all();
+    /// Syncs and closes the logs of `partitions`, and wakes all waiters. Appends then fail, but reads still work.
+    /// Continues after a failure, and returns the first error.
+    pub(super) fn close_together(partitions: &[&Partition]) -> Result<()> {
+        for partition in partitions {
+            partition.cancel_compaction();
+        }
+        let with_files = partitions.iter().filter(|partition| partition.has_directory());
+        let logs: Vec<_> = with_files.filter_map(|partition| partition.log.as_ref().ok()).collect();
+        let outcome = Log::close_together(&logs).into_iter().collect();
+        for partition in partitions {
+            partition.closed.store(true, Ordering::Release);
+            partition.wake_all();
+        }
         outcome
     }
 }

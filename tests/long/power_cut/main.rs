@@ -23,6 +23,7 @@ mod crash_state;
 mod evicted_handle;
 mod failed_syncs;
 mod job_transfers;
+mod many_partitions;
 mod metadata_files;
 mod model;
 mod negative_controls;

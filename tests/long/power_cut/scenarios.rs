@@ -9,6 +9,7 @@ use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Durability, OnCorruption, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::compacted::{expire_tombstones_in_turn, fail_compaction, merge_segments};
+use crate::many_partitions::create_partitions;
 use crate::metadata_files;
 use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, ObservedRecord, Scenario, contents, read, send};
 
@@ -32,6 +33,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
     (import_directories, &[]),
     (kill_with_unsynced_record, &[SyncPoint::RecoveredSegment]),
     (create_topic, &[SyncPoint::PartitionName]),
+    (create_partitions, &[SyncPoint::PartitionFileName]),
     (delete_topic, &[SyncPoint::PartitionRenamed]),
     (fail_topic_creation, &[SyncPoint::CreationTakenBack]),
     (roll_back_replacement, &[SyncPoint::ReplacementStep]), // covers the first of these syncs

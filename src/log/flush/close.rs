@@ -1,0 +1,142 @@
+//! Closing logs, with the syncs of all of them combined.
+//!
+//! Each step is done for many logs before the next begins, so that its syncs run together:
+//!
+//! 1. Trim the active segment, and write the producer snapshot and the new checkpoint under a temporary name.
+//! 2. Sync the segments and the temporary files.
+//! 3. Rename the checkpoints into place, and sync the directories.
+//! 4. Write the index files and the copy of the checkpoint, which need no sync.
+//!
+//! For each log, a crash leaves the same states as in [`seal`](super::seal): the old checkpoint, or the new one with
+//! everything that it covers.
+//!
+//! A log drops out if a step fails, or if it needs more than these steps, such as space from the reserve. It is then
+//! sealed on its own, which also reports its error. A failed sync has marked the log as failed, so it is not retried.
+
+use std::io;
+
+use super::checkpoint::StagedCheckpoint;
+use super::seal::{RecoveryPointPosition, SegmentSealScope, build_checkpoint, on_checkpoint_error};
+use crate::error::Result;
+use crate::log::lock_order::RankedGuard;
+use crate::log::log::Log;
+use crate::log::producer::manager::write_snapshot;
+use crate::segment::Segment;
+use crate::sync::Arc;
+use crate::sys::{Disk, DiskFile, SyncPoint};
+
+impl Log {
+    /// Closes logs of the same data directory: rejects further appends, syncs everything, and writes the index files
+    /// and the checkpoints. Returns one result per log, in order. A failure of one log does not affect the others.
+    pub(crate) fn close_together(logs: &[&Log]) -> Vec<Result<()>> {
+        let needs_seal: Vec<_> = logs.iter().map(|log| log.stop_writing()).collect();
+        let unsealed = logs.iter().zip(&needs_seal).filter(|(_, needs_seal)| matches!(needs_seal, Ok(true)));
+        seal_together(&unsealed.map(|(log, _)| *log).collect::<Vec<_>>());
+        let finish = |(log, needs_seal): (&&Log, Result<bool>)| {
+            if needs_seal? {
+                log.checkpointer.seal_and_checkpoint(log, SegmentSealScope::All)?; // returns at once unless the log dropped out
+                log.view.load().active().create_index_files_if_empty();
+            }
+            Ok(())
+        };
+        logs.iter().zip(needs_seal).map(finish).collect()
+    }
+
+    /// Closes a single log.
+    #[cfg(test)]
+    pub(crate) fn close(&self) -> Result<()> {
+        Log::close_together(&[self]).into_iter().collect()
+    }
+
+    /// Ends all changes to the log, and makes its records durable. Returns whether the log must be sealed.
+    fn stop_writing(&self) -> Result<bool> {
+        self.retention.close();
+        self.cleaner_state.stop();
+        if !self.view.damaged_ranges().is_empty() || self.read_only_state.is_some() {
+            return Ok(false); // a damaged or read-only log has not been modified
+        }
+        if self.writer.lock().close() {
+            return Ok(false);
+        }
+        self.sync_to(self.log_end()).map(|()| true)
+    }
+}
+
+/// Seals the active segments of `logs` and writes their checkpoints, except for the logs that drop out.
+fn seal_together(logs: &[&Log]) {
+    let Some(first) = logs.first() else { return };
+    let disk = &*first.context.disk;
+    let groups = logs.chunks(first.context.open_files.max_files_per_sync());
+    let replaced: Vec<_> = groups.flat_map(|logs| replace_checkpoints(disk, logs)).collect();
+    let dirs: Vec<_> = replaced.iter().map(|closing| &*closing.log.context.dir).collect();
+    let synced = disk.sync_dirs_together(&dirs, SyncPoint::CheckpointName);
+    for (closing, synced) in replaced.into_iter().zip(synced) {
+        if closing.is_checkpoint_step_done(synced) {
+            closing.finish();
+        }
+    }
+}
+
+/// Writes, syncs and renames the checkpoints of `logs`, and returns the logs for which that succeeded.
+fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<'a>> {
+    let (closing, files): (Vec<_>, Vec<_>) = logs.iter().filter_map(|log| ClosingLog::begin(log)).unzip();
+    let segments: Vec<_> = closing.iter().map(|closing| Arc::clone(&closing.active)).collect();
+    let segments_synced = Segment::sync_concurrently(disk, &segments, SyncPoint::SealedSegment);
+    let files_synced = disk.sync_together(&files.iter().map(|file| &**file).collect::<Vec<_>>(), SyncPoint::Checkpoint);
+    drop(files); // not every platform can rename an open file
+    let replace =
+        |(closing, (segment_synced, file_synced)): (ClosingLog<'a>, (Option<io::Result<_>>, io::Result<()>))| {
+            let ClosingLog { log, active, checkpoint, .. } = &closing;
+            segment_synced?.map_err(|error| log.on_sync_error(active, error)).ok()?;
+            let renamed = file_synced.and_then(|()| checkpoint.rename_into_place(disk, &log.context.dir));
+            closing.is_checkpoint_step_done(renamed).then_some(closing)
+        };
+    closing.into_iter().zip(segments_synced.into_iter().zip(files_synced)).filter_map(replace).collect()
+}
+
+/// A log whose last checkpoint is being written.
+struct ClosingLog<'a> {
+    log: &'a Log,
+    sealing: RankedGuard<'a, Option<RecoveryPointPosition>>,
+    active: Arc<Segment>,
+    position: RecoveryPointPosition,
+    checkpoint: StagedCheckpoint,
+}
+
+impl<'a> ClosingLog<'a> {
+    /// Performs the first step, and also returns the checkpoint's temporary file. Returns `None` if the log drops out or
+    /// is already sealed.
+    fn begin(log: &'a Log) -> Option<(Self, Arc<dyn DiskFile>)> {
+        let sealing = log.checkpointer.try_lock_for_sealing()?; // must not block, because other logs are locked
+        let view = log.view.load_full();
+        let (active, rolled) = view.segments().split_last()?;
+        let position = RecoveryPointPosition { base: active.base(), end: active.written_end() };
+        if log.check_not_failed().is_err()
+            || log.has_unverified_tail()
+            || rolled.iter().any(|segment| !segment.is_sealed())
+            || (*sealing == Some(position) && active.is_sealed())
+        {
+            return None;
+        }
+        log.writer.lock().release_file();
+        active.trim_preallocated_tail().ok()?;
+        write_snapshot(log, SegmentSealScope::All); // the sync of the directory also covers this file's name
+        let checkpoint = build_checkpoint(log, position.end.offset, log.log_start(), position.base, position.end);
+        let staged = checkpoint.stage(&*log.context.disk, &log.context.dir);
+        let (checkpoint, file) = staged.map_err(|error| on_checkpoint_error(log, error)).ok()?;
+        Some((ClosingLog { log, sealing, active: Arc::clone(active), position, checkpoint }, file))
+    }
+
+    /// Returns whether `outcome` is a success. A permanent error marks the log as failed.
+    fn is_checkpoint_step_done(&self, outcome: io::Result<()>) -> bool {
+        outcome.map_err(|error| on_checkpoint_error(self.log, error)).is_ok()
+    }
+
+    /// Performs the last step, after the checkpoint has become durable.
+    fn finish(mut self) {
+        let ClosingLog { log, position, .. } = self;
+        self.active.seal_after_sync();
+        self.checkpoint.update_redundant_copy(&*log.context.disk, &log.context.dir);
+        log.checkpointer.publish_checkpoint(&mut self.sealing, position.end.offset, Some(position));
+    }
+}
