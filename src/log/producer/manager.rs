@@ -8,14 +8,15 @@
 //! - A roll copies the state in memory. The copy is written in the background when the rolled segment is sealed.
 //!   Closing the log writes a snapshot at the log end offset. A log that never had an idempotent producer has no
 //!   snapshot.
-//! - The snapshots at the last two segment base offsets and the newest snapshot are retained. Retention deletes those
-//!   below the first segment, after preserving their state.
+//! - The snapshots at the last two segment base offsets and the newest snapshot are retained. Once segments have been
+//!   deleted, so is the oldest snapshot. Retention deletes those below the first segment, after preserving their state.
 //!
 //! # Invariants
 //!
-//! - A snapshot is only a hint, and is not synced. A torn one has a wrong checksum, and is replaced by an older one and
-//!   a longer replay, at worst of the whole log. The replay cannot restore state from batches that retention has
-//!   deleted.
+//! - Most snapshots are only hints, and are not synced. A torn one has a wrong checksum, and is replaced by an older one
+//!   and a longer replay, at worst of the whole log.
+//! - A replay cannot restore state from deleted batches. The oldest snapshot that outlives a deletion is therefore synced
+//!   before the log start offset moves, and is never overwritten.
 //! - An open log has no snapshot above its log end offset, because later appends would not match it. Such a snapshot is
 //!   durably deleted before the first append.
 //! - After a clean close, a log without a snapshot has no producers. A snapshot's file name is synced with the
@@ -42,7 +43,7 @@ use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
-use crate::sys::OpenMode;
+use crate::sys::{OpenMode, SyncPoint};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Maximum size of a snapshot that is read, in bytes. It holds roughly ten million producers.
@@ -61,6 +62,8 @@ pub(in crate::log) struct ProducerStateManager {
     /// A producer snapshot that has not been written to its file yet: an offset, and a copy of the producer state at
     /// that offset. It is taken when a segment is rolled, or before segments are deleted.
     pending_snapshot: Option<(Offset, ProducerStates)>,
+    /// The offset of the snapshot that this process has synced for the latest deletion of segments.
+    synced_snapshot_offset: Option<Offset>,
 }
 
 impl ProducerStateManager {
@@ -194,7 +197,7 @@ impl ProducerStateManager {
             None if self.needs_replay => (first_base, ProducerStates::default()),
             None => (Offset::MAX, ProducerStates::default()),
         };
-        replay_producers(log, &view, from, &mut states, now)?;
+        replay_producers(log, view.segments_from(from), from, &mut states, now)?;
         self.states = Some(states);
         Ok(())
     }
@@ -255,10 +258,18 @@ impl ProducerStateManager {
         first_base: Offset,
         end: Offset,
     ) -> (Option<Offset>, bool) {
-        let ProducerStateManager { states, snapshot_offsets, needs_replay, .. } = self;
-        let fits = snapshot_offsets.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
-        let has_some = states.as_ref().map_or(*needs_replay, |states| !states.is_empty());
-        (fits.max(), has_some || !snapshot_offsets.is_empty())
+        let fits = self.snapshot_offsets.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
+        (fits.max(), self.may_have_producers())
+    }
+
+    fn may_have_producers(&self) -> bool {
+        self.states.as_ref().map_or(self.needs_replay, |states| !states.is_empty()) || !self.snapshot_offsets.is_empty()
+    }
+
+    fn add_snapshot_offset(&mut self, offset: Offset) {
+        if let Err(index) = self.snapshot_offsets.binary_search(&offset) {
+            self.snapshot_offsets.insert(index, offset);
+        }
     }
 
     /// Returns the last batch of every known producer.
@@ -298,6 +309,15 @@ impl LogContext {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Writes the snapshot at `offset` without syncing it. After a failure, there is no such file.
+    fn write_snapshot_file(&self, offset: Offset, content: &[u8]) -> io::Result<()> {
+        let path = self.dir.join(snapshot_name(offset));
+        let write = || self.disk.open(&path, OpenMode::Create)?.write_at(content, 0);
+        // On a full disk, this write may use the disk space reserve. Retention may be about to delete the producers'
+        // batches, and the snapshot is then the only record of their state.
+        self.disk_space_reserve.retry_io_releasing_up_to_half(write).inspect_err(|_| _ = self.disk.remove_file(&path))
     }
 
     /// Returns whether the snapshot at `offset` exists but cannot be parsed, as after a power cut.
@@ -345,16 +365,16 @@ fn parse_producer_states(bytes: &[u8], offset: Offset, now: Timestamp) -> std::r
     Ok(states)
 }
 
-/// Rebuilds producer state by applying the batches from offset `from` on to `states`. If a segment is corrupt, skips
-/// the rest of that segment with a warning, and continues with the next one.
+/// Rebuilds producer state by applying the batches of `segments` from offset `from` on to `states`. If a segment is
+/// corrupt, skips the rest of that segment with a warning, and continues with the next one.
 fn replay_producers(
     log: &Log,
-    view: &SegmentList,
+    segments: &[Arc<Segment>],
     from: Offset,
     states: &mut ProducerStates,
     now: Timestamp,
 ) -> Result<()> {
-    for segment in view.segments_from(from).iter().filter(|segment| from < segment.written_end().offset) {
+    for segment in segments.iter().filter(|segment| from < segment.written_end().offset) {
         let io_error = |error| Error::io("read the segment", &segment.path(), error).in_partition(log.partition());
         match replay_segment(segment, from, states, now) {
             Ok(()) => {}
@@ -369,6 +389,67 @@ fn replay_producers(
         }
     }
     Ok(())
+}
+
+/// Makes the producer state of the segments that lie entirely below `log_start` durable. Call it before that log start
+/// offset is stored, because the next open deletes those segments even if this process does not.
+///
+/// A failure is only logged, because a full disk must not prevent deletions.
+pub(in crate::log) fn sync_snapshot_before_deletion(log: &Log, log_start: Offset, now: Timestamp) {
+    let _sealing = log.checkpointer.lock_for_sealing(); // so that no snapshot is written or deleted meanwhile
+    let view = log.view.load_full();
+    let kept = view.segments_from(log_start);
+    let deleted = view.segments().get(..view.segments().len() - kept.len()).unwrap_or_default();
+    let Some(first_base) = kept.first().map(|first| first.base()).filter(|_| !deleted.is_empty()) else { return };
+    if let Err(error) = sync_oldest_snapshot_from(log, deleted, first_base, now) {
+        tracing::warn!("a power cut can lose the state of producers whose records are being deleted: {error}");
+    }
+}
+
+/// Syncs the oldest snapshot from `first_base` on. If there is none, or if a power cut could end the log before it,
+/// creates one at `first_base`, where the segments `deleted` end.
+fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Offset, now: Timestamp) -> Result<()> {
+    let usable = first_base..=first_base.max(log.durable_offset()).max(log.checkpointer.recovery_point());
+    let (offsets, pending) = {
+        let mut writer = log.writer.lock();
+        let producers = writer.producers();
+        if !producers.may_have_producers() {
+            return Ok(());
+        }
+        let pending = producers.pending_snapshot.as_ref().filter(|(offset, _)| *offset == first_base);
+        (producers.snapshot_offsets.clone(), pending.map(|(_, states)| states.clone()))
+    };
+    let existing = offsets.iter().copied().find(|offset| usable.contains(offset));
+    let offset = existing.unwrap_or(first_base);
+    let LogContext { disk, dir, .. } = &log.context;
+    let path = dir.join(snapshot_name(offset));
+    let io_error = |error| Error::io("write the producer snapshot", &path, error).in_partition(log.partition());
+    if existing.is_none() {
+        let states = pending.map_or_else(|| states_after(log, deleted, &offsets, now), Ok)?;
+        if states.is_empty() && offsets.is_empty() && log.writer.lock().producers().states.is_none() {
+            return Ok(()); // the replay after a crash covers the remaining segments
+        }
+        log.context.write_snapshot_file(offset, &encode_snapshot(&states)).map_err(io_error)?;
+        log.writer.lock().producers().add_snapshot_offset(offset);
+    }
+    disk.open(&path, OpenMode::Write).and_then(|file| file.sync(SyncPoint::ProducerSnapshot)).map_err(io_error)?;
+    disk.sync_dir(dir, SyncPoint::ProducerSnapshot).map_err(io_error)?;
+    log.writer.lock().producers().synced_snapshot_offset = Some(offset);
+    Ok(())
+}
+
+/// Rebuilds the producer state at the end of `segments`, which are the first segments of the log, from the newest valid
+/// snapshot in them.
+fn states_after(log: &Log, segments: &[Arc<Segment>], snapshots: &[Offset], now: Timestamp) -> Result<ProducerStates> {
+    let end = segments.last().map_or(0, |last| last.written_end().offset);
+    let (mut from, mut states) = (0, ProducerStates::default());
+    for offset in snapshots.iter().rev().filter(|offset| **offset <= end) {
+        if let Ok(found) = log.context.read_snapshot(*offset, now)? {
+            (from, states) = (*offset, found);
+            break;
+        }
+    }
+    replay_producers(log, segments, from, &mut states, now).map(|()| states)
 }
 
 /// Deletes the snapshots below `first_base`, the base offset of the first segment.
@@ -401,26 +482,21 @@ pub(in crate::log) fn write_snapshot(log: &Log, scope: SegmentSealScope) {
     };
     let Some(snapshot) = snapshot else { return };
     let (offset, content) = snapshot.unwrap_or_else(|(offset, states)| (offset, encode_snapshot(&states)));
-    let path = log.context.dir.join(snapshot_name(offset));
-    let disk = &log.context.disk;
-    let write = || disk.open(&path, OpenMode::Create)?.write_at(&content, 0);
-    // On a full disk, this write may use the disk space reserve. Retention may be about to delete the producers'
-    // batches, and the snapshot is then the only record of their state.
-    let written = log.context.disk_space_reserve.retry_io_releasing_up_to_half(write);
-    if let Err(error) = written {
+    if log.writer.lock().producers().snapshot_offsets.contains(&offset) {
+        return; // rewriting the file could tear a synced snapshot
+    }
+    if let Err(error) = log.context.write_snapshot_file(offset, &content) {
         tracing::warn!("{}: cannot write the producer snapshot at offset {offset}: {error}", log.partition());
-        let _ = disk.remove_file(&path);
         return;
     }
     let bases = view.segments().iter().rev().take(2).map(|segment| segment.base());
-    let kept: Vec<_> = bases.chain([offset]).collect();
     let obsolete: Vec<_> = {
         let mut writer = log.writer.lock();
-        let snapshot_offsets = &mut writer.producers().snapshot_offsets;
-        if let Err(index) = snapshot_offsets.binary_search(&offset) {
-            snapshot_offsets.insert(index, offset);
-        }
-        snapshot_offsets.extract_if(.., |file| !kept.contains(file)).collect()
+        let producers = writer.producers();
+        producers.add_snapshot_offset(offset);
+        let oldest = producers.snapshot_offsets.iter().copied().find(|offset| 0 < first_base && first_base <= *offset);
+        let kept: Vec<_> = bases.chain([offset]).chain(producers.synced_snapshot_offset.or(oldest)).collect();
+        producers.snapshot_offsets.extract_if(.., |file| !kept.contains(file)).collect()
     };
     for offset in obsolete {
         let _ = log.context.remove_snapshot(offset); // a leftover snapshot is harmless

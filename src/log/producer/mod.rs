@@ -17,8 +17,8 @@
 //!
 //! # After a crash
 //!
-//! Snapshots are not synced, so the newest one may be torn. The state is rebuilt from the newest valid snapshot and the batches after
-//! it, or from the whole log. Recovery deletes snapshots and transaction index entries beyond the log end offset.
+//! Only a snapshot that replaces deleted segments is synced, so newer ones may be torn. The state is rebuilt from the newest valid
+//! snapshot and the batches after it, or from the whole log. Recovery deletes snapshots and transaction index entries beyond the log end offset.
 
 pub(super) mod aborted_txns;
 pub(super) mod manager;

@@ -1,8 +1,9 @@
 //! Retention: deleting the start of a log by age, by size and on request.
 //!
-//! The steps are ordered so that no crash can lose records or bring deleted ones back. The new log start offset is
-//! written to the checkpoint, and then published to readers. Next the segments are removed from the segment list, and
-//! only then are their files deleted. The next open deletes any files that a crash leaves.
+//! The steps are ordered so that no crash can lose records or bring deleted ones back. First a producer snapshot that
+//! covers the segments is synced. The new log start offset is written to the checkpoint, and then published to readers.
+//! Next the segments are removed from the segment list, and only then are their files deleted. The next open deletes any
+//! files that a crash leaves.
 //!
 //! If the new log start offset is in the middle of a segment, all records below it are synced first. Otherwise a crash
 //! could leave a log that ends before its start offset. If it is the base offset of a segment, it is enough that this
@@ -20,7 +21,7 @@ use crate::log::clean::{UnfinishedJobOffsets, complete_segment_swaps};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::lock_order::{LockRank, RankedGuard, RankedMutex};
 use crate::log::log::{Log, LogContext};
-use crate::log::producer::manager::{remove_snapshots_below, write_snapshot};
+use crate::log::producer::manager::{remove_snapshots_below, sync_snapshot_before_deletion, write_snapshot};
 use crate::log::producer::txn_index::remove_txn_index;
 use crate::log::writer::LogWriter;
 use crate::segment::Segment;
@@ -326,6 +327,7 @@ fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<Retenti
         Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
+    sync_snapshot_before_deletion(log, to, now);
     let is_segment_base = log.view.load().segments().iter().any(|segment| segment.base() == to);
     if moves_start && is_segment_base {
         log.unverified_tail.verify_on_disk(log)?;

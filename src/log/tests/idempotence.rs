@@ -577,6 +577,65 @@ fn producer_state_matches_log_after_any_power_cut() {
     assert!(states > search_size(30, 500), "{states}");
 }
 
+/// Deletes the records of producer 7, lets another producer roll the log, and cuts the power at every operation. Returns
+/// the first cut after which a retry of producer 7 is stored again.
+#[cfg(feature = "simulation")]
+fn find_cut_that_forgets_deleted_producer(
+    is_sealed: bool,
+    omitted_sync: Option<crate::sys::SyncPoint>,
+) -> Option<String> {
+    use crate::search_size::search_size;
+    use crate::simulation::{Cut, SimulatedDisk, Survival};
+
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let data = dir.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let config = small_segments().durability(crate::types::Durability::Os);
+    let context = LogContext { disk: Arc::new(disk.clone()), ..log_context(&data, config.clone()) };
+    let (log, _) = Log::open(context, LastShutdown::Crash).unwrap();
+    if let Some(point) = omitted_sync {
+        disk.switch_off(point);
+    }
+    fill(&log, 2);
+    log.sync_to(log.log_end()).unwrap();
+    for sequence in 0..9 {
+        append_from(&log, 8, 0, sequence * 4, 4).unwrap();
+        if sequence == 2 && is_sealed {
+            log.seal_rolled_segments().unwrap();
+        }
+    }
+    let from = disk.operations();
+    let second_base = log.view.load().segments()[1].base();
+    log.delete_records(second_base, NOW).unwrap();
+    for sequence in 9..15 {
+        append_from(&log, 8, 0, sequence * 4, 4).unwrap();
+        log.seal_rolled_segments().unwrap();
+    }
+    for at in (from..=disk.operations()).rev().step_by(search_size(5, 1)) {
+        for survival in [Survival::Nothing, Survival::Entries, Survival::Content, Survival::Some] {
+            let (cut, after) = (Cut { at, survival, seed: at as u64 }, tempfile::tempdir().unwrap());
+            let after = after.path().join("data");
+            if disk.cut(&cut).write(&data, &after).unwrap()
+                && !append(&open_with(&after, config.clone(), LastShutdown::Crash), 2).unwrap().is_duplicate
+            {
+                return Some(cut.to_string());
+            }
+        }
+    }
+    None
+}
+
+#[test]
+#[cfg(feature = "simulation")]
+fn retry_is_deduplicated_after_record_deletion_and_power_cut() {
+    for is_sealed in [false, true] {
+        assert_eq!(find_cut_that_forgets_deleted_producer(is_sealed, None), None);
+        assert!(
+            find_cut_that_forgets_deleted_producer(is_sealed, Some(crate::sys::SyncPoint::ProducerSnapshot)).is_some()
+        );
+    }
+}
+
 #[cfg(feature = "simulation")]
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();

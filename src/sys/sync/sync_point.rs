@@ -130,6 +130,9 @@ sync_points! {
     AbortedIndex,
     /// Syncs the names of the files of a new partition before its topic exists. Without it, the partition can lose them.
     PartitionFileName,
+    /// Syncs a producer snapshot and its name before the segments that it covers are deleted. Without it, a retried batch
+    /// can be stored twice.
+    ProducerSnapshot,
 }
 
 impl std::fmt::Display for SyncPoint {

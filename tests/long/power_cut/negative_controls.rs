@@ -31,6 +31,7 @@ const UNDETECTABLE: &[(SyncPoint, &str)] = &[
     (SyncPoint::Clocks, "covered by a unit test in the module `clock_jump`"),
     (SyncPoint::ClocksName, "covered by a unit test in the module `clock_jump`"),
     (SyncPoint::AbortedIndex, "only Kafka reads this file: see the transaction tests of `engine`"),
+    (SyncPoint::ProducerSnapshot, "covered by a unit test in the module `idempotence`"),
     (SyncPoint::Repair, "a repair uses the real disk"),
     (SyncPoint::RepairName, "a repair uses the real disk"),
 ];
