@@ -217,6 +217,20 @@ impl Log {
         self.open_transactions.open_transaction_first_offset(producer_id)
     }
 
+    /// Returns the offset after the last batch that this process has appended to the producer's open transaction.
+    #[inline]
+    pub(crate) fn open_transaction_end_offset(&self, producer_id: i64) -> Option<Offset> {
+        self.open_transactions.open_transaction_end_offset(producer_id)
+    }
+
+    /// Shows a durably committed transaction to readers before its marker, at offset `marker`, is durable.
+    ///
+    /// See [`OpenTransactions::publish_commit`](super::producer::ongoing_txns::OpenTransactions::publish_commit).
+    #[inline]
+    pub(crate) fn publish_commit(&self, marker: Offset) {
+        self.open_transactions.publish_commit(self, marker);
+    }
+
     /// Returns the producers whose transactions hold back the last stable offset.
     #[inline]
     pub(crate) fn producers_holding_back_lso(&self) -> Vec<i64> {

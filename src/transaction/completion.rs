@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use super::coordinator::{ID_EXPIRY_CHECK_INTERVAL, TransactionCoordinator};
 use super::entry::{ExclusiveOperation, TransactionEntry, TransactionEntryState};
+use super::record::TransactionMetadata;
 use super::record::TransactionState::{CompleteAbort, CompleteCommit, Dead, Ongoing, PrepareAbort, PrepareCommit};
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::AppendInfo;
 use crate::record::{BatchBuilder, Compression, ControlType, EndTransaction, ProducerIdAndEpoch};
 use crate::sync::Arc;
 use crate::topic::{OFFSETS_TOPIC, Partition};
@@ -33,16 +35,21 @@ impl TransactionCoordinator {
         if !is_commit && guard.metadata.previous_producer == Some(producer) {
             return Ok(()); // the coordinator has already aborted it
         }
-        operation.check_producer(&guard, producer)?;
-        let (state, partitions) = (guard.metadata.state, guard.metadata.partitions.clone());
+        let (checked, state) = (operation.check_producer(&guard, producer), guard.metadata.state);
         drop(guard);
+        if checked.is_err() && state == PrepareAbort {
+            operation.sync()?; // until the abort is durable, a crash can still complete a staged commit that has failed
+        }
+        checked?;
         let _committing = is_commit.then(|| self.acquire_commit_lock(&operation, deadline)).transpose()?;
         match (state, is_commit) {
+            (Ongoing, true) if self.try_staged_commit(&operation)? => {}
             (Ongoing, true) => {
+                let partitions = operation.lock().metadata.partitions.clone();
                 self.sync_partitions(&operation, partitions, |partition| partition.log_end()).1?;
-                operation.update(&mut operation.lock(), |metadata| metadata.state = PrepareCommit)?;
+                self.prepare(&operation, |metadata| metadata.state = PrepareCommit)?;
             }
-            (Ongoing, false) => operation.update(&mut operation.lock(), |metadata| metadata.state = PrepareAbort)?,
+            (Ongoing, false) => self.prepare(&operation, |metadata| metadata.state = PrepareAbort)?,
             (PrepareCommit | CompleteCommit, true) | (PrepareAbort | CompleteAbort, false) => {}
             _ => return Err(Error::new(ErrorKind::InvalidTxnState { producer_id: producer.id })),
         }
@@ -60,18 +67,23 @@ impl TransactionCoordinator {
         previous_producer: Option<ProducerIdAndEpoch>,
         deadline: Option<Instant>,
     ) -> Result<()> {
-        let mut guard = operation.lock();
-        let state = guard.metadata.state;
+        self.recover_staged_commit(operation)?;
+        let state = operation.lock().metadata.state;
         if state == Ongoing {
-            operation.update(&mut guard, |metadata| {
+            self.prepare(operation, |metadata| {
                 (metadata.state, metadata.previous_producer) = (PrepareAbort, previous_producer);
                 metadata.producer.epoch = metadata.producer.epoch.saturating_add(1);
             })?;
         }
-        drop(guard);
         let _committing =
             (state == PrepareCommit).then(|| self.acquire_commit_lock(operation, deadline)).transpose()?;
         self.complete(operation)
+    }
+
+    /// Appends the state record with the decision to commit or abort, which `decide` makes.
+    fn prepare(&self, operation: &ExclusiveOperation<'_>, decide: impl FnOnce(&mut TransactionMetadata)) -> Result<()> {
+        let _ = self.sync_commit_markers(operation); // the record lists those that fail
+        operation.update(&mut operation.lock(), decide)
     }
 
     /// Ends the transaction if its deadline has passed.
@@ -110,16 +122,16 @@ impl TransactionCoordinator {
     /// Completes a prepared transaction: writes the markers and then the final state. Does nothing in other states. If
     /// one partition fails, the others still get their markers.
     fn complete(&self, operation: &ExclusiveOperation<'_>) -> Result<()> {
-        let metadata = operation.lock().metadata.clone();
-        if !metadata.state.is_prepared() {
-            return Ok(());
-        }
+        let prepared = Some(operation.lock()).filter(|guard| guard.metadata.state.is_prepared());
+        let Some(metadata) = prepared.map(|guard| guard.metadata.clone()) else { return Ok(()) };
         operation.sync()?;
         let (producer, is_commit) = (metadata.producer, metadata.state == PrepareCommit);
-        let has_offsets = |names: &BTreeSet<TopicPartition>| names.iter().any(|name| name.topic() == OFFSETS_TOPIC);
         let groups = self.groups.get().filter(|_| has_offsets(&metadata.partitions));
-        let (unmarked, marked) = self
-            .sync_partitions(operation, metadata.partitions, |partition| append_marker(partition, producer, is_commit));
+        let (unmarked, marked) = self.sync_partitions(operation, metadata.partitions, |partition| {
+            // After a crash, the open transaction in a partition can be an earlier one whose commit marker was lost.
+            let is_commit = is_commit || metadata.committed_ends.lacks_marker_in(partition, producer.id);
+            append_marker(partition, producer, is_commit)
+        });
         if let Some(groups) = groups.filter(|_| !has_offsets(&unmarked)) {
             groups.end_transaction(producer.id, is_commit);
         }
@@ -127,7 +139,9 @@ impl TransactionCoordinator {
         marked?;
         let state = if is_commit { CompleteCommit } else { CompleteAbort };
         let completed = operation.append(&mut operation.lock(), |metadata| metadata.state = state)?;
-        operation.sync()?;
+        if !is_commit || completed.acknowledged_ranges.is_none() {
+            operation.sync()?; // a remote producer syncs this record when it starts its next transaction
+        }
         let mut guard = operation.lock();
         (guard.metadata, guard.forced_end_deadline) = (completed, None);
         guard.metadata.acknowledged_ranges = None;
@@ -136,7 +150,7 @@ impl TransactionCoordinator {
 
     /// Calls `prepare` on each partition, and syncs them together up to the offsets that it returns. Returns the
     /// partitions that failed and the first error. Deleted partitions are ignored.
-    fn sync_partitions(
+    pub(super) fn sync_partitions(
         &self,
         operation: &ExclusiveOperation<'_>,
         names: BTreeSet<TopicPartition>,
@@ -153,15 +167,27 @@ impl TransactionCoordinator {
                 Err(error) => failed.push((name, error)),
             }
         }
-        let synced =
-            self.topics.flusher().sync_thread.sync_to_with_callback(&targets, Partition::handle_sync_result_under_lock);
-        for ((partition, _), synced) in targets.iter().zip(synced) {
-            operation.wake_partition_waiters_on_drop(partition);
-            failed.extend(synced.err().map(|error| (partition.name().clone(), error)));
-        }
-        failed.retain(|(_, error)| !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+        failed.retain(|(_, error)| !is_deleted(error));
+        failed.extend(self.sync_targets(operation, &targets));
         let outcome = failed.first().map_or(Ok(()), |(_, error)| Err(error.clone()));
         (failed.into_iter().map(|(name, _)| name).collect(), outcome)
+    }
+
+    /// Syncs the partitions together, and returns those that failed. Deleted partitions are ignored.
+    pub(super) fn sync_targets(
+        &self,
+        operation: &ExclusiveOperation<'_>,
+        targets: &[(Arc<Partition>, Offset)],
+    ) -> Vec<(TopicPartition, Error)> {
+        let synced =
+            self.topics.flusher().sync_thread.sync_to_with_callback(targets, Partition::handle_sync_result_under_lock);
+        let mut failed = Vec::new();
+        for ((partition, _), synced) in targets.iter().zip(synced) {
+            operation.wake_partition_waiters_on_drop(partition);
+            failed
+                .extend(synced.err().filter(|error| !is_deleted(error)).map(|error| (partition.name().clone(), error)));
+        }
+        failed
     }
 
     /// Removes a transactional id that has been unused for longer than `transactional.id.expiration.ms`. A recent jump
@@ -172,6 +198,7 @@ impl TransactionCoordinator {
             let idle = u64::try_from(expiry_time.saturating_sub(guard.metadata.update_time)).unwrap_or(0);
             guard.forced_end_deadline.is_none()
                 && guard.metadata.state != Dead
+                && guard.metadata.committed_ends.is_empty()
                 && self.id_expiration <= Duration::from_millis(idle)
         };
         if !is_idle(&entry.lock()) {
@@ -190,6 +217,7 @@ impl TransactionCoordinator {
 impl TimerTask for TransactionCoordinator {
     fn run(&self, now: Instant) -> Option<Instant> {
         let check_entry = |entry: &Arc<TransactionEntry>| {
+            self.finish_staged_commits(entry);
             if let Err(error) = self.end_if_deadline_passed(entry, now).and_then(|()| self.expire_if_idle(entry, now)) {
                 tracing::warn!(
                     "cannot end the transaction of transactional.id {} or expire the id, will retry: {error}",
@@ -205,6 +233,14 @@ impl TimerTask for TransactionCoordinator {
     }
 }
 
+pub(super) fn has_offsets(partitions: &BTreeSet<TopicPartition>) -> bool {
+    partitions.iter().any(|name| name.topic() == OFFSETS_TOPIC)
+}
+
+fn is_deleted(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+}
+
 /// Appends the commit or abort marker of the producer's transaction to a partition, and returns the offset after it.
 /// The caller must sync.
 pub(super) fn append_marker(
@@ -212,6 +248,17 @@ pub(super) fn append_marker(
     producer: ProducerIdAndEpoch,
     is_commit: bool,
 ) -> Result<Offset> {
+    let append = |batch: &mut [u8]| partition.append(batch, Durability::Fsync, true);
+    Ok(build_marker(partition, producer, is_commit, append)?.end_offset)
+}
+
+/// Encodes a commit or abort marker for `partition`, and passes it to `append`.
+pub(super) fn build_marker(
+    partition: &Partition,
+    producer: ProducerIdAndEpoch,
+    is_commit: bool,
+    append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
+) -> Result<AppendInfo> {
     let key = if is_commit { ControlType::Commit } else { ControlType::Abort }.to_key();
     let value = EndTransaction { coordinator_epoch: 0 }.to_value(); // the coordinator never changes
     let mut batch = BatchBuilder::new();
@@ -220,6 +267,5 @@ pub(super) fn append_marker(
     batch.set_control(true);
     batch.push(partition.clock().now(), Some(&key), Some(&value), std::iter::empty());
     let batch = batch.finish(Compression::None, None);
-    let batch = batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))?;
-    Ok(partition.append(batch, Durability::Fsync, true)?.end_offset)
+    append(batch.map_err(|why| Error::illegal_state(format!("cannot build the transaction marker: {why}")))?)
 }

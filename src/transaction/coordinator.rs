@@ -72,21 +72,24 @@ impl TransactionCoordinator {
             }
         }
         self.force_end(&operation, current_producer, deadline).inspect_err(|_| self.schedule_retry(&operation))?;
+        let markers_synced = self.sync_commit_markers(&operation);
         let current = operation.lock().metadata.producer;
         let producer = match current.epoch.saturating_add(1) {
-            i16::MAX => ProducerIdAndEpoch { id: new_producer_id()?, epoch: 0 }, // the last epoch is reserved for fencing
+            // The last epoch is reserved for fencing. Recovery cannot rewrite the markers of an earlier producer id.
+            i16::MAX => ProducerIdAndEpoch { id: markers_synced.and_then(|()| new_producer_id())?, epoch: 0 },
             epoch => ProducerIdAndEpoch { epoch, ..current },
         };
         let empty = TransactionMetadata::empty(producer, timeout_ms, self.clock.now());
         // Remember the old epoch: if the response is lost, the producer retries with it.
         operation.update(&mut operation.lock(), |metadata| {
-            *metadata = TransactionMetadata { previous_producer: current_producer, ..empty }
+            let committed_ends = std::mem::take(&mut metadata.committed_ends);
+            *metadata = TransactionMetadata { previous_producer: current_producer, committed_ends, ..empty }
         })?;
         operation.sync().map(|()| producer)
     }
 
-    /// Adds partitions to the producer's transaction. The first partition starts the transaction. Does not wait for a
-    /// sync: if a crash loses the state record, recovery finds the transaction in the partitions' logs.
+    /// Adds partitions to the producer's transaction. The first partition starts the transaction. Writes no state
+    /// record, because recovery finds the transaction in the partitions' logs.
     pub(crate) fn add_partitions_to_transaction(
         &self,
         id: &str,
@@ -115,18 +118,24 @@ impl TransactionCoordinator {
         for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
             partition.log()?.check_not_failed()?;
         }
+        entry.state_log_partition().log()?.check_not_failed()?;
         let is_first = guard.metadata.state != TransactionState::Ongoing;
-        let mut grown = TransactionMetadata { state: TransactionState::Ongoing, ..guard.metadata.clone() };
+        let mut grown = TransactionMetadata {
+            state: TransactionState::Ongoing,
+            update_time: self.clock.now(),
+            ..guard.metadata.clone()
+        };
         grown.partitions.extend(partitions.iter().cloned());
+        if is_first {
+            (grown.start_time, grown.previous_producer) = (grown.update_time, None);
+            grown.acknowledged_ranges = survives_restart.then(AcknowledgedRanges::default);
+        }
         entry.check_record_size(&grown)?;
-        entry.update(&mut guard, |metadata| {
-            metadata.partitions = grown.partitions;
-            if is_first {
-                (metadata.state, metadata.start_time) = (TransactionState::Ongoing, metadata.update_time);
-                metadata.previous_producer = None;
-                metadata.acknowledged_ranges = survives_restart.then(AcknowledgedRanges::default);
-            }
-        })?;
+        if survives_restart {
+            entry.update(&mut guard, |metadata| *metadata = grown)?;
+        } else {
+            guard.metadata = grown;
+        }
         if is_first {
             let due = self.clock.instant() + Duration::from_millis(guard.metadata.timeout_ms.unsigned_abs().into());
             guard.forced_end_deadline = Some(due);
@@ -176,12 +185,15 @@ impl TransactionCoordinator {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
+        drop(self.block_commits());
     }
 
     /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
-    /// partitions.
+    /// partitions. Also finishes the staged commits, so that readers of the files need not know about them.
     pub(crate) fn block_commits(&self) -> impl Sized + '_ {
-        self.commit_backup_exclusion_lock.write()
+        let guard = self.commit_backup_exclusion_lock.write();
+        self.finish_all_staged_commits();
+        guard
     }
 
     pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {

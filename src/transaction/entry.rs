@@ -30,6 +30,8 @@ pub(super) struct TransactionEntryState {
     /// The number of produce requests that were acknowledged since the last write to `__transaction_state`. So far,
     /// their offsets are recorded only in `metadata`.
     pub(super) acks_since_last_state_record: usize,
+    /// Whether the id's latest state record is that of a staged commit which has succeeded.
+    pub(super) is_last_state_record_staged: bool,
     /// The offset after the id's latest state record.
     last_state_record_end_offset: Offset,
     is_exclusive_operation_running: bool,
@@ -44,6 +46,12 @@ pub(super) struct ExclusiveOperation<'a> {
     partitions_to_wake: RefCell<Vec<Arc<Partition>>>,
 }
 
+impl TransactionEntryState {
+    pub(super) fn last_state_record_end_offset(&self) -> Offset {
+        self.last_state_record_end_offset
+    }
+}
+
 impl TransactionEntry {
     pub(super) fn new(id: String, state_log_partition: Arc<Partition>, metadata: TransactionMetadata) -> Arc<Self> {
         let last_state_record_end_offset = state_log_partition.log_end().unwrap_or(0);
@@ -51,6 +59,7 @@ impl TransactionEntry {
             metadata,
             forced_end_deadline: None,
             acks_since_last_state_record: 0,
+            is_last_state_record_staged: false,
             last_state_record_end_offset,
             is_exclusive_operation_running: false,
         });
@@ -59,6 +68,10 @@ impl TransactionEntry {
 
     pub(super) fn id(&self) -> &str {
         &self.id
+    }
+
+    pub(super) fn state_log_partition(&self) -> &Arc<Partition> {
+        &self.state_log_partition
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, TransactionEntryState> {
@@ -141,7 +154,7 @@ impl TransactionEntry {
         change(&mut changed);
         let value = (changed.state != TransactionState::Dead).then_some(&changed);
         state.last_state_record_end_offset = state_log::append(&self.state_log_partition, &self.id, value)?;
-        state.acks_since_last_state_record = 0;
+        (state.acks_since_last_state_record, state.is_last_state_record_staged) = (0, false);
         Ok(changed)
     }
 

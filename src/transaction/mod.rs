@@ -5,7 +5,9 @@
 //!
 //! # A commit
 //!
-//! Each step is durable before the next one starts, regardless of the topics' durability settings.
+//! An in-process producer normally uses a [staged commit](staged_commit), which waits for one round of syncs. Other
+//! commits take the following steps, and aborts all but the first. Each step is durable before the next one starts,
+//! regardless of the topics' durability settings.
 //!
 //! | step | without the sync, a power loss could |
 //! |---|---|
@@ -13,6 +15,8 @@
 //! | `PrepareCommit`, the decision | leave commit markers in some partitions while recovery aborts the others |
 //! | a marker in each partition | leave a partition without a marker, which would never be rewritten |
 //! | `CompleteCommit` | make recovery rewrite the markers, after records of the producer's next transaction |
+//!
+//! A remote producer does not wait for the last sync. Its next transaction syncs the state log before it has any records.
 //!
 //! # Invariants
 //!
@@ -28,8 +32,8 @@
 //!
 //! # After a crash
 //!
-//! [Recovery](recovery) completes prepared transactions before the groups are loaded. The open transaction of a remote
-//! producer continues if the logs have all [its acknowledged records](acknowledged). Other open transactions are
+//! [Recovery](recovery) completes prepared and staged transactions before the groups are loaded. The open transaction of
+//! a remote producer continues if the logs have all [its acknowledged records](acknowledged). Other open transactions are
 //! aborted.
 
 mod acknowledged;
@@ -37,9 +41,13 @@ mod completion;
 mod coordinator;
 mod entry;
 mod record;
+mod record_ends;
 mod recovery;
 #[cfg(test)]
 mod restart_tests;
+mod staged_commit;
+#[cfg(test)]
+mod staged_commit_tests;
 mod state_log;
 #[cfg(any(test, feature = "server"))]
 mod wire;

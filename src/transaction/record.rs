@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::acknowledged::AcknowledgedRanges;
+use super::record_ends::RecordEnds;
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
 use crate::record::ProducerIdAndEpoch;
 use crate::types::{Timestamp, TopicPartition};
@@ -57,6 +58,11 @@ pub(crate) struct TransactionMetadata {
     /// The offsets that were acknowledged in the open transaction. `Some` only if the transaction belongs to a remote
     /// producer, and so continues after a broker restart. Stored in a record header.
     pub(super) acknowledged_ranges: Option<AcknowledgedRanges>,
+    /// The records on which a [staged commit](super::staged_commit) depends. In memory, the list is empty unless recovery
+    /// has yet to decide that commit. Stored in a record header.
+    pub(super) staged_ends: RecordEnds,
+    /// The records of staged commits that have succeeded, but whose markers may not be durable. Stored in a record header.
+    pub(super) committed_ends: RecordEnds,
     pub(crate) timeout_ms: i32,
     pub(crate) state: TransactionState,
     /// The partitions in the transaction, each of which needs a commit or abort marker.
@@ -74,6 +80,8 @@ impl TransactionMetadata {
             producer,
             previous_producer: None,
             acknowledged_ranges: None,
+            staged_ends: RecordEnds::default(),
+            committed_ends: RecordEnds::default(),
             timeout_ms,
             state,
             partitions,
@@ -140,6 +148,8 @@ impl TransactionMetadata {
             producer,
             previous_producer: None,
             acknowledged_ranges: None,
+            staged_ends: RecordEnds::default(),
+            committed_ends: RecordEnds::default(),
             timeout_ms,
             state,
             partitions,

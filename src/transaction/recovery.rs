@@ -3,13 +3,14 @@
 //! | state | action |
 //! |---|---|
 //! | prepared (commit or abort) | the markers are written |
+//! | [staged](super::staged_commit) | committed if all its records have survived, otherwise aborted |
 //! | open, of a remote producer | resumed until its timeout, as in Kafka |
 //! | the same, but acknowledged records are missing or corrupt | aborted |
 //! | the same, in a backup | aborted: the producer may have sent more records after the copy |
 //! | open, of an in-process producer | aborted: the producer no longer exists |
 //!
-//! Recovery also scans the producer state of each partition for open transactions, because a crash may have lost their
-//! state records.
+//! Recovery also scans the producer state of each partition for open transactions, because those of in-process producers
+//! have no state record until they end.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -167,7 +168,7 @@ impl TransactionCoordinator {
 /// Finds the open transactions in the log of `partition`, and adds the partition to the metadata of each one's
 /// transactional id.
 ///
-/// An open transaction is aborted instead in two cases:
+/// In two cases, the transaction gets its marker here instead. It is aborted, unless its id lists it as committed.
 ///
 /// - Its transactional id has prepared a commit that does not include this partition.
 /// - It belongs to no known transactional id, and `is_state_log_fully_replayed` is set.
@@ -193,9 +194,12 @@ fn recover_open_transactions(
             continue;
         };
         log.resume_transaction(id, first);
+        let is_committed =
+            entry.is_some_and(|entry| entry.lock().metadata.committed_ends.lacks_marker_in(partition, id));
         if let Some(entry) = entry {
             let metadata = &mut entry.lock().metadata;
-            if state.epoch != metadata.producer.epoch || !metadata.partitions.contains(partition.name()) {
+            if is_committed || state.epoch != metadata.producer.epoch || !metadata.partitions.contains(partition.name())
+            {
                 metadata.acknowledged_ranges = None; // the state does not describe this transaction
             }
             if !metadata.state.is_prepared() {
@@ -210,7 +214,7 @@ fn recover_open_transactions(
             }
         }
         if is_state_log_fully_replayed || entry.is_some() {
-            let marked = append_marker(partition, ProducerIdAndEpoch { id, epoch: state.epoch }, false);
+            let marked = append_marker(partition, ProducerIdAndEpoch { id, epoch: state.epoch }, is_committed);
             marked.and_then(|end| partition.sync_to(end)).unwrap_or_else(|error| log_recovery_failure(&error));
         }
     }

@@ -7,6 +7,7 @@ use super::record::{
     PREVIOUS_PRODUCER_HEADER, TransactionMetadata, TransactionState, decode_key, decode_previous_producer, encode_key,
     encode_previous_producer,
 };
+use super::record_ends::{COMMITTED_HEADER, RecordEnds, STAGED_HEADER};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::record::{BatchBuilder, Compression, Record};
@@ -32,6 +33,29 @@ pub(super) fn partition_of(topics: &Arc<Topics>, id: &str) -> Result<Arc<Partiti
         .partition_for(id)
 }
 
+/// Durably sets `max.message.bytes` of the state log to 0, unless it is 0 already. This release ignores that limit.
+///
+/// An older release that opens the directory after a crash takes a [staged commit](super::staged_commit) for an open
+/// transaction, and would abort it in the partitions that lost their marker. It records an abort before it appends any marker,
+/// so this limit makes it leave the transaction open instead. The caller must not hold the lock of an id.
+pub(super) fn lock_out_older_releases(topics: &Topics, partition: &Partition) -> Result<()> {
+    if partition.log()?.config().get_max_message_bytes() == 0 {
+        return Ok(());
+    }
+    let config = topics.get(TRANSACTION_STATE_TOPIC)?.config().clone();
+    topics.alter(TRANSACTION_STATE_TOPIC, config.max_message_bytes(0)).map(drop)
+}
+
+/// Undoes [`lock_out_older_releases`]. The markers of all staged commits must be durable.
+pub(super) fn admit_older_releases(topics: &Topics) -> Result<()> {
+    let Ok(config) = topics.get(TRANSACTION_STATE_TOPIC).map(|topic| topic.config().clone()) else { return Ok(()) };
+    if config.get_max_message_bytes() != 0 {
+        return Ok(());
+    }
+    let default = TopicConfig::new().get_max_message_bytes();
+    topics.alter(TRANSACTION_STATE_TOPIC, config.max_message_bytes(default)).map(drop)
+}
+
 /// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. The
 /// record is not synced: the caller syncs later if it needs durability.
 pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&TransactionMetadata>) -> Result<Offset> {
@@ -41,23 +65,37 @@ pub(super) fn append(partition: &Arc<Partition>, id: &str, metadata: Option<&Tra
     let key = encode_key(id).map_err(|why| unwritable(&why))?;
     let value = metadata.map(TransactionMetadata::encode).transpose().map_err(|why| unwritable(&why))?;
     let former = metadata.and_then(|metadata| metadata.previous_producer).map(encode_previous_producer);
-    let header_capacity = max_batch_bytes(partition)?
-        .saturating_sub(MAX_BATCH_OVERHEAD_BYTES + id.len() + value.as_ref().map_or(0, Vec::len));
+    let encode = |ends: Option<&RecordEnds>| ends.map_or(Ok(None), RecordEnds::encode).map_err(|why| unwritable(&why));
+    let staged = encode(metadata.map(|metadata| &metadata.staged_ends))?;
+    let committed = encode(metadata.map(|metadata| &metadata.committed_ends))?;
+    let used: usize = [&value, &staged, &committed].into_iter().flatten().map(Vec::len).sum();
+    let header_capacity = max_batch_bytes(partition)?.saturating_sub(MAX_BATCH_OVERHEAD_BYTES + id.len() + used);
     let open = metadata.filter(|metadata| metadata.state == TransactionState::Ongoing);
     let acknowledged =
         open.and_then(|open| Some(open.acknowledged_ranges.as_ref()?.encode(&open.partitions, header_capacity)));
-    let headers = [(PREVIOUS_PRODUCER_HEADER, former), (ACKNOWLEDGED_RANGES_HEADER, acknowledged)];
+    let headers = [
+        (PREVIOUS_PRODUCER_HEADER, former),
+        (ACKNOWLEDGED_RANGES_HEADER, acknowledged),
+        (STAGED_HEADER, staged),
+        (COMMITTED_HEADER, committed),
+    ];
     let headers: Vec<_> = headers.iter().filter_map(|(name, value)| Some((*name, Some(value.as_deref()?)))).collect();
     let mut batch = BatchBuilder::new();
     batch.push(partition.clock().now(), Some(&key), value.as_deref(), headers.iter().copied());
     let batch = batch.finish(Compression::None, None).map_err(|why| unwritable(&why))?;
-    Ok(partition.append(batch, Durability::Os, metadata.is_some())?.end_offset)
+    let end = partition.append_ignoring_max_message_bytes(batch)?.end_offset;
+    if metadata.is_none() {
+        partition.request_immediate_sync_if_needed(Durability::Os); // no caller syncs a tombstone
+    }
+    Ok(end)
 }
 
 /// Fails if the transaction has so many partitions that its state record would exceed the maximum batch size.
 pub(super) fn check_record_size(partition: &Partition, id: &str, metadata: &TransactionMetadata) -> Result<()> {
     let limit = max_batch_bytes(partition)?;
-    if metadata.encode().is_ok_and(|value| MAX_BATCH_OVERHEAD_BYTES + id.len() + value.len() <= limit) {
+    let fits = |value_len| MAX_BATCH_OVERHEAD_BYTES + id.len() + value_len <= limit;
+    let upper_bound = 64 + metadata.partitions.iter().map(|name| name.topic().len() + 10).sum::<usize>();
+    if fits(upper_bound) || metadata.encode().is_ok_and(|value| fits(value.len())) {
         return Ok(());
     }
     let reason = format!(
@@ -68,8 +106,7 @@ pub(super) fn check_record_size(partition: &Partition, id: &str, metadata: &Tran
 }
 
 fn max_batch_bytes(partition: &Partition) -> Result<usize> {
-    let config = partition.log()?.config();
-    Ok(config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX)))
+    Ok(usize::try_from(partition.log()?.config().get_segment_bytes()).unwrap_or(usize::MAX))
 }
 
 /// Replays a partition, and returns the latest metadata of each transactional id in it.
@@ -100,9 +137,20 @@ impl Replay for ReplayedTransactions {
         let former = header(PREVIOUS_PRODUCER_HEADER).and_then(decode_previous_producer);
         let acknowledged = header(ACKNOWLEDGED_RANGES_HEADER)
             .and_then(|header| AcknowledgedRanges::decode(header, &metadata.partitions));
+        #[cfg(test)]
+        let header = |name| header(name).filter(|_| name != super::staged_commit_tests::IGNORED_HEADER.get());
+        let ends = |name| header(name).map(RecordEnds::decode).transpose().map_err(|why| why.to_string());
+        let staged_ends = ends(STAGED_HEADER)?.unwrap_or_default();
+        let committed_ends = ends(COMMITTED_HEADER)?.unwrap_or_default();
         self.0.insert(
             id.to_owned(),
-            TransactionMetadata { previous_producer: former, acknowledged_ranges: acknowledged, ..metadata },
+            TransactionMetadata {
+                previous_producer: former,
+                acknowledged_ranges: acknowledged,
+                staged_ends,
+                committed_ends,
+                ..metadata
+            },
         );
         Ok(())
     }

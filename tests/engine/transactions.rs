@@ -501,14 +501,17 @@ fn transaction_stays_atomic_when_disk_fails_during_commit() {
 
 #[test]
 fn transaction_commit_that_fails_on_full_disk_completes_once_space_is_freed() {
-    for count in 0..5 {
+    let mut decided_failures = 0;
+    for count in 0.. {
         let world = with_input();
         let producer = begin(&world.broker, "id");
         fill(&world.broker, &producer, 1);
         world.disk.fail(Fault::of(OperationKind::Write).after(count).errno(28).for_ever());
-        assert!(producer.commit_transaction().unwrap_err().is_retriable());
+        let Err(error) = producer.commit_transaction() else { break };
+        assert!(error.is_retriable(), "{count}: {error}");
         world.disk.heal();
-        if count > 1 {
+        if reader(&world.broker).committed(&[tp(0)]).is_ok() {
+            decided_failures += 1;
             assert_fails!(producer.abort_transaction(), InvalidTxnState);
             world.advance(LONG);
             assert_eq!(atomic_commits(&world.broker).unwrap(), [1]);
@@ -516,6 +519,7 @@ fn transaction_commit_that_fails_on_full_disk_completes_once_space_is_freed() {
         end(&producer, true);
         assert_eq!(atomic_commits(&world.broker).unwrap(), [1]);
     }
+    assert!(decided_failures >= 2, "the disk should fill up between the markers");
 }
 
 /// Defends D25.

@@ -94,7 +94,7 @@ impl GroupCoordinator {
         Ok(count)
     }
 
-    /// Applies or discards the offsets of a producer's transaction. Called once its markers are durable.
+    /// Applies or discards the offsets of a producer's transaction. Called once the outcome is durable and has a marker.
     pub(crate) fn end_transaction(&self, producer_id: i64, is_commit: bool) {
         let (mut state, now) = (self.state(), self.now());
         for record in state.pending_commits.transactional.end_transaction(producer_id, is_commit) {

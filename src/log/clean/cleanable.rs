@@ -91,7 +91,7 @@ pub(super) fn durable_segments_below_lso<'a>(
     log: &Log,
     view: &'a SegmentList,
 ) -> impl Iterator<Item = (&'a Arc<Segment>, Offset)> + use<'a> {
-    let stable = log.open_transactions.last_stable_offset(view.high_watermark_segment_and_end().1.offset);
+    let stable = log.open_transactions.last_compactable_offset(log, view.high_watermark_segment_and_end().1.offset);
     let end = log.checkpointer.recovery_point().min(stable);
     let next_bases = view.segments().iter().skip(1).map(|next| next.base());
     view.segments().iter().zip(next_bases).take_while(move |(segment, next)| *next <= end && segment.is_sealed())

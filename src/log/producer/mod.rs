@@ -12,8 +12,9 @@
 //! # Invariants
 //!
 //! - The producer state is protected by the writer lock, so a batch is checked and appended in one step.
-//! - A transaction holds back the last stable offset until its marker is below the high watermark.
-//! - Transaction outcomes are taken from the markers in the log, never from a transaction index.
+//! - A transaction holds back the last stable offset until its marker is below the high watermark, or until the
+//!   coordinator publishes its durable commit.
+//! - Transaction outcomes are taken from the markers in the log and from published commits, never from a transaction index.
 //!
 //! # After a crash
 //!

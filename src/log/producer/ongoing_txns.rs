@@ -1,8 +1,8 @@
 //! The open transactions of a log, which determine its last stable offset.
 //!
 //! A transaction blocks `read_committed` readers from its first batch until its commit or abort marker is below the
-//! high watermark. The last stable offset therefore moves only when the high watermark does. Waking readers when the
-//! high watermark advances is thus enough.
+//! high watermark, or until its commit is [published](OpenTransactions::publish_commit). A published marker that is not
+//! visible yet has a sync pending. Waking readers when the high watermark advances is thus enough.
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ pub(in crate::log) struct OpenTransactions {
     /// concurrent fsync can make the batch visible to readers before the list has been updated. No other lock of the
     /// log is taken while it is held.
     list: Mutex<Vec<OpenTransaction>>,
-    /// Whether the list of open transactions may be non-empty. The writer sets this flag under the list's lock, before
+    /// Whether a transaction may lack a visible marker. The writer sets this flag under the list's lock, before
     /// it writes a transactional batch. Readers load it after they load the high watermark.
     has_any: AtomicBool,
     /// An offset from which on the log has no transactional batch. It starts as the log end offset, and becomes
@@ -36,7 +36,25 @@ pub(in crate::log) struct OpenTransactions {
 struct OpenTransaction {
     producer_id: i64,
     first_offset: Offset,
+    /// The offset after the last batch that this process has appended to the transaction.
+    end_offset: Option<Offset>,
     end_marker_offset: Option<Offset>,
+    /// Whether readers see the transaction as committed, even if its marker is not visible.
+    is_commit_published: bool,
+}
+
+impl OpenTransaction {
+    fn new(producer_id: i64, first_offset: Offset, end_offset: Option<Offset>) -> Self {
+        OpenTransaction { producer_id, first_offset, end_offset, end_marker_offset: None, is_commit_published: false }
+    }
+
+    fn has_marker_below(&self, offset: Offset) -> bool {
+        self.end_marker_offset.is_some_and(|marker| marker < offset)
+    }
+
+    fn holds_back_readers(&self, high_watermark: Offset) -> bool {
+        !self.is_commit_published && !self.has_marker_below(high_watermark)
+    }
 }
 
 impl OpenTransactions {
@@ -65,10 +83,44 @@ impl OpenTransactions {
         if !self.has_any() {
             return high_watermark;
         }
+        let list = self.list.lock();
+        self.has_any.store(list.iter().any(|open| !open.has_marker_below(high_watermark)), Ordering::Release);
+        let oldest = list.iter().find(|open| open.holds_back_readers(high_watermark));
+        oldest.map_or(high_watermark, |oldest| oldest.first_offset.min(high_watermark))
+    }
+
+    /// Like [`last_stable_offset`](Self::last_stable_offset), but a published commit counts only once its marker is durable.
+    /// Compaction stops there, because recovery may need the records to rewrite the marker.
+    pub(in crate::log) fn last_compactable_offset(&self, log: &Log, high_watermark: Offset) -> Offset {
         let mut list = self.list.lock();
-        remove_completed(&mut list, high_watermark);
-        self.has_any.store(!list.is_empty(), Ordering::Release);
+        remove_completed(&mut list, log);
         list.first().map_or(high_watermark, |oldest| oldest.first_offset.min(high_watermark))
+    }
+
+    /// Shows a transaction to `read_committed` readers before its commit marker, at offset `marker`, is durable. The commit
+    /// itself must be durable, so that recovery rewrites a lost marker.
+    ///
+    /// The marker becomes visible too, unless other batches next to it are waiting for a sync.
+    pub(in crate::log) fn publish_commit(&self, log: &Log, marker: Offset) {
+        if let Some(open) = self.list.lock().iter_mut().find(|open| open.end_marker_offset == Some(marker)) {
+            open.is_commit_published = true;
+        }
+        log.require_sync_before_close();
+        let view = log.view.load();
+        let end = view.active().written_end();
+        if end.offset == marker + 1 && view.high_watermark_segment_and_end().1.offset == marker {
+            view.active().advance_visible_end(end);
+        }
+    }
+
+    /// Returns the producer id and the offsets of each published commit whose marker may not be visible.
+    pub(in crate::log) fn published_commits(&self) -> Vec<(i64, Range<Offset>)> {
+        if !self.has_any() {
+            return Vec::new();
+        }
+        let list = self.list.lock();
+        let published = list.iter().filter(|open| open.is_commit_published);
+        published.filter_map(|open| Some((open.producer_id, open.first_offset..open.end_marker_offset?))).collect()
     }
 
     /// Calls `write` to append a transactional batch, or a commit or abort marker, to the segment `active`. Updates the
@@ -89,13 +141,14 @@ impl OpenTransactions {
             append_txn_index_entry(&log.context, active.base(), offset, entry);
         }
         let mut list = self.list.lock();
-        remove_completed(&mut list, log.high_watermark());
+        remove_completed(&mut list, log);
         self.non_transactional_from.store(Offset::MAX, Ordering::Release);
         self.has_any.store(true, Ordering::Release);
         write()?;
         match (list.iter_mut().find(|open| open.producer_id == producer_id && open.end_marker_offset.is_none()), marker)
         {
-            (None, None) => list.push(OpenTransaction { producer_id, first_offset: offset, end_marker_offset: None }),
+            (None, None) => list.push(OpenTransaction::new(producer_id, offset, Some(batch.next_offset()))),
+            (Some(open), None) => open.end_offset = Some(batch.next_offset()),
             (Some(open), Some(Some(ControlType::Abort | ControlType::Commit))) => open.end_marker_offset = Some(offset),
             _ => {}
         }
@@ -106,7 +159,7 @@ impl OpenTransactions {
     pub(in crate::log) fn resume_transaction(&self, producer_id: i64, first: Offset) {
         let mut list = self.list.lock();
         let index = list.partition_point(|open| open.first_offset < first);
-        list.insert(index, OpenTransaction { producer_id, first_offset: first, end_marker_offset: None });
+        list.insert(index, OpenTransaction::new(producer_id, first, None));
         self.has_any.store(true, Ordering::Release);
     }
 
@@ -119,11 +172,16 @@ impl OpenTransactions {
             .map(|open| open.first_offset)
     }
 
+    /// Returns the offset after the last batch that this process has appended to the producer's open transaction.
+    pub(in crate::log) fn open_transaction_end_offset(&self, producer_id: i64) -> Option<Offset> {
+        let list = self.list.lock();
+        list.iter().find(|open| open.producer_id == producer_id && open.end_marker_offset.is_none())?.end_offset
+    }
+
     /// Returns the producers whose transactions hold back the last stable offset.
     pub(in crate::log) fn producers_holding_back_lso(&self, log: &Log) -> Vec<i64> {
-        let mut list = self.list.lock();
-        remove_completed(&mut list, log.high_watermark());
-        list.iter().map(|open| open.producer_id).collect()
+        let (list, high_watermark) = (self.list.lock(), log.high_watermark());
+        list.iter().filter(|open| open.holds_back_readers(high_watermark)).map(|open| open.producer_id).collect()
     }
 
     /// Returns whether none of the records of the producer's open transaction is missing or corrupt. `offsets` spans
@@ -159,8 +217,10 @@ impl OpenTransactions {
     }
 }
 
-fn remove_completed(list: &mut Vec<OpenTransaction>, high_watermark: Offset) {
-    list.retain(|open| open.end_marker_offset.is_none_or(|marker| high_watermark <= marker));
+/// Removes the transactions whose marker is visible and, for a published commit, also durable.
+fn remove_completed(list: &mut Vec<OpenTransaction>, log: &Log) {
+    let (visible, durable) = (log.high_watermark(), log.durable_offset().max(log.checkpointer.recovery_point()));
+    list.retain(|open| !open.has_marker_below(if open.is_commit_published { visible.min(durable) } else { visible }));
 }
 
 /// Returns the transaction index entry for an abort marker, or `None` if the producer has no open transaction.

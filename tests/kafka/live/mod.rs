@@ -231,6 +231,11 @@ fn kafka_reads_thalweg_transactions() {
     producers
         .iter()
         .for_each(|producer| producer.init_transactions().and_then(|()| producer.begin_transaction()).unwrap());
+    // A transaction with a deleted topic is committed step by step, so the state log also gets a `PrepareCommit`.
+    broker.create_topic("deleted", 1, TopicConfig::new()).unwrap();
+    producers[0].send(ProducerRecord::new("deleted", "v")).unwrap().wait().unwrap();
+    broker.delete_topic("deleted").unwrap();
+    producers[0].commit_transaction().and_then(|()| producers[0].begin_transaction()).unwrap();
     for (number, producer) in (0..20).zip(producers.iter().cycle()) {
         if number % 3 == 0 { producer.abort_transaction() } else { producer.commit_transaction() }.unwrap();
         producer.begin_transaction().unwrap();
