@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`group_commit`] | the durable offset, and one fsync for all threads that wait for it |
+//! | [`sync_groups`] | how threads wait for a shared fsync, and which of them performs it |
 //! | [`multi_log`] | concurrent fsyncs of the logs of many partitions |
 //! | [`seal`] | the recovery point: sealing rolled segments and writing the checkpoint |
 //! | [`close`] | closing the logs of many partitions together |
@@ -27,3 +28,4 @@ mod close;
 pub(super) mod group_commit;
 mod multi_log;
 pub(super) mod seal;
+pub(super) mod sync_groups;
