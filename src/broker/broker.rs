@@ -12,13 +12,13 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
-use crate::log::{DiskUsage, SpaceReclaimUrgency};
+use crate::log::{DiskUsage, JournalContext, JournalDirectory, SpaceReclaimUrgency};
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles, RealDisk};
 use crate::topic::{
     CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, Partition, RecoveryReport,
-    TopicDescription, Topics,
+    TopicDescription, Topics, replay_journal,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -128,9 +128,19 @@ impl Broker {
         let started_at = clock.instant();
         let directory = DataDirectory::open(path, Arc::clone(&disk))?;
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
-        let flusher = Arc::new(Flusher::new(handles_max));
         let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
+        let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
+        let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
+        let replay = replay_journal(&disk, path, &reserve)?;
+        let journal = JournalContext {
+            directory: JournalDirectory::new(Arc::clone(&disk), path),
+            open_files: Arc::clone(&open_files),
+            disk_usage: Arc::clone(&usage),
+            disk_space_reserve: Arc::clone(&reserve),
+            max_bytes: config.get_journal_max_bytes(),
+        };
+        let flusher = Arc::new(Flusher::new(handles_max, journal));
         let mut threads = Threads::start(
             background,
             Arc::clone(&flusher),
@@ -140,8 +150,6 @@ impl Broker {
             Arc::clone(&open_files),
         )
         .map_err(|error| Error::io("start the background threads of", path, error))?;
-        let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
-        let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
         let deadlines = Deadlines::new(&timer);
         let layout = DirectoryLayout {
             dir: path.into(),
@@ -157,11 +165,14 @@ impl Broker {
                 async_wait_deadlines: Some(Arc::clone(&deadlines)),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
+            journaled_ends: Arc::default(),
             require_portable_topic_names: config.get_portable_topic_names()
                 || cfg!(any(windows, target_vendor = "apple")),
         };
         let (topics, mut recovery) = Topics::open(layout, CompactionManager::new(&config), directory.previous_exit)?;
         let topics = Arc::new(topics);
+        recovery.replayed_bytes = replay.restored_bytes;
+        recovery.damaged_files.extend(replay.damage);
         // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
         let was_truncated =
             |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);
@@ -432,7 +443,9 @@ impl Broker {
         self.engine.coordinator.close();
         self.engine.linger_timer.run_all_tasks_now(&*self.engine.clock); // producers write their open batches
         self.engine.transactions.close(); // aborts the transactions that are still open
-        let closed = self.engine.topics.close();
+        let journal = &self.engine.topics.flusher().journal;
+        journal.begin_close();
+        let closed = self.engine.topics.close().and(journal.close());
         self.engine.topics.close_files();
         self.engine.producer_ids.close();
         drop(threads);

@@ -9,11 +9,12 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupDescription, GroupListing, GroupsSnapshot};
+use crate::log::{JournalContext, JournalDirectory};
 use crate::schedule::read_overdue_counts;
 use crate::share::{ShareGroupDescription, describe_all_stored_groups, describe_stored_group};
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, RealDisk};
-use crate::topic::{DirectoryLayout, FetchLimits, Flusher, Partition, TopicDescription};
+use crate::topic::{DirectoryLayout, FetchLimits, Flusher, JournaledEnds, Partition, TopicDescription};
 use crate::types::{Offset, TopicPartition};
 
 /// Read-only access to a data directory, even while a broker in this or another process has it open.
@@ -24,7 +25,8 @@ use crate::types::{Offset, TopicPartition};
 /// have seen.
 ///
 /// It performs no recovery. After a crash of the owner, it reads up to the first incomplete batch and reports any data after that
-/// as corrupt. It knows only the stored state of [groups](ReadOnlyBroker::groups).
+/// as corrupt. After a power cut, it refuses a partition whose newest records are only in the
+/// [journal](crate::manual::durability#the-journal), until a broker or [`repair`](crate::repair) has replayed them. It knows only the stored state of [groups](ReadOnlyBroker::groups).
 ///
 /// It can also read the directory of a Kafka broker. Do not [repair](crate::repair) a directory while a `ReadOnlyBroker` has it
 /// open.
@@ -84,6 +86,14 @@ impl ReadOnlyBroker {
         check_is_data_directory(&path, &*disk)?;
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
+        let journaled_ends = Arc::new(JournaledEnds::read(&disk, &path)?);
+        let disabled_journal = JournalContext {
+            directory: JournalDirectory::new(Arc::clone(&disk), &path),
+            open_files: Arc::clone(&open_files),
+            disk_usage: Arc::default(),
+            disk_space_reserve: Arc::default(),
+            max_bytes: 0,
+        };
         let layout = DirectoryLayout {
             dir: path.into(),
             disk,
@@ -91,13 +101,14 @@ impl ReadOnlyBroker {
             usage: Arc::default(),
             disk_space_reserve: Arc::default(),
             clock,
-            flusher: Arc::new(Flusher::new(1)),
+            flusher: Arc::new(Flusher::new(1, disabled_journal)),
             fetch_limits: Arc::new(FetchLimits {
                 bytes_max: config.get_fetch_max_bytes(),
                 may_span_segments: config.get_fetch_cross_segments(),
                 async_wait_deadlines: None,
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
+            journaled_ends,
             require_portable_topic_names: false,
         };
         Ok(ReadOnlyBroker { layout })

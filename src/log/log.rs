@@ -132,7 +132,7 @@ impl Log {
         active: Arc<Segment>,
         recovered: RecoveredState,
     ) -> Self {
-        let end = active.written_end();
+        let (end, group_commit) = (active.written_end(), GroupCommit::durable_through(&active));
         let failure =
             recovered.damaged_ranges.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
         Log {
@@ -144,7 +144,7 @@ impl Log {
                 context.offset_gaps_allowed_below,
                 recovered.damaged_ranges,
             ),
-            group_commit: GroupCommit::new(end.offset),
+            group_commit,
             checkpointer: Checkpointer::new(recovered.recovery_point, recovered.recovery_point_position),
             retention: Retention::new(),
             cleaner_state: CleanerState::new(recovered.cleaner_offset),

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | [`writer`] | appends and segment rolls |
 //! | [`flush`] | group commit, sealing and the checkpoint |
+//! | [`journal`] | one fsync for many logs |
 //! | [`fetch`], [`decode`] | reading batches, and decoding them into records |
 //! | [`producer`] | idempotent producers and transactions |
 //! | [`retention`], [`clean`] | deletion of old segments, and compaction |
@@ -54,6 +55,7 @@ mod entry_points;
 mod fetch;
 mod flush;
 mod follow;
+mod journal;
 mod leader_epochs;
 mod lock_order;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
@@ -87,6 +89,9 @@ pub(crate) use fetch::read_ahead::ReadAhead;
 pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkpoint};
 pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA_FILE;
+pub(crate) use journal::{
+    JOURNAL_DIRECTORY, JournalContent, JournalContext, JournalDirectory, JournaledLog, LogOwner, SharedJournal,
+};
 pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;

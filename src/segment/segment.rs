@@ -498,6 +498,13 @@ impl Segment {
         Ok(())
     }
 
+    /// Copies the bytes at `file_pos` of an unsealed segment into `buffer`. Returns false if only a sync of the segment
+    /// can make them durable. See [`AppendFile::try_copy_for_journal`].
+    pub(crate) fn try_copy_for_journal(&self, file_pos: FilePos, buffer: &mut [u8]) -> bool {
+        let active = self.files.lock().active.clone();
+        active.is_some_and(|active| active.file.try_copy_for_journal(file_pos, buffer))
+    }
+
     /// Ensures that the segment's file is synced before its descriptor is closed, including the batches that were
     /// already appended. See [`AppendFile::require_sync_before_close`].
     pub(crate) fn require_sync_before_close(&self) {

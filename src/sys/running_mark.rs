@@ -72,12 +72,17 @@ impl RunningMarker {
     /// Deletes the `thalweg.running` file that a killed process may have left in `dir`. Returns whether the file was
     /// valid and could be deleted, which proves that the killed process's writes are still in the page cache.
     pub(crate) fn remove_and_check_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
+        let is_intact = RunningMarker::is_page_cache_intact(disk, dir);
+        disk.remove_file(&dir.join(RUNNING_MARKER_FILE)).is_ok() && is_intact
+    }
+
+    /// Returns whether `dir` has a valid `thalweg.running` file, of a running or a killed process.
+    pub(crate) fn is_page_cache_intact(disk: &dyn Disk, dir: &Path) -> bool {
         let path = dir.join(RUNNING_MARKER_FILE);
         let mut content = [0; 1024]; // longer than any valid content
         let read = disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut content, 0));
         let found = read.ok().and_then(|read| content.get(..read)).unwrap_or_default();
-        let is_unchanged = marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found);
-        disk.remove_file(&path).is_ok() && is_unchanged
+        marker_content(disk, &path).is_some_and(|text| text.as_bytes() == found)
     }
 }
 

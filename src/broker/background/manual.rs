@@ -4,7 +4,7 @@ use crate::broker::Broker;
 use crate::error::Result;
 
 impl Broker {
-    /// Does the work of the threads `thalweg-flush` and `thalweg-settle` on the calling thread: syncs the data that a
+    /// Does the work of the threads `thalweg-flush`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
     /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
     /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
     pub(crate) fn flush_manually(&self) {
@@ -15,6 +15,7 @@ impl Broker {
         let flusher = topics.flusher();
         flusher.flush(&flusher.take_all());
         flusher.flush(&flusher.take_all()); // a completed flush can schedule another one for later appends
+        flusher.maintain_journal();
     }
 
     /// Does the work of `thalweg-timer` and `thalweg-linger`: completes expired fetches, and writes batches whose
@@ -25,9 +26,18 @@ impl Broker {
         engine.linger_timer.run_due(&*engine.clock);
     }
 
-    /// Runs the checkpoint task that `thalweg-clean` runs every `log.flush.offset.checkpoint.interval.ms`.
+    /// Runs the checkpoint task that `thalweg-clean` runs every `log.flush.offset.checkpoint.interval.ms`, and counts one
+    /// second of the journal's idle time.
     pub(crate) fn checkpoint_manually(&self) {
-        self.engine().topics.run_maintenance();
+        let topics = &self.engine().topics;
+        topics.run_maintenance();
+        topics.flusher().journal.tick();
+        topics.flusher().maintain_journal();
+    }
+
+    /// Creates the journal now, without waiting until it would have saved several syncs.
+    pub(crate) fn start_journal(&self) {
+        self.engine().topics.flusher().journal.try_create();
     }
 
     /// Runs the compaction that `thalweg-clean` runs every `log.cleaner.backoff.ms`.

@@ -2,6 +2,7 @@
 //!
 //! - `thalweg-flush` syncs appends that no caller waits for, and seals rolled segments.
 //! - `thalweg-commit` syncs on behalf of waiting callers while the load is so high that syncs run back to back.
+//! - `thalweg-journal` grows the journal, syncs the segments that it covers, and removes it when it is idle.
 //! - `thalweg-timer` completes expired fetches, and fails batches that time out waiting for the disk.
 //! - `thalweg-linger` runs the timer tasks that may block on disk I/O: writing batches whose linger time has passed,
 //!   and the timed work of groups, transactions and scheduled records.
@@ -73,6 +74,12 @@ impl Threads {
             flusher.sync_thread.start();
         }
         threads.spawn("thalweg-commit", move || flusher.sync_thread.run(&*disk))?;
+        let flusher = Arc::clone(&threads.flusher);
+        threads.spawn("thalweg-journal", move || {
+            while flusher.journal.wait_for_maintenance() {
+                flusher.maintain_journal();
+            }
+        })?;
         for (name, timer) in ["thalweg-timer", "thalweg-linger"].into_iter().zip(threads.timers.clone()) {
             let clock = Arc::clone(&clock);
             if background == BackgroundMode::Threads {
@@ -221,6 +228,7 @@ impl PeriodicTasks {
     fn run_due(&self, due: DueTasks) {
         if due.directory_check {
             self.topics.check_directory_not_replaced();
+            self.topics.flusher().journal.tick();
             // Prune obsolete records from the share-group state topic. A busy queue writes many of them, and the next
             // open would have to replay them all.
             self.panic_counter().catch("share state pruning", || self.shares.prune_superseded_state());

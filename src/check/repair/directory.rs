@@ -9,9 +9,10 @@ use super::partition::PartitionRepair;
 use super::topic_file::rebuild_topic_file;
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::JOURNAL_DIRECTORY;
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
-use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_name_from_file_name};
+use crate::sys::{Disk, DiskSpaceReserve, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
+use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, replay_journal, topic_name_from_file_name};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -206,6 +207,7 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
     let mut context = RepairContext { directory: &directory, options, report, has_begun_first_step: false };
+    context.replay_journal()?;
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
         if let Some(topic) = topic_name_from_file_name(&entry.name) {
             rebuild_topic_file(&mut context, topic, &partitions)?;
@@ -273,6 +275,20 @@ impl RepairContext<'_> {
     ) {
         let step = RepairStep { partition: partition.cloned(), file: file.to_owned(), what: what.into() };
         self.report.left.push(step);
+    }
+
+    /// Replays the journal. This must be the first step, because a later replay could undo a truncation.
+    fn replay_journal(&mut self) -> Result<()> {
+        let LockedDirectory { path, disk, .. } = self.directory;
+        let what = "restore the records in the journal to their segments, and remove the journal; this can make other \
+             steps unnecessary";
+        if self.directory.contains(JOURNAL_DIRECTORY)
+            && self.begin_step(None, &path.join(JOURNAL_DIRECTORY), what)?
+            && let Some(damage) = replay_journal(disk, path, &DiskSpaceReserve::default())?.damage
+        {
+            self.record_unrepaired(None, &damage.file, damage.what);
+        }
+        Ok(())
     }
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {

@@ -507,7 +507,7 @@ settings! {
         fn transactional_id_expiration(idle: Duration) = in_whole_millis(idle), get_transactional_id_expiration;
 
         /// `store.max.bytes` (not a Kafka key): the maximum total size of the record batches in all logs, including active
-        /// segments and internal topics. The default, `None` (-1), means no limit. Range 1 to 9223372036854775807.
+        /// segments and internal topics, and of the [journal](BrokerConfig::journal_max_bytes) while it exists. The default, `None` (-1), means no limit. Range 1 to 9223372036854775807.
         /// [`store_full_policy`](BrokerConfig::store_full_policy) selects what happens at the limit.
         ///
         /// The limit is checked when a record is sent. Records in the open batches of producers do not count yet, so the store
@@ -550,6 +550,23 @@ settings! {
         "store.reserve.bytes" in "0 to 9223372036854775807 bytes" if |bytes| *bytes <= i64::MAX as u64;
         store_reserve_bytes: u64 = 1 << 20;
         fn store_reserve_bytes(bytes: u64) = bytes, get_store_reserve_bytes;
+
+        /// `journal.max.bytes` (not a Kafka key): the maximum size of the [journal](crate::manual::durability#the-journal), which
+        /// makes several partitions durable with one sync. Default 67108864 (64 MiB), range 32768 to 1073741824, or 0 to sync
+        /// each partition's file directly. The journal also takes at most 1/32 of [`store_max_bytes`](BrokerConfig::store_max_bytes).
+        ///
+        /// Smaller: segments are synced more often in the background. Larger: opening after a crash takes longer, and reads
+        /// this many bytes into memory.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().journal_max_bytes(256 << 20);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "journal.max.bytes" in "32768 to 1073741824 bytes, or 0 for no journal"
+            if |bytes| *bytes == 0 || (32 << 10..=1 << 30).contains(bytes);
+        journal_max_bytes: u64 = 64 << 20;
+        fn journal_max_bytes(bytes: u64) = bytes, get_journal_max_bytes;
 
         /// `store.full.policy` (not a Kafka key): what happens to a record that would exceed
         /// [`store_max_bytes`](BrokerConfig::store_max_bytes). Default `refuse`.

@@ -6,7 +6,7 @@ use super::sync_groups::{GroupLeader, SyncGroups, SyncTurn};
 use crate::error::{Error, Result};
 use crate::log::log::Log;
 use crate::segment::{Segment, SegmentEnd};
-use crate::sync::{AtomicI64, Ordering};
+use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
 use crate::sys::SyncPoint;
 use crate::types::Offset;
 
@@ -16,13 +16,31 @@ pub(in crate::log) struct GroupCommit {
     /// All records below this offset are durable. It is raised after each fsync, and also when the log start offset
     /// moves beyond it. Reading a stale value only makes a thread wait for data that is already durable.
     durable_offset: AtomicI64,
+    /// The base offset of the segment that was synced last, and the end of its durable batches.
+    durable_end: Mutex<Option<(Offset, SegmentEnd)>>,
     groups: SyncGroups,
 }
 
 impl GroupCommit {
     /// Creates the sync state of a log that is durable below offset `durable`.
     pub(in crate::log) fn new(durable: Offset) -> Self {
-        GroupCommit { durable_offset: AtomicI64::new(durable), groups: SyncGroups::new() }
+        GroupCommit {
+            durable_offset: AtomicI64::new(durable),
+            durable_end: Mutex::new(None),
+            groups: SyncGroups::new(),
+        }
+    }
+
+    /// Creates the sync state of a log that is durable up to the end of its `active` segment.
+    pub(in crate::log) fn durable_through(active: &Segment) -> Self {
+        let end = active.written_end();
+        GroupCommit { durable_end: Mutex::new(Some((active.base(), end))), ..GroupCommit::new(end.offset) }
+    }
+
+    /// Returns the end of the batches in `segment` that are known to be durable.
+    pub(in crate::log) fn durable_end_in(&self, segment: &Segment) -> SegmentEnd {
+        let durable_end = self.durable_end.lock().filter(|(base, _)| *base == segment.base());
+        durable_end.map_or(SegmentEnd { offset: segment.base(), file_pos: 0 }, |(_, end)| end)
     }
 
     /// Returns the offset below which all records are known to be durable.
@@ -111,6 +129,17 @@ impl GroupCommit {
         end <= self.durable_offset() && end <= log.high_watermark()
     }
 
+    /// Returns the active segment if a single fsync of it is all that is needed to make the log durable. Returns `None`
+    /// if the log is already durable, has failed, or needs more work, such as sealing earlier segments.
+    pub(in crate::log) fn sole_unsynced_segment(&self, log: &Log) -> Option<Arc<Segment>> {
+        let view = log.view.load();
+        let active = view.active();
+        let is_only = active.base() <= self.durable_offset() && active.base() <= log.checkpointer.recovery_point();
+        let is_only = is_only && !log.has_unverified_tail();
+        let is_needed = is_only && log.check_not_failed().is_ok() && !self.is_all_durable(log);
+        is_needed.then(|| Arc::clone(active))
+    }
+
     /// Syncs everything written so far, oldest segment first, and advances the durable offset and the high watermark.
     /// Only the sync leader calls this.
     ///
@@ -142,11 +171,21 @@ impl GroupCommit {
     /// the synced end. All earlier segments must already be durable.
     pub(super) fn on_synced(&self, log: &Log, segment: &Segment, synced: io::Result<SegmentEnd>) -> Result<()> {
         let end = synced.map_err(|error| log.on_sync_error(segment, error))?;
+        self.advance_durable_end(segment, end);
+        Ok(())
+    }
+
+    /// Records that the log is durable up to `end` in `segment`, either in the segment's file or in the journal.
+    pub(in crate::log) fn advance_durable_end(&self, segment: &Segment, end: SegmentEnd) {
+        let mut durable_end = self.durable_end.lock();
+        if durable_end.is_none_or(|(base, old)| (base, old.file_pos) < (segment.base(), end.file_pos)) {
+            *durable_end = Some((segment.base(), end));
+        }
+        drop(durable_end);
         // Advance the high watermark before the durable offset. A thread that sees the new durable offset may fetch the
         // records immediately, and they must be visible by then.
         segment.advance_visible_end(end);
         self.durable_offset.fetch_max(end.offset, Ordering::Release);
-        Ok(())
     }
 }
 

@@ -12,7 +12,8 @@
 //!
 //! # Invariants
 //!
-//! - The durable offset advances only after an fsync has succeeded, or to a new log start offset.
+//! - The durable offset advances only after an fsync of the segment or of the [journal](super::journal) has succeeded,
+//!   or to a new log start offset. A durable record can therefore be in a segment that is not synced yet.
 //! - The recovery point in memory advances only after the checkpoint that contains it has been written.
 //! - A failed commit or sealing fsync is never retried, because the kernel may have dropped the dirty pages. The log
 //!   rejects all further appends.

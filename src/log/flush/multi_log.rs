@@ -2,7 +2,6 @@
 
 use super::group_commit::SyncLeader;
 use crate::error::Result;
-use crate::log::log::Log;
 use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::sys::SyncPoint;
@@ -14,7 +13,8 @@ impl SyncLeader<'_> {
         for leader in leaders {
             leader.mark_sync_started();
         }
-        let segments: Vec<_> = leaders.iter().map(|leader| sole_unsynced_segment(leader.log())).collect();
+        let segments: Vec<_> =
+            leaders.iter().map(|leader| leader.log().group_commit.sole_unsynced_segment(leader.log())).collect();
         let together: Vec<_> = segments.iter().flatten().cloned().collect();
         let Some(first) = leaders.first().filter(|_| together.len() > 1) else {
             return leaders.iter().map(SyncLeader::sync).collect();
@@ -30,15 +30,4 @@ impl SyncLeader<'_> {
         };
         leaders.iter().zip(segments).map(end).collect()
     }
-}
-
-/// Returns the active segment if a single fsync of it is all that is needed to make the log durable. Returns `None` if
-/// the log is already durable, has failed, or needs more work, such as sealing earlier segments.
-fn sole_unsynced_segment(log: &Log) -> Option<Arc<Segment>> {
-    let view = log.view.load();
-    let active = view.active();
-    let is_only = active.base() <= log.durable_offset() && active.base() <= log.checkpointer.recovery_point();
-    let is_only = is_only && !log.has_unverified_tail();
-    let is_needed = is_only && log.check_not_failed().is_ok() && !log.group_commit.is_all_durable(log);
-    is_needed.then(|| Arc::clone(active))
 }

@@ -26,6 +26,7 @@
 
 pub(super) mod after_kill;
 pub(super) mod decision;
+pub(super) mod device_cache;
 mod preallocated_tail;
 pub(super) mod quarantine;
 pub(super) mod recover;

@@ -45,9 +45,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
+use super::device_cache::open_with_cache_matching_device;
 use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
-use super::stale_tail::{erase_stale_bytes_left_by_old_release, erase_stale_bytes_past_eof, truncate_txn_indexes};
+use super::stale_tail::{erase_stale_bytes_left_by_old_release, truncate_txn_indexes};
 use super::swap_files::recover_interrupted_segment_swaps;
 use super::truncate::QuarantineScope;
 use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
@@ -64,9 +65,7 @@ use crate::segment::{
     SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
 };
 use crate::sync::Arc;
-use crate::sys::{
-    DiskFile, OpenMode, SyncPoint, describe_unparsable_file, is_disk_full_error, replace_with_copy, rewrite_in_place,
-};
+use crate::sys::{DiskFile, OpenMode, SyncPoint, describe_unparsable_file};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
@@ -640,48 +639,20 @@ impl LogRecovery<'_> {
     }
 
     /// Opens a segment file, and ensures that its content in the page cache is also on the device.
-    ///
-    /// After a failed write, the page cache can hold data that the device lacks. This function therefore syncs the
-    /// file, and then evicts its cached pages or compares them with the device. If that does not succeed, it replaces
-    /// the file with a synced copy. It rewrites the file in place only if it cannot be replaced, because some file
-    /// systems report success for such a rewrite and then read back zeros.
     fn open_with_cache_matching_disk(
         &self,
         context: &SegmentContext,
         path: &Path,
         len: FilePos,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let disk = &*context.disk;
-        let file = disk.open(path, OpenMode::Write)?;
         let durable = self
             .recovery_point_position(context.base)
             .map(|recovery_position| recovery_position.file_pos)
             .filter(|durable| *durable <= len);
         let unverified =
             u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
-        // A failed sync is not fatal here. The unwritten pages may still be in the page cache, and copying the file can
-        // then save them.
-        let is_synced =
-            erase_stale_bytes_past_eof(disk, &*file, path).is_ok() && file.sync(SyncPoint::RecoveredSegment).is_ok();
-        if is_synced && (file.drop_cache()? || file.page_cache_matches_disk(unverified)) {
-            return Ok(file);
-        }
-        // Keep the file open during the copy, so that the kernel does not drop its unwritten pages. On Windows, close
-        // it instead, because an open file may be impossible to replace.
-        let _file = (!cfg!(windows)).then_some(file);
-        match replace_with_copy(disk, path, u64::from(len), SyncPoint::RecoveredCopy) {
-            Err(error)
-                if is_disk_full_error(&error) || (cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied) =>
-            {
-                let file = disk.open(path, OpenMode::Write)?;
-                // The file cannot be replaced, so rewrite it in place. That needs no free space, and works while other
-                // processes have the file open.
-                rewrite_in_place(&*file, u64::from(len))?;
-                file.sync(SyncPoint::RecoveredCopy)?;
-                Ok(file)
-            }
-            copied => copied.and_then(|()| disk.open(path, OpenMode::Write)),
-        }
+        let points = [SyncPoint::RecoveredSegment, SyncPoint::RecoveredCopy];
+        open_with_cache_matching_device(&*context.disk, path, unverified, points)
     }
 
     /// Returns the leader epochs. Without an epoch file, takes the latest epoch from the last batch.

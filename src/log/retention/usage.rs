@@ -23,6 +23,8 @@ pub(crate) struct DiskUsage {
     /// Total bytes ever appended to the logs. If it has changed since the last attempt to reclaim disk space, another
     /// attempt may free more.
     total_appended_bytes: CachePadded<AtomicU64>,
+    /// The size of the journal's files, which also counts toward the limit. A stale value is as harmless as for `bytes`.
+    journal_bytes: AtomicU64,
     /// The size limit in bytes, if there is one.
     limit_bytes: Option<u64>,
     /// The mutex for the condition variable `space_freed`. A waiting thread holds it from checking `bytes` until it
@@ -89,14 +91,26 @@ impl DiskUsage {
     /// Returns whether `size` more bytes fit within the limit.
     #[inline]
     pub(crate) fn has_space(&self, size: u64) -> bool {
-        self.limit_bytes.is_none_or(|limit| self.bytes().saturating_add(size) <= limit)
+        self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= limit)
+    }
+
+    fn bytes_with_journal(&self) -> u64 {
+        self.bytes().saturating_add(self.journal_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Sets the size of the journal's files, and wakes the threads that wait for space if it has shrunk.
+    pub(in crate::log) fn set_journal_bytes(&self, bytes: u64) {
+        if bytes < self.journal_bytes.swap(bytes, Ordering::Relaxed) {
+            self.wake_all();
+        }
     }
 
     /// Returns the total size in bytes to which the logs must shrink, by deleting old segments, before a record of
     /// `size` bytes is accepted. It leaves at least 5 % of the size limit free, so that the next record does not need
     /// another deletion.
     pub(crate) fn eviction_target_bytes(&self, size: u64) -> u64 {
-        self.limit_bytes.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
+        let for_logs = self.limit_bytes.map(|limit| limit.saturating_sub(self.journal_bytes.load(Ordering::Relaxed)));
+        for_logs.map_or(u64::MAX, |limit| (limit - limit / 20).min(limit.saturating_sub(size)))
     }
 
     /// Blocks until `size` bytes fit, the deadline passes, or `is_cancelled` returns `true` after a
@@ -136,7 +150,10 @@ impl DiskUsage {
     #[cold]
     pub(crate) fn reject_as_full(&self) -> Error {
         self.has_rejected_append.store(true, Ordering::Relaxed);
-        Error::new(ErrorKind::StoreFull { used: self.bytes(), limit: self.limit_bytes.unwrap_or(u64::MAX) })
+        Error::new(ErrorKind::StoreFull {
+            used: self.bytes_with_journal(),
+            limit: self.limit_bytes.unwrap_or(u64::MAX),
+        })
     }
 
     /// Returns whether [`reject_as_full`](DiskUsage::reject_as_full) has been called since the last call of this method.

@@ -41,6 +41,10 @@ pub(crate) struct AppendFile {
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
+    /// Number of appends that failed and were truncated.
+    undone_appends: AtomicU32,
+    /// The value of `undone_appends` when the last successful sync started.
+    durably_undone_appends: AtomicU32,
 }
 
 /// State of the preallocated tail: the part of the file after the appended bytes.
@@ -179,6 +183,8 @@ impl AppendFile {
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
             writes_zeros_ahead: requires_sync,
+            undone_appends: AtomicU32::new(0),
+            durably_undone_appends: AtomicU32::new(0),
         })
     }
 
@@ -289,6 +295,7 @@ impl AppendFile {
             }
             return Err(match file.set_len(u64::from(start)) {
                 Ok(()) => {
+                    self.undone_appends.fetch_add(1, Ordering::AcqRel);
                     tail.on_truncated(u64::from(start));
                     WriteFailure::RolledBack(error)
                 }
@@ -368,6 +375,19 @@ impl AppendFile {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
+    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if the read fails, or
+    /// if the file itself must be synced: to report an earlier sync failure, or to make the truncation of a failed
+    /// append durable. Otherwise a power cut could restore that append after the journaled bytes.
+    pub(crate) fn try_copy_for_journal(&self, position: FilePos, buffer: &mut [u8]) -> bool {
+        let undone = self.undone_appends.load(Ordering::Acquire);
+        let has_failed = self.handle.sync_failed.try_lock().is_some_and(|failed| *failed);
+        if has_failed || undone != self.durably_undone_appends.load(Ordering::Acquire) {
+            return false;
+        }
+        let read = self.handle.get().and_then(|file| file.read_at(buffer, u64::from(position)));
+        read.is_ok_and(|len| len == buffer.len())
+    }
+
     /// Makes all earlier appends durable. Once the sync itself has failed, every later call fails too, and the file
     /// must not be appended to. A failure to reopen the descriptor can be retried.
     pub(crate) fn sync(&self, point: SyncPoint) -> io::Result<()> {
@@ -376,16 +396,21 @@ impl AppendFile {
             return Err(earlier_sync_error());
         }
         let file = self.handle.get()?; // failing to reopen does not count as a failed sync
-        self.on_sync_started();
+        let undone_appends = self.on_sync_started();
         let synced = self.handle.open_files.sync_times.measure(|| file.sync(point));
-        synced.inspect_err(|_| self.on_sync_failed(&mut failed))
+        self.on_sync_finished(synced, undone_appends, &mut failed)
     }
 
-    /// Records that a sync has failed. The page cache may now hold data that is not on the device, so this also removes
-    /// the `RunningMarker` file, which would let the next broker trust the page cache.
-    fn on_sync_failed(&self, failed: &mut bool) {
-        self.handle.open_files.running_marker.remove();
-        *failed = true;
+    /// Records and returns the result of a sync. After a failure, the page cache may hold data that is not on the device,
+    /// so this removes the `RunningMarker` file, which would let the next broker trust the page cache.
+    fn on_sync_finished(&self, synced: io::Result<()>, undone_appends: u32, failed: &mut bool) -> io::Result<()> {
+        if synced.is_ok() {
+            self.durably_undone_appends.store(undone_appends, Ordering::Release);
+        } else {
+            self.handle.open_files.running_marker.remove();
+            *failed = true;
+        }
+        synced
     }
 
     /// Like [`sync`](AppendFile::sync), but for several files concurrently. The result is `None` for a file that
@@ -395,7 +420,7 @@ impl AppendFile {
         files: &[&AppendFile],
         point: SyncPoint,
     ) -> Vec<Option<io::Result<()>>> {
-        let begin = |file: &AppendFile| file.handle.get().inspect(|_| file.on_sync_started());
+        let begin = |file: &AppendFile| file.handle.get().map(|handle| (handle, file.on_sync_started()));
         let begun: Vec<_> = files
             .iter()
             .map(|file| {
@@ -405,7 +430,7 @@ impl AppendFile {
             })
             .collect();
         let handles = begun.iter().flatten().filter_map(|(_, handle)| handle.as_ref().ok());
-        let handles: Vec<_> = handles.map(|handle| &**handle).collect();
+        let handles: Vec<_> = handles.map(|(handle, _)| &**handle).collect();
         let sync = || disk.sync_together(&handles, point);
         let synced = match files.first().filter(|_| !handles.is_empty()) {
             Some(file) => file.handle.open_files.sync_times.measure(sync),
@@ -413,18 +438,20 @@ impl AppendFile {
         };
         let mut synced = synced.into_iter();
         let mut end = |file: &AppendFile, (mut failed, handle): (MutexGuard<'_, bool>, io::Result<_>)| {
-            handle?;
+            let (_, undone_appends) = handle?;
             let outcome = synced
                 .next()
                 .unwrap_or_else(|| Err(io::Error::other("the disk returned no result for the sync of this file")));
-            outcome.inspect_err(|_| file.on_sync_failed(&mut failed))
+            file.on_sync_finished(outcome, undone_appends, &mut failed)
         };
         files.iter().zip(begun).map(|(file, begun)| begun.map(|begun| end(file, begun))).collect()
     }
 
-    fn on_sync_started(&self) {
+    /// Records that a sync is about to start, and returns the number of undone appends that it covers.
+    fn on_sync_started(&self) -> u32 {
         self.handle.dirty.store(false, Ordering::Release);
         self.len_at_last_sync.store(self.published_len(), Ordering::Relaxed);
+        self.undone_appends.load(Ordering::Acquire)
     }
 }
 

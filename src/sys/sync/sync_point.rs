@@ -133,6 +133,18 @@ sync_points! {
     /// Syncs a producer snapshot and its name before the segments that it covers are deleted. Without it, a retried batch
     /// can be stored twice.
     ProducerSnapshot,
+    /// Syncs the journal before the records in it are acknowledged. Without it, acknowledged records can be lost.
+    Journal,
+    /// Syncs the names of the journal's directory and files before they are used. Without it, the journal can disappear.
+    JournalName,
+    /// Syncs a segment before the journal reuses or removes the space that holds its records.
+    JournaledSegment,
+    /// Syncs the removal of the journal. Without it, a part of the journal can reappear, even after a clean close.
+    JournalRemoved,
+    /// Syncs a segment that was restored from the journal, before the journal is removed.
+    ReplayedSegment,
+    /// Syncs the name of a segment that was restored from the journal, before the journal is removed.
+    ReplayedSegmentName,
 }
 
 impl std::fmt::Display for SyncPoint {

@@ -36,7 +36,7 @@ pub struct SyncStats {
 }
 
 impl SyncTimes {
-    pub(in crate::sys) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
+    pub(crate) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let watch = Stopwatch::start();
         let outcome = sync();
         self.record(watch.elapsed());

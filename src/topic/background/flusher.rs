@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use super::cleaner_signal::CleanerSignal;
 use super::sync_thread::SyncThread;
+use crate::log::{JournalContext, SharedJournal};
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::topic::partition::Partition;
 use crate::wait::DueQueue;
@@ -14,6 +15,8 @@ pub(crate) struct Flusher {
     state: Mutex<FlusherState>,
     changed: Condvar,
     pub(crate) sync_thread: SyncThread,
+    /// Makes several partitions durable with one fsync.
+    pub(crate) journal: SharedJournal<Partition>,
     /// Wakes the cleaner thread when a flush seals a segment of a compacted log.
     pub(crate) cleaner_signal: CleanerSignal,
 }
@@ -43,10 +46,11 @@ pub(in crate::topic) enum FlushUrgency {
 
 impl Flusher {
     /// Creates the queue for a broker that may have up to `max_open_files` files open.
-    pub(crate) fn new(max_open_files: usize) -> Self {
+    pub(crate) fn new(max_open_files: usize, journal: JournalContext) -> Self {
         Flusher {
             state: Mutex::default(),
             changed: Condvar::new(),
+            journal: SharedJournal::new(journal),
             sync_thread: SyncThread::new(max_open_files),
             cleaner_signal: CleanerSignal::default(),
         }
@@ -127,7 +131,17 @@ impl Flusher {
         }
     }
 
-    /// Discards all requests, makes [`wait_for_due_requests`](Flusher::wait_for_due_requests) return `None`, and stops the sync thread.
+    /// Does the journal's background work: growing it, syncing the segments that it covers, and removing it when idle.
+    pub(crate) fn maintain_journal(&self) {
+        self.sync_thread.panics.catch("journal maintenance", || {
+            for partition in self.journal.maintain() {
+                partition.on_journaled_segment_synced();
+            }
+        });
+    }
+
+    /// Discards all requests, makes [`wait_for_due_requests`](Flusher::wait_for_due_requests) return `None`, and stops the threads
+    /// for syncs and for the journal.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
@@ -135,5 +149,6 @@ impl Flusher {
         drop(state);
         self.changed.notify_all();
         self.sync_thread.stop();
+        self.journal.stop();
     }
 }

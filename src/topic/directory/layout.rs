@@ -11,6 +11,7 @@ use super::file_names::{
     LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
     TOPIC_FILE_REDUNDANT_COPY,
 };
+use super::journal_replay::JournaledEnds;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};
@@ -41,6 +42,8 @@ pub(crate) struct DirectoryLayout {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
+    /// What the journal holds, for a read-only broker. It is empty for a broker that has replayed the journal.
+    pub(crate) journaled_ends: Arc<JournaledEnds>,
     /// Whether new topic names must be valid on every supported operating system.
     pub(crate) require_portable_topic_names: bool,
 }

@@ -23,6 +23,7 @@
 mod backup;
 pub(super) mod file_names;
 pub(super) mod import;
+pub(super) mod journal_replay;
 mod kafka_checkpoints;
 pub(super) mod layout;
 pub(super) mod load;

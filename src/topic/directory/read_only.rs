@@ -55,6 +55,7 @@ impl DirectoryLayout {
             return Ok(self.partition_without_directory(name, &file));
         }
         let log = Log::open_read_only(self.log_context(name, &file.config))?;
+        self.journaled_ends.check_log_is_complete(&log, file.id)?;
         if !has_file
             && let Some(known) = KafkaCheckpoints::load(&*self.disk, &self.dir, &mut Vec::new()).for_partition(name)
         {

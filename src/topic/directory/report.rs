@@ -33,6 +33,8 @@ pub struct RecoveryReport {
     pub damaged_files: Vec<DamagedFile>,
     /// Number of committed offsets that were past the end of a log that had lost records, and were lowered to that end.
     pub clamped_offsets: usize,
+    /// Bytes of record batches that were missing from segments after a crash, and were restored from the journal.
+    pub replayed_bytes: u64,
 }
 
 impl RecoveryReport {
@@ -101,6 +103,9 @@ impl fmt::Display for RecoveryReport {
             if !names.is_empty() {
                 write!(f, "\n  {what}: {}", names.join(" "))?;
             }
+        }
+        if self.replayed_bytes > 0 {
+            write!(f, "\n  {} bytes restored from the journal", self.replayed_bytes)?;
         }
         if self.clamped_offsets > 0 {
             write!(f, "\n  {} committed offsets lowered to the end of their partitions", self.clamped_offsets)?;

@@ -113,6 +113,15 @@ impl Partition {
         outcome
     }
 
+    /// Finishes a background sync of a segment that the journal covered. A checkpoint then keeps the recovery after a crash
+    /// in proportion to the journal.
+    pub(in crate::topic) fn on_journaled_segment_synced(self: &Arc<Self>) {
+        let Ok(log) = self.log() else { return };
+        if let Err(error) = log.check_not_failed().and_then(|()| log.checkpoint_if_due()) {
+            self.wake_waiters_on_flush_thread(Err(error));
+        }
+    }
+
     /// Syncs the data that a killed process left in the page cache, and records that in the checkpoint. A retriable
     /// failure is retried by the flush thread.
     pub(in crate::topic) fn sync_data_left_by_killed_process(self: &Arc<Self>) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use super::{FLUSH_RETRY_DELAY, Partition};
 use crate::error::Result;
-use crate::log::Log;
+use crate::log::{Log, LogOwner};
 use crate::sync::Arc;
 use crate::topic::background::flusher::FlushUrgency;
 use crate::types::{Durability, Offset};
@@ -20,6 +20,16 @@ pub(crate) trait UnwrittenProducerBatches: std::fmt::Debug + Send + Sync {
     fn notify_written(&self);
 }
 
+impl LogOwner for Partition {
+    fn owned_log(&self) -> Option<&Log> {
+        self.opened_log()
+    }
+
+    fn owner_topic_id(&self) -> uuid::Uuid {
+        self.topic_id
+    }
+}
+
 impl Partition {
     /// Queues `batches` to be written just before the partition's next fsync, and waits for that fsync. The result does
     /// not say whether a particular record succeeded. The caller must check the record's batch and the log's offsets
@@ -30,6 +40,14 @@ impl Partition {
     pub(crate) fn write_and_sync(self: &Arc<Self>, batches: &Arc<dyn UnwrittenProducerBatches>) -> Result<()> {
         let log = self.log()?;
         self.flush_state.queue_batches(batches);
+        if self.flusher.journal.is_preferred_for(self) {
+            // The thread that syncs the journal must not write the batches of other partitions. It may hold locks that
+            // those writes need, and a slow write would delay every partition.
+            self.write_queued_batches();
+            let synced = self.sync_to_with_callback(log.log_end(), |_, synced| synced);
+            return self.handle_sync_result(synced);
+        }
+        let _direct = self.flusher.journal.track_direct_sync(self);
         self.handle_sync_result(log.join_group_commit(
             None,
             || self.write_queued_batches(),
@@ -58,15 +76,43 @@ impl Partition {
     ) -> Result<()> {
         let log = self.log()?;
         let target = target.min(log.log_end()); // a target past the log end could never be reached
+        if log.durable_offset() < target {
+            self.flusher.journal.try_commit(&[self]);
+            if target <= log.durable_offset() {
+                return after(self, Ok(()));
+            }
+        }
         while log.durable_offset() < target {
+            let direct = self.flusher.journal.track_direct_sync(self);
             let synced = log.join_group_commit(
                 Some(target),
                 || self.write_queued_batches(),
                 || self.flusher.sync_thread.request(self),
             );
+            drop(direct);
             after(self, synced)?;
         }
         Ok(())
+    }
+
+    /// Tries to make several partitions durable up to their target offsets with one fsync of the journal. Calls `after`
+    /// for each partition for which that has succeeded. The caller must sync the others directly.
+    pub(in crate::topic) fn try_sync_through_journal(
+        targets: &[(Arc<Partition>, Offset)],
+        after: impl Fn(&Arc<Self>, Result<()>) -> Result<()>,
+    ) {
+        let is_unsynced = |(partition, target): &&(Arc<Partition>, Offset)| {
+            partition.log().is_ok_and(|log| log.durable_offset() < *target)
+        };
+        let unsynced: Vec<_> = targets.iter().filter(is_unsynced).map(|(partition, _)| partition).collect();
+        let [first, _, ..] = unsynced[..] else { return };
+        let durable_before: Vec<_> = unsynced.iter().map(|partition| partition.durable_end_offset()).collect();
+        first.flusher.journal.try_commit(&unsynced);
+        for (partition, before) in unsynced.into_iter().zip(durable_before) {
+            if before < partition.durable_end_offset() {
+                let _ = after(partition, Ok(())); // the caller collects the result of each partition
+            }
+        }
     }
 
     /// Like [`handle_sync_result`](Partition::handle_sync_result), but safe to call while holding a lock. Woken tasks

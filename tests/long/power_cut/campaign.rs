@@ -108,10 +108,11 @@ fn acknowledged_writes_survive_power_cuts() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Masks the random ids in the names of backup staging directories and deleted partitions.
+/// Masks the random ids in the names of backup staging directories, deleted partitions and journal markers.
 fn without_ids(text: &str) -> String {
     const ID_LEN: usize = 32;
     let is_id = |part: &str| part.len() == ID_LEN && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let text = text.split_once("/version-2.").map_or(text, |(before, _)| before);
     let parts = text.split_inclusive(['.', '-']);
     parts.map(|part| if is_id(&part[..part.len() - 1]) { "?" } else { part }).collect()
 }

@@ -17,8 +17,11 @@ fn survives(skipped_sync: Option<SyncPoint>) -> bool {
     }
     let broker = disk.open_broker(&data, BrokerConfig::new().max_open_files(Some(1))).unwrap();
     broker.create_topic("t", 4, TopicConfig::new()).unwrap();
-    let producer = broker.producer(ProducerConfig::new()).unwrap();
-    let send = |partition| producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap();
+    // A waiter syncs all pending records of its producer, so the first partition has its own.
+    let producers = [0, 1].map(|_| broker.producer(ProducerConfig::new()).unwrap());
+    let send = |partition| {
+        producers[usize::from(partition > 0)].send(ProducerRecord::new("t", "v").partition(partition)).unwrap()
+    };
     let evicted = disk.count(SyncPoint::EvictedSegment);
     let ack = send(0);
     disk.clock().advance(Duration::from_secs(1));

@@ -23,6 +23,8 @@ mod crash_state;
 mod evicted_handle;
 mod failed_syncs;
 mod job_transfers;
+mod journal;
+mod journal_faults;
 mod many_partitions;
 mod metadata_files;
 mod model;

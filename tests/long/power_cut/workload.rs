@@ -42,7 +42,7 @@ pub(crate) fn disk(skipped_sync: Option<SyncPoint>) -> SimulatedDisk {
 }
 
 pub(crate) fn broker_config() -> BrokerConfig {
-    BrokerConfig::new().max_open_files(Some(3)).share_coordinator_state_topic_num_partitions(1)
+    crate::journal::small_journal().max_open_files(Some(3)).share_coordinator_state_topic_num_partitions(1)
 }
 
 fn producer(broker: &Broker) -> Producer {
@@ -80,7 +80,12 @@ impl Workload {
         for _ in 0..1 + workload.random.below(2) {
             workload.create_topic();
         }
+        // Half of the workloads commit through the journal. It would hide the omission of a segment's sync.
+        let uses_journal = seed % 2 == 1 && skipped_sync.is_none();
         for _ in 0..steps {
+            if uses_journal {
+                Background::of(workload.broker()).start_journal();
+            }
             let step = kind.pick(&mut workload.random);
             workload.step(step);
         }

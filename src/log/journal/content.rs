@@ -1,0 +1,135 @@
+//! The reading of a journal that an earlier process has left.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use super::directory::JournalDirectory;
+use super::format::{Entry, Frame, Sequence, find_frames, parse_entries};
+use crate::error::{Error, Result};
+use crate::sys::{Disk, OpenMode};
+use crate::types::{Offset, TopicPartition};
+
+/// Bytes beyond this position are not read. No writer creates a file that large.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The frames of a journal that are not retired.
+#[derive(Debug)]
+pub(crate) struct JournalContent {
+    id: u64,
+    files: Vec<(PathBuf, Vec<u8>)>,
+    /// The index of the file and the position of the entries of each intact frame, oldest first.
+    frames: Vec<(usize, Range<usize>)>,
+    /// All frames before this one are retired.
+    oldest_needed: Sequence,
+    /// Number of frames that were durable once, but are now missing or corrupt.
+    damaged_frames: u64,
+}
+
+/// The entries of one log, oldest first.
+#[derive(Debug)]
+pub(crate) struct JournaledLog<'a> {
+    /// The name of the log. It comes from the disk, so validate it before it is used in a path.
+    pub(crate) partition: TopicPartition,
+    pub(crate) topic_id: Uuid,
+    pub(super) entries: Vec<Entry<'a>>,
+}
+
+impl JournaledLog<'_> {
+    /// Returns the offset after the last journaled record.
+    pub(crate) fn end_offset(&self) -> Offset {
+        self.entries.iter().map(|entry| entry.end.offset).max().unwrap_or(0)
+    }
+}
+
+impl JournalContent {
+    /// Reads the journal into memory. Returns `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// `Storage` if the journal has another format version, or an I/O error.
+    pub(crate) fn read(directory: &JournalDirectory) -> Result<Option<Self>> {
+        let Some((id, paths)) = directory.find()? else { return Ok(None) };
+        let read = |path: PathBuf| match read_file(directory.disk(), &path) {
+            Ok(bytes) => Ok((path, bytes)),
+            Err(error) => Err(Error::io("read the journal", &path, error)),
+        };
+        Ok(Some(JournalContent::parse(id, paths.into_iter().map(read).collect::<Result<_>>()?)))
+    }
+
+    /// Finds the frames that are not retired.
+    ///
+    /// The newest header tells which frames are still needed. Only the newest frame can be torn, because each frame is
+    /// written after the previous one is durable. Any other needed frame that is not intact is damage.
+    fn parse(id: u64, files: Vec<(PathBuf, Vec<u8>)>) -> Self {
+        let mut found = BTreeMap::<Sequence, (usize, Frame)>::new();
+        for (index, (_, bytes)) in files.iter().enumerate() {
+            found.extend(find_frames(bytes, id).into_iter().map(|frame| (frame.sequence, (index, frame))));
+        }
+        let (oldest, newest) =
+            found.last_key_value().map_or((0, 0), |(newest, (_, frame))| (frame.oldest_needed, *newest));
+        let (mut frames, mut damaged_frames) = (Vec::new(), newest.abs_diff(oldest));
+        for (sequence, (index, frame)) in found.split_off(&oldest) {
+            let is_well_formed = |range: &Range<usize>| entries_at(&files, index, range).is_some();
+            let Some(range) = frame.entries.filter(is_well_formed) else { continue };
+            frames.push((index, range));
+            damaged_frames -= u64::from(sequence < newest);
+        }
+        JournalContent { id, files, frames, oldest_needed: oldest, damaged_frames }
+    }
+
+    /// Returns a description of the damage, if frames that were durable cannot be read.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let count = self.damaged_frames;
+        (count > 0).then(|| format!("the journal is damaged (unreadable frames: {count})"))
+    }
+
+    /// Returns the entries of each log, sorted by the log's name.
+    pub(crate) fn logs(&self) -> Vec<JournaledLog<'_>> {
+        let mut logs = BTreeMap::<_, Vec<Entry<'_>>>::new();
+        for entry in self.frames.iter().filter_map(|(index, range)| entries_at(&self.files, *index, range)).flatten() {
+            let location = entry.location;
+            logs.entry((location.topic, location.partition, location.topic_id)).or_default().push(entry);
+        }
+        let to_log = |((topic, number, topic_id), entries): ((&str, i32, Uuid), _)| JournaledLog {
+            partition: TopicPartition::new(topic, number),
+            topic_id,
+            entries,
+        };
+        logs.into_iter().map(to_log).collect()
+    }
+
+    /// Deletes the files without a needed frame, which makes room for a replay on a full disk. Ignores errors.
+    pub(crate) fn remove_unneeded_files(&self, directory: &JournalDirectory) {
+        if self.damaged_frames > 0 {
+            return; // all files are kept for inspection
+        }
+        for (path, bytes) in &self.files {
+            // A torn frame is needed too, because its header tells which frames are retired.
+            let newest = find_frames(bytes, self.id).iter().map(|frame| frame.sequence).max();
+            if newest.is_none_or(|newest| newest < self.oldest_needed) {
+                let _ = directory.disk().remove_file(path);
+            }
+        }
+    }
+
+    /// Returns the random number that distinguishes this journal from earlier and later ones.
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+}
+
+fn entries_at<'a>(files: &'a [(PathBuf, Vec<u8>)], index: usize, range: &Range<usize>) -> Option<Vec<Entry<'a>>> {
+    parse_entries(files.get(index)?.1.get(range.clone())?)
+}
+
+fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
+    let len = file.read_at(&mut bytes, 0)?;
+    bytes.truncate(len);
+    Ok(bytes)
+}

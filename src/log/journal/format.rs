@@ -1,0 +1,232 @@
+//! The bytes of the journal's files.
+//!
+//! A file is a sequence of frames, followed by zeros or by frames from before the file was reused. A frame is the unit
+//! that is written and synced. It has a header and any number of entries, and is padded to a multiple of 8 bytes. An
+//! entry has a header, the name of its topic, and whole record batches as they are in the segment. Numbers are big-endian.
+
+use std::ops::Range;
+
+use uuid::Uuid;
+use zerocopy::big_endian::{I32, I64, U16, U32};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use crate::record::Batch;
+use crate::segment::SegmentEnd;
+use crate::types::{FilePos, Offset, TopicPartition};
+
+/// The number of a frame. The first frame of a journal has number 0, and each later frame the next higher one.
+pub(super) type Sequence = i64;
+
+const MAGIC: [u8; 4] = *b"TWJ2";
+pub(super) const FRAME_HEADER_LEN: usize = size_of::<FrameHeader>();
+pub(super) const FRAME_ALIGNMENT: usize = 8;
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct FrameHeader {
+    magic: [u8; 4],
+    entries_len: U32,
+    sequence: I64,
+    /// All frames before this one are retired.
+    oldest_needed: I64,
+    /// CRC-32 of the entries.
+    entries_crc: U32,
+    /// CRC-32 of the journal's id and of the fields above. The id is random, so neither a user's record nor a leftover of
+    /// another journal can pass for a frame.
+    header_crc: U32,
+}
+
+impl FrameHeader {
+    fn expected_crc(&self, journal_id: u64) -> u32 {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&journal_id.to_be_bytes());
+        hasher.update(self.as_bytes().get(..FRAME_HEADER_LEN - 4).unwrap_or_default());
+        hasher.finalize()
+    }
+}
+
+#[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
+#[repr(C)]
+struct EntryHeader {
+    topic_id: [u8; 16],
+    partition: I32,
+    segment_base: I64,
+    first_offset: I64,
+    file_pos: U32,
+    batches_len: U32,
+    topic_len: U16,
+}
+
+/// The log and the place in it to which the batches of an entry belong.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EntryLocation<'a> {
+    pub(super) topic: &'a str,
+    pub(super) topic_id: Uuid,
+    pub(super) partition: i32,
+    pub(super) segment_base: Offset,
+    pub(super) start: SegmentEnd,
+}
+
+/// A parsed entry, whose batches are valid and have consecutive offsets.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry<'a> {
+    pub(super) location: EntryLocation<'a>,
+    pub(super) end: SegmentEnd,
+    pub(super) batches: &'a [u8],
+}
+
+/// Returns the size in bytes of an entry.
+pub(super) fn entry_len(partition: &TopicPartition, batches_len: usize) -> usize {
+    size_of::<EntryHeader>() + partition.topic().len() + batches_len
+}
+
+/// A frame that is being assembled in memory. Its buffer is reused for later frames.
+#[derive(Debug, Default)]
+pub(super) struct FrameBuffer {
+    /// The frame is the first `len` bytes. The rest stays initialized, so that batches can be read straight into it.
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+impl FrameBuffer {
+    /// Starts a frame without entries.
+    pub(super) fn clear(&mut self) {
+        self.len = 0;
+        self.extend(FRAME_HEADER_LEN);
+    }
+
+    /// Returns the size of the frame in bytes, without padding.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    fn extend(&mut self, len: usize) -> &mut [u8] {
+        let range = self.len..self.len + len;
+        if self.bytes.len() < range.end {
+            self.bytes.resize(range.end, 0);
+        }
+        self.len = range.end;
+        self.bytes.get_mut(range).unwrap_or_default()
+    }
+
+    /// Adds an entry with the batches up to `end`, which `read` must copy into its argument. Returns false and adds
+    /// nothing if `read` does, or if the bytes are not the expected batches. The page cache can return other bytes after
+    /// a failed write-back.
+    pub(super) fn try_push(
+        &mut self,
+        location: EntryLocation<'_>,
+        end: SegmentEnd,
+        read: impl FnOnce(&mut [u8]) -> bool,
+    ) -> bool {
+        let (old_len, batches_len) = (self.len, end.file_pos - location.start.file_pos);
+        let header = EntryHeader {
+            topic_id: location.topic_id.into_bytes(),
+            partition: location.partition.into(),
+            segment_base: location.segment_base.into(),
+            first_offset: location.start.offset.into(),
+            file_pos: location.start.file_pos.into(),
+            batches_len: batches_len.into(),
+            topic_len: (location.topic.len() as u16).into(), // a topic name has at most 249 bytes
+        };
+        for part in [header.as_bytes(), location.topic.as_bytes()] {
+            self.extend(part.len()).copy_from_slice(part);
+        }
+        let batches = self.extend(batches_len as usize);
+        let is_valid = read(batches) && end_of_valid_batches(batches, location.start) == Some(end);
+        if !is_valid {
+            self.len = old_len;
+        }
+        is_valid
+    }
+
+    /// Fills in the header, and returns the bytes to write.
+    pub(super) fn finish(&mut self, journal_id: u64, sequence: Sequence, oldest_needed: Sequence) -> &[u8] {
+        let entries = self.bytes.get(FRAME_HEADER_LEN..self.len).unwrap_or_default();
+        let mut header = FrameHeader {
+            magic: MAGIC,
+            entries_len: (entries.len() as u32).into(), // a frame is no larger than a file
+            sequence: sequence.into(),
+            oldest_needed: oldest_needed.into(),
+            entries_crc: crc32fast::hash(entries).into(),
+            header_crc: 0.into(),
+        };
+        header.header_crc = header.expected_crc(journal_id).into();
+        let _ = header.write_to_prefix(&mut self.bytes); // `clear` has made room for it
+        self.extend(self.len.next_multiple_of(FRAME_ALIGNMENT) - self.len).fill(0);
+        self.bytes.get(..self.len).unwrap_or_default()
+    }
+}
+
+/// A frame with a valid header.
+#[derive(Clone, Debug)]
+pub(super) struct Frame {
+    pub(super) sequence: Sequence,
+    pub(super) oldest_needed: Sequence,
+    /// The position of the entries in the file, or `None` if they are incomplete or fail their checksum.
+    pub(super) entries: Option<Range<usize>>,
+}
+
+/// Returns all frames in a file of the journal `journal_id`. The search continues past invalid bytes, because a later
+/// frame proves that those bytes are damaged and not merely torn.
+pub(super) fn find_frames(file: &[u8], journal_id: u64) -> Vec<Frame> {
+    let (mut frames, mut position) = (Vec::new(), 0);
+    while let Some(rest) = file.get(position..).filter(|rest| !rest.is_empty()) {
+        let header = rest.starts_with(&MAGIC).then(|| FrameHeader::ref_from_prefix(rest).ok()).flatten();
+        let Some((header, _)) = header.filter(|(header, _)| header.header_crc == header.expected_crc(journal_id))
+        else {
+            position += FRAME_ALIGNMENT;
+            continue;
+        };
+        let start = position + FRAME_HEADER_LEN;
+        let range = start..start.saturating_add(header.entries_len.get() as usize);
+        let is_intact = file.get(range.clone()).is_some_and(|entries| header.entries_crc == crc32fast::hash(entries));
+        position = range.end.min(file.len()).next_multiple_of(FRAME_ALIGNMENT);
+        frames.push(Frame {
+            sequence: header.sequence.get(),
+            oldest_needed: header.oldest_needed.get(),
+            entries: is_intact.then_some(range),
+        });
+    }
+    frames
+}
+
+/// Parses the entries of a frame. Returns `None` if any of them is malformed.
+pub(super) fn parse_entries(mut bytes: &[u8]) -> Option<Vec<Entry<'_>>> {
+    let mut entries = Vec::new();
+    while !bytes.is_empty() {
+        let (header, rest) = EntryHeader::ref_from_prefix(bytes).ok()?;
+        let (topic, rest) = rest.split_at_checked(header.topic_len.get().into())?;
+        let (batches, rest) = rest.split_at_checked(header.batches_len.get() as usize)?;
+        let location = EntryLocation {
+            topic: str::from_utf8(topic).ok()?,
+            topic_id: Uuid::from_bytes(header.topic_id),
+            partition: header.partition.get(),
+            segment_base: header.segment_base.get(),
+            start: SegmentEnd { offset: header.first_offset.get(), file_pos: header.file_pos.get() },
+        };
+        let end = end_of_valid_batches(batches, location.start)?;
+        let is_in_segment = (0..=location.start.offset).contains(&location.segment_base)
+            && end.offset - location.segment_base <= 1 << 31;
+        if !is_in_segment || batches.is_empty() || location.partition < 0 {
+            return None;
+        }
+        entries.push(Entry { location, end, batches });
+        bytes = rest;
+    }
+    Some(entries)
+}
+
+/// Returns where `bytes` end in their segment, if they are whole batches with valid checksums that continue the log at
+/// `start`.
+pub(super) fn end_of_valid_batches(mut bytes: &[u8], start: SegmentEnd) -> Option<SegmentEnd> {
+    let file_pos = start.file_pos.checked_add(FilePos::try_from(bytes.len()).ok()?)?;
+    let mut offset = start.offset;
+    while !bytes.is_empty() {
+        let batch = Batch::parse_first(bytes).ok()??;
+        if batch.base_offset() != offset || batch.verify_crc().is_err() {
+            return None;
+        }
+        (offset, bytes) = (batch.next_offset(), bytes.get(batch.size()..)?);
+    }
+    (file_pos <= i32::MAX as FilePos).then_some(SegmentEnd { offset, file_pos })
+}

@@ -1,0 +1,396 @@
+//! The writing of one journal: copying batches into frames, syncing the frames, and retiring them.
+
+use std::collections::{HashMap, VecDeque};
+use std::fmt;
+use std::io;
+
+use uuid::Uuid;
+
+use super::directory::JournalDirectory;
+use super::format::{EntryLocation, FRAME_HEADER_LEN, FrameBuffer, Sequence, entry_len};
+use super::space::{FramePosition, JournalSpace};
+use crate::error::Error;
+use crate::log::flush::sync_groups::{SyncGroups, SyncTurn};
+use crate::log::log::{Log, sync_failure_error};
+use crate::segment::{Segment, SegmentEnd};
+use crate::sync::{Arc, AtomicI64, Mutex, OnceLock, Ordering, Weak};
+use crate::sys::{DiskFile, OpenFiles, SyncPoint};
+use crate::types::FilePos;
+
+/// A log with more unsynced bytes is synced directly, because writing them twice costs more than its own fsync.
+const ENTRY_BYTES_MAX: FilePos = 1 << 20;
+
+/// The owner of a log that the journal can cover.
+pub(crate) trait LogOwner: fmt::Debug {
+    /// Returns the log, unless it failed to open.
+    fn owned_log(&self) -> Option<&Log>;
+
+    /// Returns the id that distinguishes the log's topic from others with the same name.
+    fn owner_topic_id(&self) -> Uuid;
+}
+
+/// A journal that exists on disk and accepts frames.
+#[derive(Debug)]
+pub(super) struct JournalWriter<O> {
+    id: u64,
+    directory: JournalDirectory,
+    open_files: Arc<OpenFiles>,
+    state: Mutex<WriterState<O>>,
+    groups: SyncGroups,
+    /// All frames before this one are durable. Only the leader of a group advances it.
+    durable_below: AtomicI64,
+    /// Set once a frame may not have reached the device. That frame and all later ones never become durable.
+    failure: OnceLock<JournalFailure>,
+}
+
+#[derive(Debug)]
+enum JournalFailure {
+    /// A write failed. The segments are unaffected, so waiting threads sync them directly.
+    Write,
+    /// A sync failed or panicked, which fails the logs that were waiting for it.
+    Sync(Error),
+}
+
+#[derive(Debug)]
+struct WriterState<O> {
+    files: Vec<Arc<dyn DiskFile>>,
+    space: JournalSpace,
+    /// The frames that no leader has taken yet, oldest first.
+    unwritten: VecDeque<UnwrittenFrame>,
+    /// Whether the last frame in `unwritten` accepts more entries.
+    is_last_frame_open: bool,
+    spare_buffers: Vec<FrameBuffer>,
+    next_sequence: Sequence,
+    /// All frames before this one are retired: their segments are synced.
+    oldest_needed: Sequence,
+    /// The segments with entries since the last retirement began, keyed by their address.
+    covered: HashMap<usize, CoveredSegment<O>, foldhash::fast::RandomState>,
+    /// Bytes of the entries since the last retirement began.
+    unretired_bytes: usize,
+    /// Whether entries are refused, because the journal is about to be removed.
+    is_closed: bool,
+}
+
+#[derive(Debug)]
+struct UnwrittenFrame {
+    sequence: Sequence,
+    position: FramePosition,
+    buffer: FrameBuffer,
+}
+
+#[derive(Debug)]
+struct CoveredSegment<O> {
+    owner: Weak<O>,
+    segment: Arc<Segment>,
+    /// The end of the segment's newest entry.
+    end: SegmentEnd,
+    /// The frame with that entry.
+    sequence: Sequence,
+}
+
+/// Batches that are durable as soon as the frame `sequence` is.
+struct StagedBatches<'a> {
+    log: &'a Log,
+    segment: Arc<Segment>,
+    end: SegmentEnd,
+    sequence: Sequence,
+}
+
+/// The use of a journal's space, from which [`SharedJournal`](super::SharedJournal) decides when to grow or retire.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JournalUsage {
+    pub(super) total_bytes: usize,
+    pub(super) free_bytes: usize,
+    pub(super) unretired_bytes: usize,
+    pub(super) covered_segments: usize,
+    pub(super) has_full_file: bool,
+}
+
+impl<O: LogOwner> JournalWriter<O> {
+    /// Creates a journal on disk. It has no space until [`add_file`](JournalWriter::add_file) is called.
+    pub(super) fn create(directory: JournalDirectory, open_files: Arc<OpenFiles>) -> io::Result<Self> {
+        let state = WriterState {
+            files: Vec::new(),
+            space: JournalSpace::default(),
+            unwritten: VecDeque::new(),
+            is_last_frame_open: false,
+            spare_buffers: Vec::new(),
+            next_sequence: 0,
+            oldest_needed: 0,
+            covered: HashMap::default(),
+            unretired_bytes: 0,
+            is_closed: false,
+        };
+        Ok(JournalWriter {
+            id: directory.create()?,
+            directory,
+            open_files,
+            state: Mutex::new(state),
+            groups: SyncGroups::new(),
+            durable_below: AtomicI64::new(0),
+            failure: OnceLock::new(),
+        })
+    }
+
+    /// Adds a file of `len` bytes. Only one thread at a time may call this or [`retire`](JournalWriter::retire).
+    pub(super) fn add_file(&self, len: usize) -> io::Result<()> {
+        let number = self.state.lock().space.file_count();
+        let file = self.directory.add_file(number, len)?;
+        let mut state = self.state.lock();
+        state.files.push(file);
+        state.space.add_file(len);
+        Ok(())
+    }
+
+    /// Returns the free bytes of the file system, if they are known.
+    pub(super) fn free_disk_bytes(&self) -> Option<u64> {
+        let file = self.state.lock().files.first().cloned()?;
+        crate::sys::free_bytes(file.as_file())
+    }
+
+    pub(super) fn usage(&self) -> JournalUsage {
+        self.state.lock().usage()
+    }
+
+    /// Returns whether the journal accepts no more entries, because it has failed or is being removed.
+    pub(super) fn is_finished(&self) -> bool {
+        self.failure.get().is_some() || self.state.lock().is_closed
+    }
+
+    /// Makes everything that was appended to the logs of `owners` durable with one fsync, and advances their durable
+    /// offsets. Skips the logs that the journal cannot take. Calls `on_staged` before it waits.
+    pub(super) fn commit(&self, owners: &[&Arc<O>], on_staged: impl FnOnce(JournalUsage)) {
+        let mut commit = PendingCommit { writer: self, staged: Vec::with_capacity(owners.len()) };
+        let mut state = self.state.lock();
+        if !state.is_closed && self.failure.get().is_none() {
+            commit.staged.extend(owners.iter().filter_map(|owner| state.stage(owner)));
+        }
+        let usage = state.usage();
+        drop(state);
+        on_staged(usage);
+        if let Some(last) = commit.staged.iter().map(|staged| staged.sequence).max() {
+            self.wait_until_durable(last);
+        }
+    }
+
+    /// Blocks until the frame `sequence` is durable or the journal has failed.
+    fn wait_until_durable(&self, sequence: Sequence) {
+        while !self.is_durable(sequence) && self.failure.get().is_none() {
+            let SyncTurn::Lead(mut leader) = self.groups.join(Some(sequence)) else { continue };
+            let mut guard = FailOnPanic { writer: self, is_armed: true }; // dropped before `leader` wakes the group
+            if !self.is_durable(sequence) && self.failure.get().is_none() {
+                self.write_oldest_frame(|sequence| leader.mark_sync_started(sequence));
+            }
+            guard.is_armed = false;
+            leader.finish(&Ok(()), || false); // the waiting threads read the outcome from `self`
+        }
+    }
+
+    fn is_durable(&self, sequence: Sequence) -> bool {
+        sequence < self.durable_below.load(Ordering::Acquire)
+    }
+
+    /// Writes and syncs the oldest unwritten frame. Only the leader of a group calls this.
+    fn write_oldest_frame(&self, on_taken: impl FnOnce(Sequence)) {
+        let mut state = self.state.lock();
+        let Some(UnwrittenFrame { sequence, position, mut buffer }) = state.unwritten.pop_front() else { return };
+        let (file, oldest_needed) = (state.files.get(position.file).cloned(), state.oldest_needed.min(sequence));
+        on_taken(sequence);
+        drop(state);
+        let bytes = buffer.finish(self.id, sequence, oldest_needed);
+        let file = file.ok_or_else(|| io::ErrorKind::NotFound.into());
+        let file = match file.and_then(|file| file.write_at(bytes, position.position as u64).map(|()| file)) {
+            Ok(file) => file,
+            Err(error) => {
+                let path = self.directory.path().display();
+                tracing::warn!("cannot write to the journal {path}, so partitions are synced one by one: {error}");
+                let _ = self.failure.set(JournalFailure::Write);
+                return;
+            }
+        };
+        if let Err(error) = self.open_files.sync_times.measure(|| file.sync(SyncPoint::Journal)) {
+            let _ = self.failure.set(JournalFailure::Sync(sync_failure_error(self.directory.path(), error)));
+            return;
+        }
+        self.durable_below.store(sequence + 1, Ordering::Release);
+        let mut state = self.state.lock();
+        state.space.allow_reuse_below(oldest_needed);
+        state.spare_buffers.push(buffer);
+    }
+
+    /// Syncs the segments that the journal covers, so that their frames are no longer needed. Returns whether that has
+    /// succeeded for all of them, and adds the owners of the segments to `synced`. A failed sync fails its log.
+    pub(super) fn retire(&self, synced: &mut Vec<Arc<O>>) -> bool {
+        let mut state = self.state.lock();
+        state.is_last_frame_open = false;
+        state.unretired_bytes = 0;
+        let oldest_needed = state.next_sequence;
+        let mut retirement = Retirement { state: &self.state, pending: state.covered.drain().collect() };
+        drop(state);
+        retirement.pending.sort_unstable_by_key(|(_, covered)| covered.segment.path()); // simulations are repeatable
+        let mut is_released = Vec::with_capacity(retirement.pending.len());
+        for chunk in retirement.pending.chunks(self.open_files.max_files_per_sync()) {
+            let segments: Vec<_> = chunk.iter().map(|(_, covered)| Arc::clone(&covered.segment)).collect();
+            let results = Segment::sync_concurrently(self.directory.disk(), &segments, SyncPoint::JournaledSegment);
+            for ((_, covered), result) in chunk.iter().zip(results) {
+                let result = result.unwrap_or_else(|| covered.segment.sync(SyncPoint::JournaledSegment));
+                let owner = covered.owner.upgrade();
+                is_released.push(is_segment_durable(&covered.segment, owner.as_deref(), result));
+                synced.extend(owner);
+            }
+        }
+        let mut is_released = is_released.into_iter();
+        retirement.pending.retain(|_| is_released.next() != Some(true));
+        let is_complete = retirement.pending.is_empty();
+        if is_complete {
+            self.state.lock().oldest_needed = oldest_needed;
+        }
+        is_complete
+    }
+
+    /// Records the last retirement in a durable frame, which makes the retired files reusable.
+    pub(super) fn record_retirement(&self) {
+        let mut state = self.state.lock();
+        let sequence = state.frame_with_room_for(0).map(|frame| frame.sequence);
+        drop(state);
+        if let Some(sequence) = sequence {
+            self.wait_until_durable(sequence);
+        }
+    }
+
+    /// Refuses further entries, and waits until no frame is being written.
+    pub(super) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        let last = state.next_sequence - 1;
+        drop(state);
+        self.wait_until_durable(last);
+        self.state.lock().files.clear(); // Windows cannot remove open files
+    }
+}
+
+/// Returns whether a segment no longer needs the journal after a sync with this `result`.
+fn is_segment_durable(segment: &Segment, owner: Option<&impl LogOwner>, result: io::Result<SegmentEnd>) -> bool {
+    let Some(log) = owner.and_then(LogOwner::owned_log) else { return segment.is_sealed() };
+    match result {
+        // A failed log may have seen an earlier sync fail, after which a successful sync proves nothing.
+        Ok(_) => segment.is_sealed() || log.check_not_failed().is_ok(),
+        Err(_) if segment.is_removed() => true,
+        Err(error) => {
+            log.on_sync_error(segment, error);
+            false
+        }
+    }
+}
+
+impl<O: LogOwner> WriterState<O> {
+    fn usage(&self) -> JournalUsage {
+        JournalUsage {
+            total_bytes: self.space.total_bytes(),
+            free_bytes: self.space.free_bytes(),
+            unretired_bytes: self.unretired_bytes,
+            covered_segments: self.covered.len(),
+            has_full_file: self.space.has_full_file(),
+        }
+    }
+
+    /// Copies the batches of a log that are neither durable nor journaled into a frame. Returns `None` if the log is
+    /// durable already, or if it must be synced directly.
+    fn stage<'a>(&mut self, owner: &'a Arc<O>) -> Option<StagedBatches<'a>> {
+        let log = owner.owned_log()?;
+        let segment = log.group_commit.sole_unsynced_segment(log)?;
+        let (key, end) = (Arc::as_ptr(&segment).addr(), segment.written_end());
+        let mut start = log.group_commit.durable_end_in(&segment);
+        if let Some(covered) = self.covered.get(&key).filter(|covered| start.file_pos < covered.end.file_pos) {
+            if end.file_pos <= covered.end.file_pos {
+                return Some(StagedBatches { log, segment, end, sequence: covered.sequence });
+            }
+            start = covered.end;
+        }
+        let batches_len = end.file_pos.checked_sub(start.file_pos).filter(|len| (1..=ENTRY_BYTES_MAX).contains(len))?;
+        let (partition, len) = (log.partition(), entry_len(log.partition(), batches_len as usize));
+        let location = EntryLocation {
+            topic: partition.topic(),
+            topic_id: owner.owner_topic_id(),
+            partition: partition.partition(),
+            segment_base: segment.base(),
+            start,
+        };
+        let frame = self.frame_with_room_for(len)?;
+        let sequence = frame.sequence;
+        if !frame.buffer.try_push(location, end, |batches| segment.try_copy_for_journal(start.file_pos, batches)) {
+            // Leave no gap before the next frame, in which an old frame header could survive.
+            let frame_len = frame.buffer.len();
+            self.space.try_resize_frame(frame_len);
+            return None;
+        }
+        self.unretired_bytes += len;
+        let new = || CoveredSegment { owner: Arc::downgrade(owner), segment: Arc::clone(&segment), end, sequence };
+        let covered = self.covered.entry(key).or_insert_with(new);
+        (covered.end, covered.sequence) = (end, sequence);
+        Some(StagedBatches { log, segment, end, sequence })
+    }
+
+    /// Returns the open frame, or a new one if the open frame's file has no room for `len` more bytes.
+    fn frame_with_room_for(&mut self, len: usize) -> Option<&mut UnwrittenFrame> {
+        let open = self.unwritten.back().filter(|_| self.is_last_frame_open);
+        if !open.is_some_and(|frame| self.space.try_resize_frame(frame.buffer.len() + len)) {
+            let position = self.space.start_frame(self.next_sequence, FRAME_HEADER_LEN + len)?;
+            let mut buffer = self.spare_buffers.pop().unwrap_or_default();
+            buffer.clear();
+            self.unwritten.push_back(UnwrittenFrame { sequence: self.next_sequence, position, buffer });
+            self.next_sequence += 1;
+            self.is_last_frame_open = true;
+        }
+        self.unwritten.back_mut()
+    }
+}
+
+/// The batches that one call of [`JournalWriter::commit`] waits for. Dropping it passes the outcome to their logs, also
+/// after a panic.
+struct PendingCommit<'a, O: LogOwner> {
+    writer: &'a JournalWriter<O>,
+    staged: Vec<StagedBatches<'a>>,
+}
+
+impl<O: LogOwner> Drop for PendingCommit<'_, O> {
+    fn drop(&mut self) {
+        for StagedBatches { log, segment, end, sequence } in &self.staged {
+            if self.writer.is_durable(*sequence) && log.check_not_failed().is_ok() {
+                log.group_commit.advance_durable_end(segment, *end);
+            } else if let Some(JournalFailure::Sync(error)) = self.writer.failure.get() {
+                log.mark_failed(error.clone());
+            }
+        }
+    }
+}
+
+/// Fails the journal if the thread that writes a frame panics, because that frame is then lost.
+struct FailOnPanic<'a, O> {
+    writer: &'a JournalWriter<O>,
+    is_armed: bool,
+}
+
+impl<O> Drop for FailOnPanic<'_, O> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            let reason = "a sync panicked, so the partition accepts no more writes; open the broker again";
+            let _ = self.writer.failure.set(JournalFailure::Sync(Error::storage(reason)));
+        }
+    }
+}
+
+/// The segments that a retirement has yet to make durable. Dropping it returns them to the journal, also after a panic.
+struct Retirement<'a, O> {
+    state: &'a Mutex<WriterState<O>>,
+    pending: Vec<(usize, CoveredSegment<O>)>,
+}
+
+impl<O> Drop for Retirement<'_, O> {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        for (key, covered) in self.pending.drain(..) {
+            state.covered.entry(key).or_insert(covered); // an existing entry is newer
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Power cuts at every operation of the journal's life and of its replay.
+
+use std::path::Path;
+
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, Survival, SyncPoint};
+use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
+
+use crate::scenario::{CrashedDirectory, Scenario};
+
+pub(crate) const JOURNAL: &str = "thalweg.journal";
+
+/// The smallest journal, whose files of 4 KiB are reused after a few records.
+pub(crate) fn small_journal() -> BrokerConfig {
+    BrokerConfig::new().journal_max_bytes(32 << 10)
+}
+
+/// Opens a broker whose journal exists from the start.
+pub(crate) fn open_with_journal(scenario: &Scenario, config: BrokerConfig) -> Broker {
+    let broker = scenario.disk.open_broker(&scenario.data, config).unwrap();
+    Background::of(&broker).start_journal();
+    assert!(scenario.data.join(JOURNAL).is_dir());
+    broker
+}
+
+pub(crate) fn try_send(broker: &Broker, topic: &str, partition: i32, value: &str) -> thalweg::Result<()> {
+    let record = ProducerRecord::new(topic, value).key("key").partition(partition);
+    broker.producer(ProducerConfig::new().retries(0))?.send(record)?.wait().map(drop)
+}
+
+pub(crate) fn values(broker: &Broker, topic: &str, partition: i32) -> Vec<String> {
+    let partition = broker.partition(&TopicPartition::new(topic, partition)).unwrap();
+    let (mut next, mut values) = (partition.log_start().unwrap(), Vec::new());
+    while next < partition.high_watermark().unwrap() {
+        let records = partition.fetch(next, &FetchOptions::new()).unwrap().decode(true).unwrap();
+        values.extend(records.iter().map(|record| String::from_utf8(record.value().unwrap().to_vec()).unwrap()));
+        next = records.next_offset();
+    }
+    values
+}
+
+/// Cuts the power now, losing everything that is not synced, and continues on a new disk.
+pub(crate) fn cut_power(scenario: Scenario, broker: Broker, skipped_sync: Option<SyncPoint>) -> Scenario {
+    let cut = Cut { at: scenario.now(), survival: Survival::Nothing, seed: 0 };
+    let after = Scenario::begin(skipped_sync);
+    assert!(scenario.disk.cut(&cut).write(&scenario.data, &after.data).unwrap());
+    scenario.disk.kill_broker(broker);
+    after
+}
+
+/// The records of the topic `t`, each with the disk operation at which it was acknowledged.
+#[derive(Default)]
+struct Acknowledged([Vec<(usize, String)>; 2]);
+
+impl Acknowledged {
+    fn send(&mut self, scenario: &Scenario, broker: &Broker, partition: usize, len: usize) {
+        let value = format!("{:.<len$}", self.0[partition].len());
+        try_send(broker, "t", partition as i32, &value).unwrap();
+        self.0[partition].push((scenario.now(), value));
+    }
+
+    /// Checks that each partition holds a prefix of its records, including all that were acknowledged by operation `at`.
+    fn check(&self, crashed: &CrashedDirectory, at: usize) -> Result<(), String> {
+        let broker = crashed.open()?;
+        if let Some(damaged) = broker.recovery().damaged_files.iter().find(|file| file.what.contains("journal")) {
+            return Err(damaged.to_string());
+        }
+        for (partition, sent) in self.0.iter().enumerate() {
+            let found = values(&broker, "t", partition as i32);
+            let required = sent.iter().filter(|(acknowledged, _)| *acknowledged <= at).count();
+            if found.len() < required || !found.iter().eq(sent.iter().map(|(_, value)| value).take(found.len())) {
+                return Err(format!("partition {partition} has {} records, of {required} acknowledged", found.len()));
+            }
+        }
+        crashed.disk.kill_broker(broker);
+        Ok(())
+    }
+}
+
+fn create_topic(scenario: &mut Scenario, config: TopicConfig) {
+    let broker = scenario.open();
+    broker.create_topic("t", 2, config).unwrap();
+    broker.close().unwrap();
+    scenario.make_all_durable();
+}
+
+fn is_clean_with_journal(data: &Path) -> bool {
+    data.join(".kafka_cleanshutdown").exists() && data.join(JOURNAL).exists()
+}
+
+/// The journal is created, grows, reuses its files, is removed when idle, and is created again and closed.
+pub(crate) fn journal_life(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(skipped_sync), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new().internal_segment_bytes(20_000));
+    let broker = open_with_journal(&scenario, small_journal());
+    for number in 0..24 {
+        acknowledged.send(&scenario, &broker, number % 2, 1800);
+        Background::of(&broker).flush();
+    }
+    let journal_bytes: u64 = std::fs::read_dir(scenario.data.join(JOURNAL))
+        .unwrap()
+        .map(|entry| entry.unwrap().metadata().unwrap().len())
+        .sum();
+    assert!(journal_bytes <= 32 << 10 && scenario.disk.count(SyncPoint::Commit) <= 2, "the files were not reused");
+    (0..10).for_each(|_| Background::of(&broker).tick());
+    assert!(!scenario.data.join(JOURNAL).exists(), "an idle journal should be removed");
+    Background::of(&broker).start_journal();
+    (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
+    broker.close().unwrap();
+    scenario.check_every_cut(0, |crashed| {
+        if is_clean_with_journal(&crashed.data) {
+            return Err("a cleanly closed directory has a journal".to_owned());
+        }
+        acknowledged.check(crashed, crashed.at)
+    })
+}
+
+/// A replay extends one segment and recreates another, whose name was never synced.
+pub(crate) fn journal_replay(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new().internal_segment_bytes(1000));
+    let broker = scenario.open();
+    acknowledged.send(&scenario, &broker, 1, 900);
+    broker.close().unwrap();
+    let broker = open_with_journal(&scenario, small_journal());
+    for partition in [0, 1, 0, 1] {
+        acknowledged.send(&scenario, &broker, partition, 100);
+    }
+    let scenario = cut_power(scenario, broker, skipped_sync);
+    assert!(!scenario.data.join("t-1/00000000000000000001.log").exists());
+    let broker = scenario.open();
+    assert!(broker.recovery().replayed_bytes > 400, "{}", broker.recovery());
+    scenario.check_every_cut(0, |crashed| acknowledged.check(crashed, usize::MAX))
+}
+
+/// Defends D12. A failed append must be truncated durably before the journal covers the append that replaces it.
+#[test]
+fn append_after_failed_write_is_synced_directly() {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new());
+    let broker = open_with_journal(&scenario, small_journal());
+    acknowledged.send(&scenario, &broker, 0, 100);
+    let config = ProducerConfig::new().retries(0);
+    let (producer, from) = (broker.producer(config).unwrap(), scenario.now());
+    scenario.disk.fail(Fault::of(OperationKind::Write).errno(28).written(500).for_ever());
+    producer.send(ProducerRecord::new("t", &[7; 600]).partition(0)).and_then(thalweg::Ack::wait).unwrap_err();
+    scenario.disk.heal();
+    for expected_direct_syncs in [1, 1] {
+        acknowledged.send(&scenario, &broker, 0, 100);
+        assert_eq!(scenario.disk.count(SyncPoint::Commit), expected_direct_syncs);
+    }
+    scenario.check_every_cut(from, |crashed| acknowledged.check(crashed, crashed.at)).unwrap();
+}
+
+#[test]
+fn negative_control_omitting_any_journal_sync_is_detected() {
+    use SyncPoint::{Journal, JournalName, JournalRemoved, JournaledSegment, ReplayedSegment, ReplayedSegmentName};
+    if crate::search_size::is_full_search() {
+        for point in [JournalName, JournaledSegment, JournalRemoved] {
+            assert!(journal_life(Some(point)).is_err(), "{point}");
+        }
+    }
+    assert!(journal_life(Some(Journal)).is_err());
+    for point in [ReplayedSegment, ReplayedSegmentName] {
+        assert!(journal_replay(Some(point)).is_err(), "{point}");
+    }
+}
