@@ -34,6 +34,16 @@ fn write(corpus: &Path) {
             save(target, name, &bytes);
         }
     }
+    for (name, bytes) in [
+        ("intact", &[0u8][..]),
+        ("torn-frame", &[0, 0, 4, 0, 0]),
+        ("corrupt-frame", &[0, 0, 1, 0, 1]),
+        ("corrupt-segment", &[0, 7, 0, 70, 1]),
+        ("forged-position", &[1, 0, 0, 71, 1]),
+        ("forged-sequence", &[1, 0, 0, 15, 64]),
+    ] {
+        save("journal", name, bytes);
+    }
     save("recover", "torn", &engine[..engine.len() - 7]);
     save("recover", "zeros", &[&engine[..], &[0; 70]].concat());
     save("recover", "twice", &[&engine[..], &engine].concat());

@@ -13,6 +13,7 @@ mod compact;
 pub mod data_dir;
 mod fetch;
 mod files;
+mod journal;
 mod ops;
 mod recover;
 /// Shared with the model tests in `tests/long/model`.
@@ -20,21 +21,22 @@ mod recover;
 pub mod runner;
 
 pub use {
-    caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, ops::ops, recover::recover,
-    thalweg::fuzzing::batch, thalweg::fuzzing::offsets, thalweg::fuzzing::request,
+    caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, journal::journal, ops::ops,
+    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::offsets, thalweg::fuzzing::request,
 };
 
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
-pub const TARGETS: [(&str, Target); 10] = [
+pub const TARGETS: [(&str, Target); 11] = [
     ("batch", batch),
     ("checkpoint", checkpoint),
     ("compact", compact),
     ("fetch", fetch),
     ("files", files),
     ("index", index),
+    ("journal", journal),
     ("offsets", offsets),
     ("ops", ops),
     ("recover", recover),

@@ -5,6 +5,7 @@
 #![expect(clippy::print_stdout, reason = "reports skipped tests")]
 
 mod compaction;
+mod journal;
 mod share_groups;
 
 use std::fs;

@@ -132,7 +132,9 @@ pub(crate) fn journal_replay(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     scenario.check_every_cut(0, |crashed| acknowledged.check(crashed, usize::MAX))
 }
 
-/// Defends D12. A failed append must be truncated durably before the journal covers the append that replaces it.
+/// A failed append must be truncated durably before the journal covers the append that replaces it.
+///
+/// Defends D12.
 #[test]
 fn append_after_failed_write_is_synced_directly() {
     let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
