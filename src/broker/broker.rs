@@ -18,7 +18,7 @@ use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles, RealDisk};
 use crate::topic::{
     CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, Partition, RecoveryReport,
-    TopicDescription, Topics, replay_journal,
+    TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -132,7 +132,7 @@ impl Broker {
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
         let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
-        let replay = replay_journal(&disk, path, &reserve)?;
+        let replay = replay_journals(&disk, path, &reserve)?;
         let journal = JournalContext {
             directory: JournalDirectory::new(Arc::clone(&disk), path),
             open_files: Arc::clone(&open_files),
@@ -169,10 +169,9 @@ impl Broker {
             require_portable_topic_names: config.get_portable_topic_names()
                 || cfg!(any(windows, target_vendor = "apple")),
         };
-        let (topics, mut recovery) = Topics::open(layout, CompactionManager::new(&config), directory.previous_exit)?;
+        let (topics, mut recovery) =
+            Topics::open(layout, CompactionManager::new(&config), directory.previous_exit, replay)?;
         let topics = Arc::new(topics);
-        recovery.replayed_bytes = replay.restored_bytes;
-        recovery.damaged_files.extend(replay.damage);
         // Recovery can truncate a log even after a clean shutdown, if the device has lost synced data.
         let was_truncated =
             |name: &_| recovery.partitions.iter().any(|found| found.cut.is_some() && found.partition == *name);

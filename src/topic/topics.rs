@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
+use super::JournalReplay;
 use super::background::clock_jump::ClockJumpDetector;
 use super::background::compaction::CompactionManager;
 use super::background::flusher::Flusher;
@@ -109,9 +110,10 @@ impl Topics {
         layout: DirectoryLayout,
         compaction: CompactionManager,
         previous_exit: LastShutdown,
+        replay: JournalReplay,
     ) -> Result<(Self, RecoveryReport)> {
         let TopicLoader { topics, unreadable: unreadable_topics, deletions, strays, mut report, .. } =
-            TopicLoader::run(&layout, previous_exit)?;
+            TopicLoader::run(&layout, previous_exit, replay)?;
         let (clock_jump_detector, damaged) = ClockJumpDetector::open(&layout.dir, &layout.disk, &*layout.clock);
         // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
         // clean shutdown.

@@ -1,5 +1,6 @@
 //! The `repair` entry point, with its options and its report.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -9,10 +10,10 @@ use super::partition::PartitionRepair;
 use super::topic_file::rebuild_topic_file;
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::JOURNAL_DIRECTORY;
+use crate::log::JournalDirectory;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskSpaceReserve, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
-use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, replay_journal, topic_name_from_file_name};
+use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, replay_journals, topic_name_from_file_name};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -207,14 +208,17 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
     check_options(&partitions, options)?;
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
     let mut context = RepairContext { directory: &directory, options, report, has_begun_first_step: false };
-    context.replay_journal()?;
+    let deferred = context.replay_journals()?;
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
         if let Some(topic) = topic_name_from_file_name(&entry.name) {
             rebuild_topic_file(&mut context, topic, &partitions)?;
         }
     }
     for name in partitions {
-        PartitionRepair::new(&mut context, name).run()?;
+        match deferred.get(&name) {
+            Some(error) => context.record_unrepaired(Some(&name), &path.join(name.to_string()), error.to_string()),
+            None => PartitionRepair::new(&mut context, name).run()?,
+        }
     }
     Ok(context.report)
 }
@@ -277,18 +281,23 @@ impl RepairContext<'_> {
         self.report.left.push(step);
     }
 
-    /// Replays the journal. This must be the first step, because a later replay could undo a truncation.
-    fn replay_journal(&mut self) -> Result<()> {
-        let LockedDirectory { path, disk, .. } = self.directory;
+    /// Replays the journals, and returns the partitions for which that has failed. This must be the first step, because
+    /// a later replay could undo a truncation.
+    fn replay_journals(&mut self) -> Result<HashMap<TopicPartition, Error>> {
+        let LockedDirectory { path, disk, entries, .. } = self.directory;
         let what = "restore the records in the journal to their segments, and remove the journal; this can make other \
              steps unnecessary";
-        if self.directory.contains(JOURNAL_DIRECTORY)
-            && self.begin_step(None, &path.join(JOURNAL_DIRECTORY), what)?
-            && let Some(damage) = replay_journal(disk, path, &DiskSpaceReserve::default())?.damage
-        {
-            self.record_unrepaired(None, &damage.file, damage.what);
+        let Some(journal) = entries.iter().find(|entry| JournalDirectory::is_journal_name(&entry.name)) else {
+            return Ok(HashMap::new());
+        };
+        if !self.begin_step(None, &path.join(&journal.name), what)? {
+            return Ok(HashMap::new());
         }
-        Ok(())
+        let replay = replay_journals(disk, path, &DiskSpaceReserve::default())?;
+        for damaged in replay.damaged {
+            self.record_unrepaired(None, &damaged.file, damaged.what);
+        }
+        Ok(replay.deferred)
     }
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {

@@ -8,7 +8,7 @@ use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::Result;
-use crate::log::{JOURNAL_DIRECTORY, JournalContent, JournalDirectory};
+use crate::log::{JournalContent, JournalDirectory};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
@@ -61,7 +61,7 @@ fn verify_with_disk(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
     let mut check = DirectoryCheck { directory: &directory, verification };
     check.check_directory_entries();
     check.check_meta_properties();
-    check.check_journal();
+    check.check_journals()?;
     check.check_topics();
     check.verification.sort();
     Ok(check.verification)
@@ -98,7 +98,7 @@ impl DirectoryCheck<'_> {
                 }
                 known
                     if KNOWN_FILE_NAMES.contains(&known)
-                        || known == JOURNAL_DIRECTORY
+                        || JournalDirectory::is_journal_name(known)
                         || IGNORED_ENTRIES.contains(&known)
                         || is_disk_reserve_file(known) =>
                 {
@@ -114,23 +114,20 @@ impl DirectoryCheck<'_> {
         }
     }
 
-    fn check_journal(&mut self) {
-        if !self.directory.contains(JOURNAL_DIRECTORY) {
-            return;
+    fn check_journals(&mut self) -> Result<()> {
+        for journal in JournalDirectory::find_all(&self.directory.disk, &self.directory.path)? {
+            let (severity, what) = match JournalContent::read(&journal).map(|content| content?.damage()) {
+                Err(error) => (Severity::Error, error.to_string()),
+                Ok(Some(damage)) => (Severity::Error, format!("{damage}, so acknowledged records may be lost")),
+                Ok(None) => {
+                    let what = "the journal has not been replayed, so segments may lack their newest records and Apache \
+                         Kafka refuses the directory; the next open or repair replays it";
+                    (Severity::Warning, what.to_owned())
+                }
+            };
+            self.verification.push(Finding::new(severity, journal.path().to_owned(), what));
         }
-        let journal = JournalDirectory::new(Arc::clone(&self.directory.disk), &self.directory.path);
-        let (severity, what) = match JournalContent::read(&journal)
-            .map(|content| content.and_then(|content| content.damage()))
-        {
-            Err(error) => (Severity::Error, error.to_string()),
-            Ok(Some(damage)) => (Severity::Error, format!("{damage}, so acknowledged records may be lost")),
-            Ok(None) => {
-                let what = "the journal has not been replayed, so segments may lack their newest records and Apache Kafka \
-                     refuses the directory; the next open or repair replays it";
-                (Severity::Warning, what.to_owned())
-            }
-        };
-        self.report(severity, JOURNAL_DIRECTORY, what);
+        Ok(())
     }
 
     fn check_meta_properties(&mut self) {

@@ -1,13 +1,13 @@
 //! The reading of a journal that an earlier process has left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::directory::JournalDirectory;
+use super::directory::{JournalDirectory, LogId};
 use super::format::{Entry, Frame, Sequence, find_frames, parse_entries};
 use crate::error::{Error, Result};
 use crate::sys::{Disk, OpenMode};
@@ -23,8 +23,10 @@ pub(crate) struct JournalContent {
     files: Vec<(PathBuf, Vec<u8>)>,
     /// The index of the file and the position of the entries of each intact frame, oldest first.
     frames: Vec<(usize, Range<usize>)>,
-    /// All frames before this one are retired.
-    oldest_needed: Sequence,
+    /// A frame that is known to be durable records that all frames before this one are retired.
+    durably_retired_below: Sequence,
+    /// The logs that remain to be replayed, or `None` for all.
+    deferred_logs: Option<BTreeSet<LogId>>,
     /// Number of frames that were durable once, but are now missing or corrupt.
     damaged_frames: u64,
 }
@@ -39,6 +41,10 @@ pub(crate) struct JournaledLog<'a> {
 }
 
 impl JournaledLog<'_> {
+    pub(crate) fn id(&self) -> LogId {
+        (self.topic_id, self.partition.partition())
+    }
+
     /// Returns the offset after the last journaled record.
     pub(crate) fn end_offset(&self) -> Offset {
         self.entries.iter().map(|entry| entry.end.offset).max().unwrap_or(0)
@@ -57,7 +63,9 @@ impl JournalContent {
             Ok(bytes) => Ok((path, bytes)),
             Err(error) => Err(Error::io("read the journal", &path, error)),
         };
-        Ok(Some(JournalContent::parse(id, paths.into_iter().map(read).collect::<Result<_>>()?)))
+        let content = JournalContent::parse(id, paths.into_iter().map(read).collect::<Result<_>>()?);
+        let deferred_logs = directory.deferred_logs().map_err(|error| Error::io("list", directory.path(), error))?;
+        Ok(Some(JournalContent { deferred_logs, ..content }))
     }
 
     /// Finds the frames that are not retired.
@@ -71,6 +79,7 @@ impl JournalContent {
         }
         let (oldest, newest) =
             found.last_key_value().map_or((0, 0), |(newest, (_, frame))| (frame.oldest_needed, *newest));
+        let durably_retired_below = found.values().nth_back(1).map_or(0, |(_, frame)| frame.oldest_needed);
         let (mut frames, mut damaged_frames) = (Vec::new(), newest.abs_diff(oldest));
         for (sequence, (index, frame)) in found.split_off(&oldest) {
             let is_well_formed = |range: &Range<usize>| entries_at(&files, index, range).is_some();
@@ -78,7 +87,7 @@ impl JournalContent {
             frames.push((index, range));
             damaged_frames -= u64::from(sequence < newest);
         }
-        JournalContent { id, files, frames, oldest_needed: oldest, damaged_frames }
+        JournalContent { id, files, frames, durably_retired_below, deferred_logs: None, damaged_frames }
     }
 
     /// Returns a description of the damage, if frames that were durable cannot be read.
@@ -87,7 +96,7 @@ impl JournalContent {
         (count > 0).then(|| format!("the journal is damaged (unreadable frames: {count})"))
     }
 
-    /// Returns the entries of each log, sorted by the log's name.
+    /// Returns the entries of each log that remains to be replayed, sorted by the log's name.
     pub(crate) fn logs(&self) -> Vec<JournaledLog<'_>> {
         let mut logs = BTreeMap::<_, Vec<Entry<'_>>>::new();
         for entry in self.frames.iter().filter_map(|(index, range)| entries_at(&self.files, *index, range)).flatten() {
@@ -99,7 +108,9 @@ impl JournalContent {
             topic_id,
             entries,
         };
-        logs.into_iter().map(to_log).collect()
+        let is_pending =
+            |log: &JournaledLog<'_>| self.deferred_logs.as_ref().is_none_or(|logs| logs.contains(&log.id()));
+        logs.into_iter().map(to_log).filter(is_pending).collect()
     }
 
     /// Deletes the files without a needed frame, which makes room for a replay on a full disk. Ignores errors.
@@ -108,9 +119,8 @@ impl JournalContent {
             return; // all files are kept for inspection
         }
         for (path, bytes) in &self.files {
-            // A torn frame is needed too, because its header tells which frames are retired.
             let newest = find_frames(bytes, self.id).iter().map(|frame| frame.sequence).max();
-            if newest.is_none_or(|newest| newest < self.oldest_needed) {
+            if newest.is_none_or(|newest| newest < self.durably_retired_below) {
                 let _ = directory.disk().remove_file(path);
             }
         }

@@ -3,7 +3,11 @@
 //! It holds the files `0`, `1` and so on, and an empty marker file `version-2.<id>`. The journal exists exactly as long as
 //! the marker does, which makes its removal atomic. Apache Kafka refuses a data directory with this subdirectory, so it
 //! cannot miss the records that only the journal has.
+//!
+//! If the replay into some logs fails, the journal is *deferred*: it gets an empty file for each of those logs, and another
+//! name. Each later open tries these logs again, and ignores the entries of all others.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +18,12 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
-pub(crate) const JOURNAL_DIRECTORY: &str = "thalweg.journal";
+const JOURNAL_DIRECTORY: &str = "thalweg.journal";
+
+const DEFERRED_SUFFIX: &str = ".deferred";
+
+/// The topic id and the partition number of a log.
+pub(crate) type LogId = (Uuid, i32);
 
 const MARKER_PREFIX: &str = "version-";
 const FORMAT_VERSION: &str = "2";
@@ -34,6 +43,23 @@ pub(crate) struct JournalDirectory {
 impl JournalDirectory {
     pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         JournalDirectory { disk, data_dir: data_dir.to_owned(), path: data_dir.join(JOURNAL_DIRECTORY) }
+    }
+
+    /// Returns the journals in a data directory: the deferred ones, and that of the last process.
+    ///
+    /// # Errors
+    ///
+    /// The I/O error from listing the data directory.
+    pub(crate) fn find_all(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<Vec<Self>> {
+        let names = disk.names(data_dir).map_err(|error| Error::io("list", data_dir, error))?;
+        let at =
+            |name: &String| JournalDirectory { path: data_dir.join(name), ..Self::new(Arc::clone(disk), data_dir) };
+        Ok(names.iter().filter(|name| Self::is_journal_name(name)).map(at).collect())
+    }
+
+    /// Returns whether an entry of the data directory with this name is a journal that must be replayed.
+    pub(crate) fn is_journal_name(name: &str) -> bool {
+        name.strip_prefix(JOURNAL_DIRECTORY).is_some_and(|rest| rest.is_empty() || rest.ends_with(DEFERRED_SUFFIX))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -116,12 +142,53 @@ impl JournalDirectory {
         self.disk.sync_dir(&self.data_dir, SyncPoint::JournalRemoved)
     }
 
+    fn is_deferred(&self) -> bool {
+        !self.path.ends_with(JOURNAL_DIRECTORY)
+    }
+
+    fn deferred_log_path(&self, (topic_id, partition): LogId) -> PathBuf {
+        self.path.join(format!("{}_{partition}", topic_id.simple()))
+    }
+
+    fn listed_logs(&self) -> io::Result<BTreeSet<LogId>> {
+        let parse = |name: &String| {
+            let (topic_id, partition) = name.split_once('_')?;
+            Some((topic_id.parse().ok()?, partition.parse().ok()?))
+        };
+        Ok(self.names()?.unwrap_or_default().iter().filter_map(parse).collect())
+    }
+
+    /// Returns the logs that remain to be replayed, or `None` if the journal is not deferred.
+    pub(super) fn deferred_logs(&self) -> io::Result<Option<BTreeSet<LogId>>> {
+        self.is_deferred().then(|| self.listed_logs()).transpose()
+    }
+
+    /// Durably limits later replays to `logs`, and frees the journal's name for a new journal. All other logs may change
+    /// afterwards.
+    pub(crate) fn defer(&self, logs: &BTreeSet<LogId>) -> io::Result<()> {
+        let listed = self.listed_logs()?;
+        for log in listed.difference(logs) {
+            self.disk.remove_file(&self.deferred_log_path(*log))?;
+        }
+        for log in logs.difference(&listed) {
+            self.disk.open(&self.deferred_log_path(*log), OpenMode::Create)?;
+        }
+        self.disk.sync_dir(&self.path, SyncPoint::DeferredJournal)?;
+        if !self.is_deferred() {
+            self.rename(DEFERRED_SUFFIX, SyncPoint::DeferredJournal)?;
+        }
+        Ok(())
+    }
+
     /// Durably renames the subdirectory, so that it is kept for inspection but never replayed. Returns the new path.
     pub(crate) fn quarantine(&self) -> io::Result<PathBuf> {
-        let suffix = Uuid::new_v4().as_fields().0;
-        let target = self.data_dir.join(format!("{JOURNAL_DIRECTORY}.{suffix:08x}{}", crate::log::QUARANTINE_SUFFIX));
+        self.rename(crate::log::QUARANTINE_SUFFIX, SyncPoint::JournalRemoved)
+    }
+
+    fn rename(&self, suffix: &str, point: SyncPoint) -> io::Result<PathBuf> {
+        let target = self.data_dir.join(format!("{JOURNAL_DIRECTORY}.{:08x}{suffix}", Uuid::new_v4().as_fields().0));
         self.disk.rename(&self.path, &target)?;
-        self.disk.sync_dir(&self.data_dir, SyncPoint::JournalRemoved)?;
+        self.disk.sync_dir(&self.data_dir, point)?;
         Ok(target)
     }
 }

@@ -22,7 +22,7 @@
 //! - A file is reused only after a durable frame has recorded that all its frames are retired.
 //! - After a failed write or sync, no further frame is written.
 //! - The journal is removed only after every segment that it covers is synced, sealed or deleted.
-//! - A broker never runs with the journal of an earlier process. Opening replays and removes it before any log is recovered.
+//! - A log is opened only after no journal of an earlier process can be replayed into it any more.
 //!
 //! # After a crash
 //!
@@ -39,6 +39,6 @@ mod space;
 mod writer;
 
 pub(crate) use content::{JournalContent, JournaledLog};
-pub(crate) use directory::{JOURNAL_DIRECTORY, JournalDirectory};
+pub(crate) use directory::{JournalDirectory, LogId};
 pub(crate) use shared::{JournalContext, SharedJournal};
 pub(crate) use writer::LogOwner;

@@ -60,9 +60,8 @@ impl JournaledLog<'_> {
             outcome.restored_bytes += restored.restored_bytes;
             outcome.first_unrestored_offset = outcome.first_unrestored_offset.or(restored.first_unrestored_offset);
         }
-        if !entries.is_empty() {
-            disk.sync_dir(dir, SyncPoint::ReplayedSegmentName)?; // a segment may be new, or may have been replaced
-        }
+        // A segment may be new or replaced, and a killed process may not have synced the name of the checkpoint.
+        disk.sync_dir(dir, SyncPoint::ReplayedSegmentName)?;
         Ok(outcome)
     }
 }

@@ -151,8 +151,10 @@ impl<O: LogOwner> SharedJournal<O> {
             _ => self.demand.single_log_commits.store(0, Ordering::Relaxed),
         }
         let Some(writer) = self.writer.load_full() else { return };
-        self.demand.ticks_since_commit.store(0, Ordering::Relaxed);
-        writer.commit(owners, |usage| {
+        writer.commit(owners, |usage, is_used| {
+            if is_used {
+                self.demand.ticks_since_commit.store(0, Ordering::Relaxed);
+            }
             let is_due = self.next_file_bytes(usage).is_some() || self.is_retirement_due(usage);
             if (is_due || self.is_disk_full()) && !self.demand.is_stalled.load(Ordering::Relaxed) {
                 self.request_maintenance();

@@ -158,8 +158,8 @@ impl<O: LogOwner> JournalWriter<O> {
     }
 
     /// Makes everything that was appended to the logs of `owners` durable with one fsync, and advances their durable
-    /// offsets. Skips the logs that the journal cannot take. Calls `on_staged` before it waits.
-    pub(super) fn commit(&self, owners: &[&Arc<O>], on_staged: impl FnOnce(JournalUsage)) {
+    /// offsets. Skips the logs that the journal cannot take. Calls `on_staged` with whether it has taken any, before it waits.
+    pub(super) fn commit(&self, owners: &[&Arc<O>], on_staged: impl FnOnce(JournalUsage, bool)) {
         let mut commit = PendingCommit { writer: self, staged: Vec::with_capacity(owners.len()) };
         let mut state = self.state.lock();
         if !state.is_closed && self.failure.get().is_none() {
@@ -167,7 +167,7 @@ impl<O: LogOwner> JournalWriter<O> {
         }
         let usage = state.usage();
         drop(state);
-        on_staged(usage);
+        on_staged(usage, !commit.staged.is_empty());
         if let Some(last) = commit.staged.iter().map(|staged| staged.sequence).max() {
             self.wait_until_durable(last);
         }

@@ -77,6 +77,8 @@ pub(crate) enum LastShutdown {
     Kill,
     /// The process or the system crashed, or the cause is unknown.
     Crash,
+    /// Like `Crash`, but the journal was damaged, so the log may have lost acknowledged records without a trace.
+    CrashWithDamagedJournal,
 }
 
 impl Log {
@@ -169,6 +171,9 @@ impl Log {
         log_recovery.is_checkpoint_stale |=
             checkpoint.is_some_and(|checkpoint| segments.1.base() < checkpoint.active_segment_base_offset);
         log_recovery.remove_snapshots_above(segments.1.written_end().offset)?;
+        if last_shutdown == LastShutdown::CrashWithDamagedJournal && log_recovery.damaged.is_empty() {
+            log_recovery.start_leader_epoch_at(segments.1.written_end().offset)?;
+        }
         let start = log_recovery.recovered_state(&segments.0, &segments.1)?;
         let LogRecovery {
             mut recovery,
@@ -540,19 +545,21 @@ impl LogRecovery<'_> {
             && found == DamageKind::Torn
             && self.context.config.get_durability() == Durability::Fsync;
         if !never_acknowledged {
-            self.epochs = self.epochs.after_truncation(end.offset);
-            let LogContext { disk, dir, .. } = self.context;
             // Write the new leader epoch before truncating the log. In the opposite order, a crash between the two
             // steps would leave a truncated log with the old epoch, and consumers could not detect the truncation.
-            let store = || self.epochs.store(&**disk, dir);
-            self.context
-                .disk_space_reserve
-                .retry_io_releasing_space(store)
-                .map_err(|error| self.io_error("write the leader epochs of", dir, error))?;
+            self.start_leader_epoch_at(end.offset)?;
         }
         self.truncate_log(scanned, following, reason, keep)?;
         self.is_checkpoint_stale |= end.offset < self.classifier().checkpointed_end_offset();
         Ok(true)
+    }
+
+    /// Durably starts a new leader epoch, so that consumers can detect that the offsets from `offset` on are reused.
+    fn start_leader_epoch_at(&mut self, offset: Offset) -> Result<()> {
+        self.epochs = self.epochs.after_truncation(offset);
+        let LogContext { disk, dir, disk_space_reserve: reserve, .. } = self.context;
+        let stored = reserve.retry_io_releasing_space(|| self.epochs.store(&**disk, dir));
+        stored.map_err(|error| self.io_error("write the leader epochs of", dir, error))
     }
 
     /// Records that the offsets `from..to` are damaged and will not be repaired. Fetches of these offsets, and all

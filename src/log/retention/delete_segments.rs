@@ -334,7 +334,11 @@ fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<Retenti
         log.checkpointer.advance_log_start_to_segment_base(log, to)?;
     } else if moves_start || has_rolled {
         if moves_start {
-            log.sync_to(to)?; // after a crash, the log must not end before its start
+            // After a crash, the log must not end before its start. The segment itself must be synced, because a replay
+            // of the journal skips deleted records.
+            log.sync_to(to)?;
+            let active = Arc::clone(log.view.load().active());
+            active.sync(SyncPoint::CheckpointedSegment).map_err(|error| log.on_sync_error(&active, error))?;
         }
         log.checkpointer.seal_and_advance_log_start(log, SegmentSealScope::Rolled, to)?;
     }

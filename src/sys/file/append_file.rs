@@ -375,7 +375,7 @@ impl AppendFile {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
-    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if the read fails, or
+    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if the file is not open or the read fails, or
     /// if the file itself must be synced: to report an earlier sync failure, or to make the truncation of a failed
     /// append durable. Otherwise a power cut could restore that append after the journaled bytes.
     pub(crate) fn try_copy_for_journal(&self, position: FilePos, buffer: &mut [u8]) -> bool {
@@ -384,8 +384,9 @@ impl AppendFile {
         if has_failed || undone != self.durably_undone_appends.load(Ordering::Acquire) {
             return false;
         }
-        let read = self.handle.get().and_then(|file| file.read_at(buffer, u64::from(position)));
-        read.is_ok_and(|len| len == buffer.len())
+        // Do not reopen the file. That could evict and sync another one, while the caller blocks other commits.
+        let file = self.handle.file.lock().clone();
+        file.is_some_and(|file| file.read_at(buffer, u64::from(position)).is_ok_and(|len| len == buffer.len()))
     }
 
     /// Makes all earlier appends durable. Once the sync itself has failed, every later call fails too, and the file

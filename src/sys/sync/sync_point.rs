@@ -145,6 +145,8 @@ sync_points! {
     ReplayedSegment,
     /// Syncs the name of a segment that was restored from the journal, before the journal is removed.
     ReplayedSegmentName,
+    /// Syncs the list of partitions into which a journal must still be replayed. Without it, their records can be lost.
+    DeferredJournal,
 }
 
 impl std::fmt::Display for SyncPoint {

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::file_names::{PARTITION_METADATA_FILE, topic_name_from_file_name};
 use super::import::partition_directories;
+use super::journal_replay::JournalReplay;
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
 use super::report::RecoveryReport;
@@ -34,6 +35,8 @@ pub(in crate::topic) struct TopicLoader<'a> {
     /// live topic.
     pub(in crate::topic) strays: HashMap<String, BTreeSet<i32>>,
     pub(in crate::topic) report: RecoveryReport,
+    /// The partitions that lack records which are in a journal, with the error that prevented the replay.
+    deferred_replays: HashMap<TopicPartition, Error>,
     /// Kafka's offset checkpoints, loaded when the first log without a thalweg checkpoint is opened.
     kafka_checkpoints: Option<KafkaCheckpoints>,
 }
@@ -49,7 +52,13 @@ enum TopicOrigin {
 
 impl<'a> TopicLoader<'a> {
     /// Loads all topics of the data directory.
-    pub(in crate::topic) fn run(layout: &'a DirectoryLayout, previous_exit: LastShutdown) -> Result<Self> {
+    pub(in crate::topic) fn run(
+        layout: &'a DirectoryLayout,
+        previous_exit: LastShutdown,
+        replay: JournalReplay,
+    ) -> Result<Self> {
+        let previous_exit =
+            if replay.damaged.is_empty() { previous_exit } else { LastShutdown::CrashWithDamagedJournal };
         let mut loader = TopicLoader {
             layout,
             previous_exit,
@@ -57,7 +66,12 @@ impl<'a> TopicLoader<'a> {
             unreadable: HashMap::new(),
             deletions: HashMap::new(),
             strays: HashMap::new(),
-            report: RecoveryReport::default(),
+            report: RecoveryReport {
+                replayed_bytes: replay.restored_bytes,
+                damaged_files: replay.damaged,
+                ..RecoveryReport::default()
+            },
+            deferred_replays: replay.deferred,
             kafka_checkpoints: None,
         };
         let entries = layout.disk.list(&layout.dir).map_err(|error| Error::io("list", &layout.dir, error))?;
@@ -291,6 +305,8 @@ impl<'a> TopicLoader<'a> {
             |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&log_context.dir).in_partition(partition));
         let opened = if !exists {
             missing("the directory of the partition is missing: restore it, or its records are lost")
+        } else if let Some(error) = self.deferred_replays.remove(partition) {
+            Err(error)
         } else if origin == TopicOrigin::Native && self.has_lost_segments_and_checkpoint(partition) {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {

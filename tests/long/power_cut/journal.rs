@@ -132,6 +132,29 @@ pub(crate) fn journal_replay(skipped_sync: Option<SyncPoint>) -> Result<(), Stri
     scenario.check_every_cut(0, |crashed| acknowledged.check(crashed, usize::MAX))
 }
 
+/// The replay into one partition fails. The other partition opens and grows, and a later open completes the replay.
+pub(crate) fn deferred_replay(skipped_sync: Option<SyncPoint>) -> Result<(), String> {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new());
+    let broker = open_with_journal(&scenario, small_journal());
+    (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
+    let scenario = cut_power(scenario, broker, skipped_sync);
+    let (partition, hidden) = (scenario.data.join("t-1"), scenario.data.join("hidden"));
+    std::fs::rename(&partition, &hidden).unwrap();
+    let broker = open_with_journal(&scenario, small_journal());
+    assert_eq!(broker.recovery().failed.len(), 1);
+    try_send(&broker, "t", 1, "rejected").unwrap_err();
+    acknowledged.0.iter_mut().flatten().for_each(|(at, _)| *at = 0);
+    acknowledged.send(&scenario, &broker, 0, 100);
+    scenario.check_every_cut(0, |crashed| {
+        std::fs::rename(crashed.data.join("hidden"), crashed.data.join("t-1")).unwrap();
+        acknowledged.check(crashed, crashed.at)?;
+        let mut names = std::fs::read_dir(&crashed.data).unwrap().map(|entry| entry.unwrap().file_name());
+        assert!(!names.any(|name| name.to_string_lossy().starts_with(JOURNAL)));
+        Ok(())
+    })
+}
+
 /// A failed append must be truncated durably before the journal covers the append that replaces it.
 ///
 /// Defends D12.
@@ -162,6 +185,7 @@ fn negative_control_omitting_any_journal_sync_is_detected() {
         }
     }
     assert!(journal_life(Some(Journal)).is_err());
+    assert!(deferred_replay(Some(SyncPoint::DeferredJournal)).is_err());
     for point in [ReplayedSegment, ReplayedSegmentName] {
         assert!(journal_replay(Some(point)).is_err(), "{point}");
     }

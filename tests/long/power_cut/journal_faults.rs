@@ -127,6 +127,16 @@ fn replay_restores_neither_deleted_nor_compacted_records() {
     assert!(!segment(&after).exists() && journal_damage(&broker).is_none(), "{}", broker.recovery());
 }
 
+#[test]
+fn deleting_records_in_the_active_segment_keeps_later_journaled_records() {
+    let (scenario, broker) = begin(TopicConfig::new());
+    (0..4).for_each(|number| try_send(&broker, "t", 0, &number.to_string()).unwrap());
+    broker.partition(&TopicPartition::new("t", 0)).unwrap().delete_records(2).unwrap();
+    try_send(&broker, "t", 0, "4").unwrap();
+    let after = cut_power(scenario, broker, None);
+    assert_eq!(values(&after.open(), "t", 0), ["2", "3", "4"]);
+}
+
 /// Defends D10.
 #[test]
 fn failed_journal_sync_fails_its_partition_and_keeps_earlier_records() {
@@ -216,6 +226,7 @@ fn corrupt_earlier_frame_is_reported_and_quarantined() {
     assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Error));
     let broker = scenario.open();
     assert_eq!(values(&broker, "t", 0), ["one"]);
+    assert!(fs::read_to_string(scenario.data.join("t-0/leader-epoch-checkpoint")).unwrap().ends_with("1 1\n"));
     let damage = journal_damage(&broker).unwrap();
     assert!(damage.what.contains("t-0 from offset 1") && damage.file.join("0").exists(), "{damage}");
 }

@@ -9,7 +9,7 @@ use thalweg::simulation::{Background, Fault, OperationKind, SyncPoint};
 use thalweg::{Durability, OnCorruption, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use crate::compacted::{expire_tombstones_in_turn, fail_compaction, merge_segments};
-use crate::journal::{journal_life, journal_replay};
+use crate::journal::{deferred_replay, journal_life, journal_replay};
 use crate::many_partitions::create_partitions;
 use crate::metadata_files;
 use crate::scenario::{CrashedDirectory, FIRST_SEGMENT, ObservedRecord, Scenario, contents, read, send};
@@ -52,6 +52,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
         journal_life,
         &[SyncPoint::Journal, SyncPoint::JournalName, SyncPoint::JournaledSegment, SyncPoint::JournalRemoved],
     ),
+    (deferred_replay, &[SyncPoint::DeferredJournal]),
     (journal_replay, &[SyncPoint::ReplayedSegment, SyncPoint::ReplayedSegmentName]),
 ];
 

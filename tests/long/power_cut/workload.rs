@@ -30,6 +30,8 @@ pub(crate) struct Workload {
     /// The acknowledgements that have not been waited for, with their partitions.
     pending: Vec<(TopicPartition, Ack)>,
     count: usize,
+    /// Whether the broker commits through the journal, with enough descriptors that no eviction syncs a segment.
+    uses_journal: bool,
 }
 
 /// Creates a simulated disk on which the syncs at `skipped_sync` do nothing.
@@ -42,7 +44,7 @@ pub(crate) fn disk(skipped_sync: Option<SyncPoint>) -> SimulatedDisk {
 }
 
 pub(crate) fn broker_config() -> BrokerConfig {
-    crate::journal::small_journal().max_open_files(Some(3)).share_coordinator_state_topic_num_partitions(1)
+    BrokerConfig::new().max_open_files(Some(3)).share_coordinator_state_topic_num_partitions(1)
 }
 
 fn producer(broker: &Broker) -> Producer {
@@ -62,6 +64,7 @@ impl Workload {
             open: None,
             pending: Vec::new(),
             count: 0,
+            uses_journal: false,
         };
         workload.reopen();
         Background::of(workload.broker()).create_offsets_topic(1).unwrap();
@@ -77,13 +80,17 @@ impl Workload {
         steps: usize,
     ) -> Self {
         let mut workload = Workload::begin(skipped_sync, dir, seed, kind);
+        // Half of the workloads use the journal. No negative control does, because it would hide a segment's missing sync.
+        if seed % 2 == 1 && skipped_sync.is_none() {
+            workload.uses_journal = true;
+            workload.close();
+            workload.reopen();
+        }
         for _ in 0..1 + workload.random.below(2) {
             workload.create_topic();
         }
-        // Half of the workloads commit through the journal. It would hide the omission of a segment's sync.
-        let uses_journal = seed % 2 == 1 && skipped_sync.is_none();
         for _ in 0..steps {
-            if uses_journal {
+            if workload.uses_journal {
                 Background::of(workload.broker()).start_journal();
             }
             let step = kind.pick(&mut workload.random);
@@ -508,7 +515,17 @@ impl Workload {
         if let Some((_, reopened)) = self.model.closed.last_mut() {
             *reopened = now.min(*reopened);
         }
-        let broker = self.disk.open_broker(&self.dir, broker_config()).unwrap();
+        let broker = self
+            .disk
+            .open_broker(
+                &self.dir,
+                if self.uses_journal {
+                    broker_config().max_open_files(None).journal_max_bytes(32 << 10)
+                } else {
+                    broker_config()
+                },
+            )
+            .unwrap();
         assert!(broker.recovery().is_whole(), "{}", broker.recovery());
         self.model.in_use.push((self.now(), usize::MAX));
         for topic in self.model.live_mut() {

@@ -67,7 +67,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     // which cannot bring deleted files back.
     let may_have_superseded = checkpoint.is_some_and(|checkpoint| match last_shutdown {
         LastShutdown::Kill => false,
-        LastShutdown::Crash => checkpoint.offset_gaps_allowed_below > 0,
+        LastShutdown::Crash | LastShutdown::CrashWithDamagedJournal => checkpoint.offset_gaps_allowed_below > 0,
         LastShutdown::Close => {
             checkpoint.offset_gaps_allowed_below > 0
                 && (checkpoint.cleaner_offset > 0 || context.config.get_retention_share_hold())
