@@ -3,7 +3,7 @@
 //! For a single log, a direct fsync is cheaper than writing every byte twice. The journal is therefore created only
 //! after it would have saved several fsyncs, is bypassed while only one log is being synced, and is removed when idle.
 
-use std::io;
+use std::{fmt, io};
 
 use super::directory::JournalDirectory;
 use super::writer::{JournalUsage, JournalWriter, LogOwner};
@@ -43,7 +43,6 @@ pub(crate) struct JournalContext {
 }
 
 /// The journal of an open data directory. `O` is the type that owns a log.
-#[derive(Debug)]
 pub(crate) struct SharedJournal<O> {
     context: JournalContext,
     /// Maximum size of all files in bytes.
@@ -58,6 +57,13 @@ pub(crate) struct SharedJournal<O> {
     /// Whether the background thread must exit. The mutex also orders `maintenance_due` with `is_maintenance_due`.
     is_stopped: Mutex<bool>,
     maintenance_due: Condvar,
+}
+
+impl<O> fmt::Debug for SharedJournal<O> {
+    /// Leaves out the frames, which can be megabytes long.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedJournal").field("exists", &self.writer.load().is_some()).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
