@@ -62,6 +62,10 @@ pub(crate) const CHECKPOINT_FILE: &str = "thalweg-checkpoint";
 /// Name of the redundant copy of the checkpoint, which is used if the primary file is damaged or missing.
 pub(crate) const CHECKPOINT_COPY_FILE: &str = "thalweg-checkpoint.copy";
 
+/// Temporary name of a replaced checkpoint file that is about to become the redundant copy. Nothing is written through
+/// this name, which can be a second link to either file after a crash.
+pub(in crate::log) const REPLACED_CHECKPOINT_FILE: &str = "thalweg-checkpoint.tmp";
+
 /// The value of `Checkpoint::active_segment_base_offset` if the active segment is unknown. No segment has this base
 /// offset.
 const UNKNOWN_BASE_OFFSET: Offset = -1;
@@ -118,7 +122,7 @@ impl Checkpoint {
             StoredCheckpoint { checkpoint: *self, owning_partition: OwningPartition::of_directory(disk, dir)? };
         let file = create_temporary(disk, &dir.join(TEMP_FILE_NAME))?;
         file.write_at(stored.to_text(CheckpointFormat::Current).as_bytes(), 0)?;
-        Ok((StagedCheckpoint(stored), file))
+        Ok((StagedCheckpoint { stored, keeps_replaced_file: false }, file))
     }
 
     /// Rewrites a valid checkpoint so that it names `topic_id` as its topic. Must be called before that id is written
@@ -279,17 +283,45 @@ impl Checkpoint {
 
 /// A checkpoint in a temporary file, which has yet to replace the current one.
 #[derive(Debug)]
-pub(super) struct StagedCheckpoint(StoredCheckpoint);
+pub(super) struct StagedCheckpoint {
+    stored: StoredCheckpoint,
+    /// Whether the current checkpoint has been linked to [`REPLACED_CHECKPOINT_FILE`].
+    keeps_replaced_file: bool,
+}
 
 impl StagedCheckpoint {
+    /// Keeps the file of the current checkpoint, so that it can become the redundant copy of a log that has none yet.
+    ///
+    /// That saves freeing one file and creating another. Freeing is slow where the file system discards each block at
+    /// once: on ext4 without a journal, it took longer than everything else in creating and closing a partition.
+    pub(super) fn reuse_replaced_file_as_copy(&mut self, disk: &dyn Disk, dir: &Path) {
+        self.keeps_replaced_file = disk.hard_link(&path(dir), &dir.join(REPLACED_CHECKPOINT_FILE)).is_ok();
+    }
+
     /// Replaces the current checkpoint. The temporary file, and everything that it covers, must have been synced.
     pub(super) fn rename_into_place(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         disk.rename(&dir.join(TEMP_FILE_NAME), &path(dir))
     }
 
-    /// Updates the redundant copy. The directory must have been synced since the rename.
+    /// Updates the redundant copy. The directory must have been synced since the rename, because the replaced file could
+    /// otherwise be both the checkpoint and its copy after a crash.
     pub(super) fn update_redundant_copy(&self, disk: &dyn Disk, dir: &Path) {
-        self.0.update_redundant_copy(disk, dir);
+        let replaced = dir.join(REPLACED_CHECKPOINT_FILE);
+        // The copy is overwritten in place, so it must not share its file with a hard-linked copy of the directory.
+        let is_reused = self.keeps_replaced_file
+            && disk.entry(&replaced).is_ok_and(|entry| entry.names == 1)
+            && disk.rename(&replaced, &dir.join(CHECKPOINT_COPY_FILE)).is_ok();
+        if !is_reused {
+            self.remove_replaced_file(disk, dir);
+        }
+        self.stored.update_redundant_copy(disk, dir);
+    }
+
+    /// Removes the link that [`reuse_replaced_file_as_copy`](StagedCheckpoint::reuse_replaced_file_as_copy) has created.
+    pub(super) fn remove_replaced_file(&self, disk: &dyn Disk, dir: &Path) {
+        if self.keeps_replaced_file {
+            let _ = disk.remove_file(&dir.join(REPLACED_CHECKPOINT_FILE)); // otherwise the next open removes it
+        }
     }
 }
 

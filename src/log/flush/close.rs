@@ -71,7 +71,7 @@ fn seal_together(logs: &[&Log]) {
     let dirs: Vec<_> = replaced.iter().map(|closing| &*closing.log.context.dir).collect();
     let synced = disk.sync_dirs_together(&dirs, SyncPoint::CheckpointName);
     for (closing, synced) in replaced.into_iter().zip(synced) {
-        if closing.is_checkpoint_step_done(synced) {
+        if let Some(closing) = closing.continue_after(synced) {
             closing.finish();
         }
     }
@@ -87,9 +87,12 @@ fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<
     let replace =
         |(closing, (segment_synced, file_synced)): (ClosingLog<'a>, (Option<io::Result<_>>, io::Result<()>))| {
             let ClosingLog { log, active, checkpoint, .. } = &closing;
-            segment_synced?.map_err(|error| log.on_sync_error(active, error)).ok()?;
+            if segment_synced.is_none_or(|synced| synced.map_err(|error| log.on_sync_error(active, error)).is_err()) {
+                closing.drop_out();
+                return None;
+            }
             let renamed = file_synced.and_then(|()| checkpoint.rename_into_place(disk, &log.context.dir));
-            closing.is_checkpoint_step_done(renamed).then_some(closing)
+            closing.continue_after(renamed)
         };
     closing.into_iter().zip(segments_synced.into_iter().zip(files_synced)).filter_map(replace).collect()
 }
@@ -123,13 +126,24 @@ impl<'a> ClosingLog<'a> {
         write_snapshot(log, SegmentSealScope::All); // the sync of the directory also covers this file's name
         let checkpoint = build_checkpoint(log, position.end.offset, log.log_start(), position.base, position.end);
         let staged = checkpoint.stage(&*log.context.disk, &log.context.dir);
-        let (checkpoint, file) = staged.map_err(|error| on_checkpoint_error(log, error)).ok()?;
+        let (mut checkpoint, file) = staged.map_err(|error| on_checkpoint_error(log, error)).ok()?;
+        if log.checkpointer.recovery_point() == 0 {
+            checkpoint.reuse_replaced_file_as_copy(&*log.context.disk, &log.context.dir); // an empty log has no copy
+        }
         Some((ClosingLog { log, sealing, active: Arc::clone(active), position, checkpoint }, file))
     }
 
-    /// Returns whether `outcome` is a success. A permanent error marks the log as failed.
-    fn is_checkpoint_step_done(&self, outcome: io::Result<()>) -> bool {
-        outcome.map_err(|error| on_checkpoint_error(self.log, error)).is_ok()
+    /// Takes the `outcome` of a step of writing the checkpoint, and drops out after an error. A permanent error also
+    /// marks the log as failed.
+    fn continue_after(self, outcome: io::Result<()>) -> Option<Self> {
+        let Err(error) = outcome else { return Some(self) };
+        on_checkpoint_error(self.log, error);
+        self.drop_out();
+        None
+    }
+
+    fn drop_out(self) {
+        self.checkpoint.remove_replaced_file(&*self.log.context.disk, &self.log.context.dir);
     }
 
     /// Performs the last step, after the checkpoint has become durable.

@@ -53,7 +53,7 @@ use super::swap_files::recover_interrupted_segment_swaps;
 use super::truncate::QuarantineScope;
 use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::flush::checkpoint::{CHECKPOINT_FILE, Checkpoint};
+use crate::log::flush::checkpoint::{CHECKPOINT_FILE, Checkpoint, REPLACED_CHECKPOINT_FILE};
 use crate::log::flush::group_commit::GroupCommit;
 use crate::log::flush::seal::{RecoveryPointPosition, SegmentSealScope};
 use crate::log::leader_epochs::{EMPTY_FILE_MESSAGE as EMPTY_EPOCHS, LEADER_EPOCH_FILE, LeaderEpochs};
@@ -111,6 +111,7 @@ impl Log {
         context.offset_gaps_allowed_below =
             checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
         let SegmentFiles { segments: mut found, stray_files: mut strays } = list_segments(&context, &names)?;
+        strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
         let below = DamageClassifier(checkpoint).count_segments_below_log_start(found.iter().map(|(base, _)| *base));
         for (base, _) in found.drain(..below) {
             let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];

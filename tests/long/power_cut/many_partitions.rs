@@ -37,6 +37,15 @@ fn check_partitions(crashed: &CrashedDirectory, has_records: bool) -> Result<Bro
     if let Some(damaged) = damaged.find(|damaged| damaged.file.ends_with(CHECKPOINT)) {
         return Err(format!("{damaged:?}"));
     }
+    for dir in (0..PARTITIONS).map(|number| crashed.data.join(format!("t-{number}"))) {
+        if dir.join("thalweg-checkpoint.tmp").exists() {
+            return Err(format!("the open has left a replaced checkpoint in {}", dir.display()));
+        }
+        #[cfg(unix)]
+        if fs::metadata(dir.join(CHECKPOINT)).is_ok_and(|file| std::os::unix::fs::MetadataExt::nlink(&file) > 1) {
+            return Err(format!("the checkpoint in {} shares its file with its copy", dir.display()));
+        }
+    }
     for number in (0..PARTITIONS - 1).filter(|_| has_records) {
         let end = broker.partition(&TopicPartition::new("t", number)).and_then(|partition| partition.log_end());
         if !matches!(end, Ok(1)) {
@@ -107,6 +116,26 @@ fn negative_control_omitting_a_combined_sync_is_detected() {
     assert!(create_partitions(Some(SyncPoint::PartitionFileName)).is_err(), "omitting the sync was not detected");
     for point in [SyncPoint::SealedSegment, SyncPoint::Checkpoint, SyncPoint::CheckpointName] {
         assert!(close_partitions(Durability::Fsync, Some(point)).is_err(), "omitting {point} was not detected");
+    }
+}
+
+#[test]
+fn close_updates_the_checkpoint_copy_but_not_a_hard_linked_checkpoint() {
+    let dir = crate::temp_dir();
+    let (data, link) = (dir.path().join("data"), dir.path().join("link"));
+    let broker = Broker::open(&data).unwrap();
+    broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+    fs::hard_link(data.join("t-0").join(CHECKPOINT), &link).unwrap();
+    let linked = fs::read(&link).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    for number in 0..2 {
+        producer.send(ProducerRecord::new("t", "v").partition(number)).unwrap().wait().unwrap();
+    }
+    broker.close().unwrap();
+    assert_eq!(fs::read(&link).unwrap(), linked);
+    for dir in ["t-0", "t-1"].map(|name| data.join(name)) {
+        assert_eq!(fs::read(dir.join("thalweg-checkpoint.copy")).unwrap(), fs::read(dir.join(CHECKPOINT)).unwrap());
+        assert!(!dir.join("thalweg-checkpoint.tmp").exists());
     }
 }
 
