@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::id::ScheduledId;
 use super::schedule::topic_config;
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
@@ -68,4 +69,49 @@ fn scheduled_records_stay_in_order_beyond_the_memory_limit() {
         expected.sort_unstable();
         assert_eq!(sent_timestamps(&broker), expected);
     }
+}
+
+/// Sets the clock back, and schedules more records than fit in memory for a time that the wheel has already passed.
+/// Returns their ids. One record was sent before.
+fn fill_index_with_late_records(disk: &SimulatedDisk, broker: &Broker) -> Vec<ScheduledId> {
+    broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    broker.engine().schedule.set_max_entries_in_memory(5);
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    let schedule = |value: &[u8], at| producer.schedule(ProducerRecord::new("t", value), at).unwrap().wait().unwrap();
+    schedule(b"v", disk.clock().timestamp() + 100_000);
+    disk.clock().advance(Duration::from_secs(100));
+    run_timers(broker);
+    disk.clock().set_wall_clock(-60_000);
+    disk.clock().advance(Duration::from_secs(1));
+    run_timers(broker);
+    // The records are large, so that the wheel needs several fetches for them.
+    let (value, start) = (vec![7; 200_000], disk.clock().timestamp() + 10_000);
+    (0..20).map(|number| schedule(&value, start + number)).collect()
+}
+
+#[test]
+fn cancellation_after_more_late_records_than_fit_in_memory_takes_effect() {
+    let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    let mut ids = fill_index_with_late_records(&disk, &broker);
+    for index in [19, 10, 0] {
+        assert!(broker.cancel_scheduled(ids.remove(index)).unwrap());
+    }
+    disk.clock().advance(Duration::from_secs(20));
+    run_timers(&broker);
+    assert_eq!(sent_timestamps(&broker)[1..], ids.iter().map(ScheduledId::at).collect::<Vec<_>>());
+}
+
+#[test]
+fn wheel_resumes_when_the_late_records_that_fill_its_index_become_due() {
+    let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+    let mut ids = fill_index_with_late_records(&disk, &broker);
+    disk.clock().advance(Duration::from_secs(1));
+    run_timers(&broker);
+    assert_eq!(sent_timestamps(&broker).len(), 1);
+    assert!(broker.cancel_scheduled(ids.remove(0)).unwrap());
+    disk.clock().advance(Duration::from_secs(20));
+    run_timers(&broker);
+    assert_eq!(sent_timestamps(&broker)[1..], ids.iter().map(ScheduledId::at).collect::<Vec<_>>());
 }

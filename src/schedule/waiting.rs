@@ -79,7 +79,7 @@ impl UnsentEntries {
     }
 
     /// Returns whether the index is full of records that were already overdue when they were added. Such records cannot
-    /// be evicted, so they must be sent before more of the schedule partition is read.
+    /// be evicted, so they must be sent before more records are added.
     pub(super) fn is_full(&self) -> bool {
         self.max_entries <= self.added_after_due_time.len()
     }

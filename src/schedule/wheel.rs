@@ -53,9 +53,11 @@ pub(super) struct TimingWheel {
     /// The offset up to which the current hour's partition has been read, or `None` if reading has not started.
     slot_read_offset: Option<Offset>,
     /// The end offset of the current hour's partition when it was last looked up. No record is sent until the partition
-    /// has been read up to this offset, because a cancellation may follow the record. The exception is when overdue
-    /// records fill the in-memory index, which are then sent first.
+    /// has been read up to this offset, because a cancellation may follow the record.
     slot_read_target_offset: Offset,
+    /// While late records fill the in-memory index, `slot_read_offset` stays where it is, and the rest of the partition
+    /// is searched only for cancellations. This is the offset that the search has reached.
+    cancellation_search_offset: Offset,
     unsent: UnsentEntries,
     sending: Option<DueEntriesSender>,
     /// Whether the current hour's partition also holds records that are due in a later revolution of the wheel.
@@ -95,6 +97,7 @@ impl TimingWheel {
             records_sent_since_commit: 0,
             slot_read_offset: None,
             slot_read_target_offset: 0,
+            cancellation_search_offset: 0,
             unsent: UnsentEntries::new(MAX_ENTRIES_IN_MEMORY),
             sending: None,
             has_entries_for_later_revolution: false,
@@ -184,6 +187,7 @@ impl TimingWheel {
         }
         if self.unsent.take_slot_reread_request() {
             self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
+            self.cancellation_search_offset = 0; // cancellations were evicted with their records
             return Ok(IMMEDIATELY);
         }
         if let Some(hour_rollover) = self.hour_rollover {
@@ -197,9 +201,7 @@ impl TimingWheel {
     /// Reads the wall clock and the end offset of the current hour's partition, and skips past hours whose partitions
     /// are empty.
     fn refresh_time_and_slot_end_offset(&mut self, schedule: &Schedule, topic: &Topic) -> Result<()> {
-        if self.hour_rollover.is_some()
-            || self.slot_read_offset.is_some_and(|slot_read_offset| slot_read_offset < self.slot_read_target_offset)
-        {
+        if self.hour_rollover.is_some() || self.next_offset_to_read().is_some() {
             return Ok(()); // finish the work in progress first
         }
         let now = schedule.clock.now();
@@ -266,7 +268,7 @@ impl TimingWheel {
 
     fn start_hour(&mut self, hour: Hour) {
         self.progress = WheelProgress::at_start_of_hour(hour);
-        (self.slot_read_offset, self.slot_read_target_offset) = (None, 0);
+        (self.slot_read_offset, self.slot_read_target_offset, self.cancellation_search_offset) = (None, 0, 0);
         self.unsent = UnsentEntries::new(self.max_entries_in_memory);
         (self.has_entries_for_later_revolution, self.hour_rollover) = (false, None);
     }
@@ -288,24 +290,29 @@ impl TimingWheel {
             }
         }
         for _ in 0..MAX_FETCHES_BEFORE_YIELD {
-            let Some(slot_read_offset) =
-                self.slot_read_offset.filter(|slot_read_offset| *slot_read_offset < self.slot_read_target_offset)
-            else {
-                return Ok(true);
-            };
-            if self.unsent.is_full() {
-                return Ok(true);
+            let Some(offset) = self.next_offset_to_read() else { return Ok(true) };
+            let (target, is_full) = (self.slot_read_target_offset, self.unsent.is_full());
+            let entries = schedule.read(slot, offset.max(slot.log_start()?), &FetchOptions::new())?;
+            for entry in entries.iter().take_while(|entry| entry.offset() < target) {
+                if !is_full || cancelled_id(&entry).is_some() {
+                    self.index_entry(&entry);
+                }
             }
-            let (from, slot_read_target_offset) =
-                (slot_read_offset.max(slot.log_start()?), self.slot_read_target_offset);
-            let entries = schedule.read(slot, from, &FetchOptions::new())?;
-            for entry in entries.iter().take_while(|entry| entry.offset() < slot_read_target_offset) {
-                self.index_entry(&entry);
+            let next = entries.next_offset().min(target);
+            let next = if next <= offset { target } else { next }; // without progress, no more entries are visible
+            if is_full {
+                self.cancellation_search_offset = next;
+            } else {
+                self.slot_read_offset = Some(next);
             }
-            let next = entries.next_offset().min(slot_read_target_offset);
-            self.slot_read_offset = Some(if next <= slot_read_offset { slot_read_target_offset } else { next }); // without progress, no more entries are visible
         }
         Ok(false)
+    }
+
+    /// Returns the offset from which the current hour's partition must be read before records can be sent, if any.
+    fn next_offset_to_read(&self) -> Option<Offset> {
+        let searched_to = if self.unsent.is_full() { self.cancellation_search_offset } else { 0 };
+        Some(self.slot_read_offset?.max(searched_to)).filter(|offset| *offset < self.slot_read_target_offset)
     }
 
     fn index_entry(&mut self, entry: &Record<'_>) {
