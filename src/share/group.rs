@@ -8,11 +8,12 @@ use uuid::Uuid;
 
 use super::in_flight::{ClockReading, InFlightRecords, Micros};
 use super::isolation::PoisonRecordIsolation;
-use super::partition::{BatchedStateWrite, SharePartition, micros};
+use super::partition::{SharePartition, micros};
 use super::settings::rules::GroupRules;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter};
 use super::state::record::StateKey;
+use super::wakeups::{DeferredWakeups, PendingRuleChangeWrite};
 use crate::clock::Clock;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
@@ -216,27 +217,25 @@ impl ShareGroup {
             members.by_member_number.insert(member_number, MemberInfo { client_id, topics: Vec::new(), kind });
             (member_number, rule_changes)
         };
-        wakeups.rule_changes.extend(rule_changes);
-        wakeups.joined_groups.push(Arc::clone(self));
+        wakeups.write_rule_changes(rule_changes);
+        wakeups.wake_members(self); // the new member's settings may have raised the group's limits
         Ok(member_number)
     }
 
     /// Changes the member's kind from `UnconfiguredQueue` to `Queue`, before it takes its first job. If no other member
     /// in this process has applied settings, applies the queue's last known settings or else the defaults.
     pub(super) fn apply_default_queue_settings(&self, member_number: u32) -> Result<()> {
+        let mut wakeups = DeferredWakeups::default(); // dropped after the lock
         let mut members = self.members.lock();
-        let mut rule_changes = Vec::new();
         if !members.has_in_process_member() {
             let config = members.queue_config.get_or_insert_with(|| ShareConsumerConfig::new().group_id(&*self.name));
             let rules = GroupRules::new(config);
-            rule_changes = self.apply_rules(&members, rules)?;
+            wakeups.write_rule_changes(self.apply_rules(&members, rules)?);
             members.in_process_member_rules = self.rules();
         }
         if let Some(member) = members.by_member_number.get_mut(&member_number) {
             member.kind = MemberKind::Queue;
         }
-        drop(members);
-        write_rule_changes(&rule_changes);
         Ok(())
     }
 
@@ -463,7 +462,7 @@ impl ShareGroup {
         if members.by_member_number.is_empty() || members.has_in_process_member() {
             return Ok(());
         }
-        wakeups.rule_changes.extend(self.apply_rules(&members, rules)?);
+        wakeups.write_rule_changes(self.apply_rules(&members, rules)?);
         Ok(())
     }
 
@@ -472,38 +471,6 @@ impl ShareGroup {
     pub(super) fn in_process_member_rules(&self) -> (Option<Arc<GroupRules>>, bool) {
         let members = self.members.lock();
         (members.in_process_member_rules.clone(), members.has_in_process_member())
-    }
-}
-
-/// A share-partition, with the pending state log write for the record state changes that new group settings have caused
-/// in it.
-type PendingRuleChangeWrite = (Arc<BatchedStateWrite>, Arc<SharePartition>);
-
-/// Wakes the members of share groups when it is dropped, after a member has joined or the settings have changed.
-///
-/// Waking runs application code, which may itself open a queue, so no lock may be held at that point. A caller that
-/// takes a lock must therefore create this value first, so that the lock guard is dropped before it.
-#[derive(Debug, Default)]
-pub(super) struct DeferredWakeups {
-    rule_changes: Vec<PendingRuleChangeWrite>,
-    /// The groups that a member has just joined. The new member's settings may have raised the group's limits, so the
-    /// other members are woken to try acquiring records again.
-    joined_groups: Vec<Arc<ShareGroup>>,
-}
-
-impl Drop for DeferredWakeups {
-    fn drop(&mut self) {
-        write_rule_changes(&self.rule_changes);
-        for group in &self.joined_groups {
-            group.notify_available();
-        }
-    }
-}
-
-/// Writes the state changes that new settings have caused. The timer retries writes that fail.
-fn write_rule_changes(rule_changes: &[PendingRuleChangeWrite]) {
-    for (round, share) in rule_changes {
-        let _ = share.write_state_changes(round);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::description::{ShareGroupDescription, ShareRecordDescription, describe, describe_records};
-use super::group::{DeferredWakeups, EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
+use super::group::{EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
 use super::isolation::PoisonRecordIsolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
@@ -11,6 +11,7 @@ use super::retention::ShareRetention;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
 use super::state::record::StateKey;
+use super::wakeups::DeferredWakeups;
 use crate::clock::Clock;
 use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::group::{MemberKind, ShareGroup};
 use super::partition::{AcquireRequest, AcquiredRecords, SharePartition};
+use super::wakeups::DeferredWakeups;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
@@ -156,7 +157,7 @@ impl ShareMember {
             for index in 0..share_partitions.len() {
                 let index = (first_index + index) % share_partitions.len();
                 let Some(share) = share_partitions.get(index) else { continue };
-                match share.acquire(request) {
+                match share.acquire(request, &mut DeferredWakeups::default()) {
                     Ok(None) => {}
                     Ok(Some(acquired)) => {
                         self.next_partition.store(index + 1, Ordering::Relaxed);

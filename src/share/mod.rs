@@ -31,6 +31,7 @@ mod retention;
 mod run_map;
 mod settings;
 mod state;
+mod wakeups;
 #[cfg(feature = "server")]
 pub(crate) mod wire;
 

@@ -9,6 +9,7 @@ use crate::log::{OffsetSpec, Records};
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
 use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
 use crate::share::settings::rules::GroupRules;
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::FetchOptions;
 use crate::types::Offset;
@@ -90,7 +91,11 @@ impl SharePartition {
 
     /// Acquires records, if any are available. Their incremented delivery count is appended to the share state log
     /// before they are returned. A record that crashes the process therefore still reaches the delivery limit.
-    pub(crate) fn acquire(self: &Arc<Self>, request: AcquireRequest) -> Result<Option<AcquiredRecords>> {
+    pub(crate) fn acquire(
+        self: &Arc<Self>,
+        request: AcquireRequest,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<Option<AcquiredRecords>> {
         loop {
             let held = {
                 let _rules = self.group.read_lock_rules();
@@ -98,7 +103,7 @@ impl SharePartition {
                 self.stage_acquisition(&rules, request)?
             };
             let Some((acquired, round)) = held else { return Ok(None) };
-            self.write_state_changes(&round)?;
+            self.write_state_changes_deferring(&round, wakeups)?;
             if acquired.is_some() {
                 return Ok(acquired);
             }

@@ -28,6 +28,7 @@ use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
 use super::settings::rules::GroupRules;
 use super::state::log::{SnapshotContent, StateWriter};
 use super::state::record::Update;
+use super::wakeups::DeferredWakeups;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering};
 use crate::topic::{Partition, PendingWrite};
@@ -177,7 +178,17 @@ impl SharePartition {
     ///
     /// The caller must not hold the `reader`, `writer` or `state` lock. It should hold no other lock either, because
     /// this function wakes waiting tasks, which runs application code.
-    pub(crate) fn write_state_changes(&self, round: &Arc<BatchedStateWrite>) -> Result<PendingWrite> {
+    pub(crate) fn write_state_changes(&self, round: &BatchedStateWrite) -> Result<PendingWrite> {
+        self.write_state_changes_deferring(round, &mut DeferredWakeups::default())
+    }
+
+    /// Writes like [`write_state_changes`](SharePartition::write_state_changes), but leaves the wake-ups to `wakeups`.
+    /// The caller may therefore hold locks other than those of a share-partition.
+    pub(crate) fn write_state_changes_deferring(
+        &self,
+        round: &BatchedStateWrite,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<PendingWrite> {
         if let Some(outcome) = round.0.get() {
             return outcome.clone();
         }
@@ -246,12 +257,12 @@ impl SharePartition {
             (outcome, must_wake_members)
         };
         if let Ok(written) = &outcome {
-            written.partition().wake_waiters();
+            wakeups.wake_state_log_waiters(written.partition());
         }
         if must_wake_members {
-            self.group.notify_available();
+            wakeups.wake_members(&self.group);
         }
-        shared.prune_state_if_disk_full();
+        wakeups.prune_state_if_disk_full(shared);
         outcome
     }
 

@@ -7,9 +7,10 @@
 use super::stored::{SettingsCache, SettingsMap};
 use crate::config::ShareConsumerConfig;
 use crate::error::{ErrorKind, Result};
-use crate::share::group::{DeferredWakeups, MemberKind};
+use crate::share::group::MemberKind;
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, GROUP_CONFIGS_TOPIC};
 use crate::types::TopicPartition;

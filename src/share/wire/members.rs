@@ -12,10 +12,11 @@ use super::settings::HeartbeatTiming;
 use crate::config::ServerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::group::GroupError;
-use crate::share::group::{DeferredWakeups, MemberInfo, MemberKind};
+use crate::share::group::{MemberInfo, MemberKind};
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::share::settings::rules::GroupRules;
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::wait::TimerTask;
 

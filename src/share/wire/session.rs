@@ -15,6 +15,7 @@ use crate::share::ack::ShareAck;
 use crate::share::group::ShareGroup;
 use crate::share::member::AvailabilityWatch;
 use crate::share::partition::{AckAction, AcquireRequest, SharePartition};
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
 use crate::topic::Partition;
 use crate::wait::Waiter;
@@ -174,6 +175,7 @@ impl ShareSession {
         limits: ShareFetchLimits,
         check_topic: impl Fn(&str) -> std::result::Result<(), E>,
     ) -> Vec<(PartitionKey, std::result::Result<AcquiredBatches, E>)> {
+        let mut wakeups = DeferredWakeups::default(); // dropped after the locks
         let mut partitions = self.partitions.lock();
         let mut found = Vec::new();
         let Some(member) = self.members.find(&self.member_key).filter(|_| self.is_open()) else { return found };
@@ -205,7 +207,7 @@ impl ShareSession {
             let share = member.group.find(partition).filter(|share| share.is_initialized() && !rejected.contains(key));
             let Some(share) = share else { continue };
             let (mut batches, is_first) = (AcquiredBatches::default(), request.is_first_record_of_poll);
-            let outcome = acquire_from_partition(&share, &mut request, &mut batches);
+            let outcome = acquire_from_partition(&share, &mut request, &mut batches, &mut wakeups);
             if batches.ranges().len() == 0 {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
@@ -236,13 +238,14 @@ fn acquire_from_partition(
     share: &Arc<SharePartition>,
     request: &mut AcquireRequest,
     batches: &mut AcquiredBatches,
+    wakeups: &mut DeferredWakeups,
 ) -> Result<()> {
     while 0 < request.max_records && (request.is_first_record_of_poll || 0 < request.max_bytes) {
-        let Some(acquired) = share.acquire(*request)? else { break };
+        let Some(acquired) = share.acquire(*request, wakeups)? else { break };
         let before = batches.total_bytes();
         if let Err(error) = batches.add(&acquired) {
             let round = share.end_deliveries(vec![(acquired.range, AckAction::ReleaseUncounted)])?;
-            round.map(|round| share.write_state_changes(&round)).transpose()?;
+            round.map(|round| share.write_state_changes_deferring(&round, wakeups)).transpose()?;
             // `OffsetOutOfRange` means that the records were deleted right after they were acquired. Do not report
             // that, because a share consumer has no position that it could reset.
             return if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) { Ok(()) } else { Err(error) };
@@ -265,5 +268,77 @@ impl Drop for ShareSession {
         if sessions.get(&self.member_key).is_some_and(|session| session.strong_count() == 0) {
             sessions.remove(&self.member_key);
         }
+    }
+}
+
+#[cfg(all(test, feature = "simulation"))]
+mod tests {
+    use std::future::Future;
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use std::task::{Context, Wake, Waker};
+    use std::thread;
+
+    use super::*;
+    use crate::broker::Broker;
+    use crate::config::{BrokerConfig, ServerConfig};
+    use crate::queue::QueueConfig;
+    use crate::share::wire::Heartbeat;
+    use crate::simulation::SimulatedDisk;
+    use crate::types::TopicPartition;
+
+    /// A waker that runs its task inline. The task changes the settings of the queue.
+    struct SettingsChanger {
+        broker: Broker,
+        has_run: AtomicBool,
+    }
+
+    impl Wake for SettingsChanger {
+        fn wake(self: Arc<Self>) {
+            self.broker.queue_with("mails", QueueConfig::new().max_attempts(9)).unwrap();
+            self.has_run.store(true, Ordering::Release);
+        }
+    }
+
+    fn join_and_open_session(broker: &Broker) -> Arc<ShareSession> {
+        let members = RemoteMembers::new(&broker.engine().share_groups, &ServerConfig::new());
+        let member_key = MemberKey { group: "mails".to_owned(), id: "remote".to_owned() };
+        let heartbeat = Heartbeat {
+            member_key: member_key.clone(),
+            epoch: 0,
+            topics: Some(vec!["mails".to_owned()]),
+            rack: None,
+            client_id: String::new(),
+            host: String::new(),
+        };
+        members.heartbeat(heartbeat).unwrap();
+        let session = members.open_session(member_key);
+        session.add(&broker.partition(&TopicPartition::new("mails", 0)).unwrap());
+        session
+    }
+
+    #[test]
+    fn waker_that_changes_queue_settings_does_not_deadlock_a_share_fetch() {
+        let (ended, has_ended) = mpsc::channel();
+        thread::spawn(move || {
+            let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+            let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
+            let queue = broker.queue("mails").unwrap();
+            queue.push_all(["0", "1"]).unwrap().wait().unwrap();
+            let session = join_and_open_session(&broker);
+
+            // The next append to the state log wakes the task that awaits this acknowledgement.
+            let ack = pin!(queue.take(Duration::ZERO).unwrap().unwrap().accept());
+            let changer = Arc::new(SettingsChanger { broker, has_run: AtomicBool::new(false) });
+            assert!(ack.poll(&mut Context::from_waker(&Waker::from(Arc::clone(&changer)))).is_pending());
+            assert!(!changer.has_run.load(Ordering::Acquire));
+
+            let limits = ShareFetchLimits { max_records: 1, max_bytes: usize::MAX, whole_batches: false };
+            let found = session.acquire(limits, |_| Result::Ok(()));
+            assert!(matches!(found[..], [(_, Ok(_))]));
+            assert!(changer.has_run.load(Ordering::Acquire));
+            ended.send(()).unwrap();
+        });
+        has_ended.recv_timeout(Duration::from_secs(20)).expect("the share fetch should end");
     }
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crate::config::ShareConsumerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::share::group::DeferredWakeups;
 use crate::share::groups::{ShareGroups, check_dead_letter_topic};
 use crate::share::settings::queue::{self, IN_PROCESS_SETTING_KEY_PREFIX as LOCAL, QUEUE_SETTING_KEY_PREFIX as QUEUE};
 use crate::share::settings::rules::GroupRules;
 use crate::share::settings::stored::{SettingsMap, to_text};
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 
 /// The setting that names the group's dead-letter topic.
