@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use super::delivery::Delivery;
 use super::end::{IntoEnd, job_outcome_from_panic};
+use super::exchange::{ExchangeSlot, JobExchanger};
 use super::idle::IdleWorkers;
 use super::yielding::yield_periodically;
 use crate::broker::Engine;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::share::{AcquireRequest, ShareMember};
+use crate::share::{AcquireRequest, ShareMember, StagedAcquisition};
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering, fence};
 use crate::wait::Waiter;
 
@@ -65,6 +66,7 @@ pub(super) struct WorkerPool {
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock_duration: Option<Duration>,
     idle_workers: IdleWorkers,
+    exchanger: JobExchanger,
     /// Whether the worker pool is closing and delivers no more records. It is set once, before the idle workers are
     /// woken.
     is_closing: AtomicBool,
@@ -81,6 +83,27 @@ impl WorkerPool {
     /// Returns the duration of a worker's acquisition lock.
     pub(super) fn lock_duration(&self) -> Duration {
         self.lock_duration.unwrap_or_else(|| self.share_member.group.job_timeout())
+    }
+
+    fn acquire_request(&self, is_for_in_process_handler: bool) -> AcquireRequest {
+        AcquireRequest {
+            member_number: self.share_member.member_number,
+            max_records: 1,
+            max_bytes: usize::MAX,
+            whole_batches: false,
+            is_first_record_of_poll: true,
+            lock_duration: self.lock_duration(),
+            is_for_in_process_handler,
+        }
+    }
+
+    /// Stages the acquisition of a handler's next job. Its previous delivery must still be active, so that a concurrent
+    /// `close` waits for this acquisition.
+    pub(super) fn stage_next_job(&self) -> Option<StagedAcquisition> {
+        if self.is_closing() || self.engine.check_open().is_err() {
+            return None;
+        }
+        self.share_member.try_stage_acquisition(self.acquire_request(true))
     }
 
     pub(super) fn on_delivery_ended(&self) {
@@ -104,6 +127,7 @@ impl Deliveries {
             share_member: member,
             lock_duration,
             idle_workers: IdleWorkers::default(),
+            exchanger: JobExchanger::default(),
             is_closing: AtomicBool::new(false),
             active_deliveries: AtomicUsize::new(0),
             close_waiters: Mutex::default(),
@@ -128,15 +152,7 @@ impl Deliveries {
         // acquisition.
         self.pool.active_deliveries.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        let request = AcquireRequest {
-            member_number: self.pool.share_member.member_number,
-            max_records: 1,
-            max_bytes: usize::MAX,
-            whole_batches: false,
-            is_first_record_of_poll: true,
-            lock_duration: self.pool.lock_duration(),
-            is_for_in_process_handler,
-        };
+        let request = self.pool.acquire_request(is_for_in_process_handler);
         let taken = if self.pool.is_closing() { Ok(None) } else { self.pool.share_member.acquire(request) };
         match taken {
             Ok(Some(acquired)) => Ok(Some(Delivery::new(&self.pool, acquired))),
@@ -235,7 +251,7 @@ impl Deliveries {
         idle_timeout: Duration,
         is_done: impl Fn() -> Result<bool>,
     ) -> Result<()> {
-        let mut next = None;
+        let (slot, mut next) = (ExchangeSlot::default(), None);
         loop {
             let job = match next.take() {
                 Some(job) => job,
@@ -255,9 +271,7 @@ impl Deliveries {
                 Ok(end) => end,
                 Err(panic) => job_outcome_from_panic(&*panic),
             };
-            let write = job.end_with_deferred_write(end);
-            next = self.acquire(true).unwrap_or(None); // the next iteration reports an error that persists
-            write(); // no-op if the acquisition above wrote to the same partition
+            next = self.pool.exchanger.exchange(&self.pool, &slot, job, end);
         }
     }
 

@@ -10,8 +10,11 @@ use crate::consumer::ConsumerRecord;
 use crate::error::Result;
 use crate::log::Records;
 use crate::record::{Headers, Record};
-use crate::share::{AckAction, AcquiredRecords, DeliveryRange, ShareAck, SharePartition};
+use crate::share::{
+    AckAction, AcquiredRecords, BatchedStateWrite, DeferredWakeups, DeliveryRange, ShareAck, SharePartition,
+};
 use crate::sync::Arc;
+use crate::topic::PendingWrite;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 /// A record that a worker has acquired. No other worker receives it until the worker acknowledges it or its lock
@@ -91,25 +94,20 @@ impl Delivery {
 
     /// Acknowledges the job with the given outcome.
     pub fn end(mut self, end: End) -> ShareAck {
-        ShareAck::new(
-            self.submit_outcome(end)
-                .and_then(|round| round.map(|round| self.share_partition.write_state_changes(&round)).transpose()),
-        )
+        ShareAck::new(self.submit_and_write_outcome(end))
     }
 
-    /// Ends the job with the outcome `end` in memory, and returns a closure that writes the outcome to the share state
-    /// log. If the worker acquires its next job before it calls the closure, both changes go into one write.
-    pub(super) fn end_with_deferred_write(mut self, end: End) -> impl FnOnce() {
-        let marked = self.submit_outcome(end);
-        move || {
-            drop(ShareAck::new(
-                marked
-                    .and_then(|round| round.map(|round| self.share_partition.write_state_changes(&round)).transpose()),
-            ))
-        }
+    fn submit_and_write_outcome(&mut self, end: End) -> Result<Option<PendingWrite>> {
+        let mut wakeups = DeferredWakeups::default();
+        self.submit_outcome(end, &mut wakeups)?.map(|round| self.write_outcome(&round, &mut wakeups)).transpose()
     }
 
-    fn submit_outcome(&mut self, end: End) -> Result<Option<Arc<crate::share::BatchedStateWrite>>> {
+    /// Ends the job in memory. The outcome takes effect once the caller has passed the result to `write_outcome`.
+    pub(super) fn submit_outcome(
+        &mut self,
+        end: End,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<Option<Arc<BatchedStateWrite>>> {
         self.is_outcome_submitted = true;
         let action = match end {
             End::Accept => AckAction::Accept,
@@ -117,7 +115,28 @@ impl Delivery {
             End::Postpone(delay) => AckAction::Postpone(delay),
             End::Reject(reason) => AckAction::Reject(reason),
         };
-        self.share_partition.end_single_delivery(self.range, self.delivery_count, action)
+        self.share_partition.end_single_delivery(self.range, self.delivery_count, action, wakeups)
+    }
+
+    pub(super) fn write_outcome(
+        &self,
+        round: &BatchedStateWrite,
+        wakeups: &mut DeferredWakeups,
+    ) -> Result<PendingWrite> {
+        self.share_partition.write_state_changes_deferring(round, wakeups)
+    }
+
+    pub(super) fn is_outcome_submitted(&self) -> bool {
+        self.is_outcome_submitted
+    }
+
+    /// Turns this ended delivery into the worker's next one. The pool keeps counting it as one active delivery.
+    pub(super) fn replace_record(&mut self, acquired: AcquiredRecords) {
+        self.share_partition = acquired.share_partition;
+        self.range = acquired.range;
+        self.delivery_count = acquired.delivery_count;
+        self.record.records = acquired.records;
+        self.is_outcome_submitted = false;
     }
 }
 
@@ -126,9 +145,7 @@ impl Drop for Delivery {
         if !self.is_outcome_submitted {
             let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
             // If the broker is closed, it has already released the record.
-            if let Ok(Some(round)) = self.submit_outcome(End::Fail(reason.to_owned())) {
-                let _ = self.share_partition.write_state_changes(&round);
-            }
+            let _ = self.submit_and_write_outcome(End::Fail(reason.to_owned()));
         }
         self.pool.on_delivery_ended();
     }

@@ -7,10 +7,12 @@
 //! - [`Deliveries`] serves a pool of workers from any topics.
 //! - [`ShareConsumer`] is Kafka's share consumer.
 
+mod combiner;
 mod dead_letters;
 mod deliveries;
 mod delivery;
 mod end;
+mod exchange;
 mod idle;
 mod peek;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]

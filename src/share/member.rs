@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::group::{MemberKind, ShareGroup};
-use super::partition::{AcquireRequest, AcquiredRecords, SharePartition};
+use super::partition::{AcquireRequest, AcquiredRecords, SharePartition, StagedAcquisition};
 use super::wakeups::DeferredWakeups;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
@@ -151,13 +151,34 @@ impl ShareMember {
             self.group.apply_default_queue_settings(self.member_number)?;
             self.is_queue_handle_without_settings.store(false, Ordering::Release);
         }
-        let (subscription, mut failed) = (self.subscription()?, None);
+        let acquire = |share: &Arc<SharePartition>| share.acquire(request, &mut DeferredWakeups::default());
+        self.try_partitions_in_turn(&*self.subscription()?, acquire)
+    }
+
+    /// Stages an acquisition from the next partition that has records available. Unlike `acquire`, this neither syncs
+    /// nor wakes a task. It therefore returns `None` if the subscription must be resolved again, and also after an
+    /// error. Only for members that have acquired records before.
+    pub(crate) fn try_stage_acquisition(&self, request: AcquireRequest) -> Option<StagedAcquisition> {
+        let subscription = Arc::clone(&self.subscription.lock());
+        if subscription.metadata_version_at_resolve != self.group.context.topics.topic_map_version() {
+            return None;
+        }
+        self.try_partitions_in_turn(&subscription, |share| share.stage_acquisition(request)).ok()?
+    }
+
+    /// Calls `acquire` for the partitions of `subscription` by priority and round-robin, until it returns a value.
+    fn try_partitions_in_turn<T>(
+        &self,
+        subscription: &ResolvedSubscription,
+        acquire: impl Fn(&Arc<SharePartition>) -> Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        let mut failed = None;
         for share_partitions in &subscription.partitions_by_priority {
             let first_index = self.next_partition.load(Ordering::Relaxed);
             for index in 0..share_partitions.len() {
                 let index = (first_index + index) % share_partitions.len();
                 let Some(share) = share_partitions.get(index) else { continue };
-                match share.acquire(request, &mut DeferredWakeups::default()) {
+                match acquire(share) {
                     Ok(None) => {}
                     Ok(Some(acquired)) => {
                         self.next_partition.store(index + 1, Ordering::Relaxed);

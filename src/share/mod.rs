@@ -46,6 +46,9 @@ pub use description::{
 pub(crate) use groups::ShareGroups;
 pub(crate) use in_flight::DeliveryRange;
 pub(crate) use member::ShareMember;
-pub(crate) use partition::{AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, SharePartition};
+pub(crate) use partition::{
+    AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, SharePartition, StagedAcquisition,
+};
 pub(crate) use read_only::{UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 pub(crate) use settings::queue::read_dead_letter_topic;
+pub(crate) use wakeups::DeferredWakeups;

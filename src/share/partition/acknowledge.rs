@@ -6,6 +6,7 @@ use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
 use crate::share::in_flight::{ClockReading, DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
+use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
@@ -50,25 +51,22 @@ impl SharePartition {
         range: DeliveryRange,
         delivery_count: i16,
         action: AckAction,
+        wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
         let mut state = self.lock_state_if_open()?;
         if !state.in_flight.is_acquired(range) {
             drop(state);
-            let _ = self.write_pending_changes(); // the lock expiry may still be a pending change
+            let _ = self.write_pending_changes(wakeups); // the lock expiry may still be a pending change
             state = self.lock_state_if_open()?;
             if matches!(action, AckAction::Accept) && state.handlers_outliving_delivery.contains(range.delivery_id) {
                 state.in_flight.reacquire_expired(range, delivery_count, self.now());
             }
         }
         let deferred = state.handlers_outliving_delivery.remove(range.delivery_id);
-        let needs_wake =
-            deferred.is_some_and(|(offset, until)| state.in_flight.make_deferred_record_available(offset, until));
-        let outcome = self.end_deliveries_locked(&mut state, vec![(range, action)]);
-        drop(state);
-        if needs_wake {
-            self.group.notify_available();
+        if deferred.is_some_and(|(offset, until)| state.in_flight.make_deferred_record_available(offset, until)) {
+            wakeups.wake_members(&self.group);
         }
-        outcome
+        self.end_deliveries_locked(&mut state, vec![(range, action)])
     }
 
     fn end_deliveries_locked(
@@ -171,7 +169,7 @@ impl SharePartition {
     /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
     /// With `counts_as_attempt`, the deliveries count towards the delivery limit.
     pub(crate) fn release_all(&self, member: Option<u32>, counts_as_attempt: bool) -> Result<u64> {
-        let _ = self.write_pending_changes(); // complete the acquisitions that are still pending
+        let _ = self.write_pending_changes(&mut DeferredWakeups::default()); // complete the acquisitions that are still pending
         let (round, len) = {
             let mut state = self.lock_state_if_open()?;
             let held = state.in_flight.ranges_acquired_by(member);

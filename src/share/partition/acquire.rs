@@ -26,6 +26,25 @@ pub(crate) struct AcquiredRecords {
     pub(crate) must_be_delivered_alone: bool,
 }
 
+/// An acquisition that is pending until it is appended to the share state log. Meanwhile no other member can take its
+/// records.
+#[derive(Debug)]
+pub(crate) struct StagedAcquisition {
+    share_partition: Arc<SharePartition>,
+    /// `None` if the next record was corrupt, and is being archived instead.
+    acquired: Option<AcquiredRecords>,
+    round: Arc<BatchedStateWrite>,
+}
+
+impl StagedAcquisition {
+    /// Appends the change to the state log, unless another thread already has. Returns the acquired records, or `None`
+    /// if a corrupt record was archived instead.
+    pub(crate) fn write(self, wakeups: &mut DeferredWakeups) -> Result<Option<AcquiredRecords>> {
+        self.share_partition.write_state_changes_deferring(&self.round, wakeups)?;
+        Ok(self.acquired)
+    }
+}
+
 /// A member's request to acquire records.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AcquireRequest {
@@ -96,28 +115,23 @@ impl SharePartition {
         request: AcquireRequest,
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<AcquiredRecords>> {
-        loop {
-            let held = {
-                let _rules = self.group.read_lock_rules();
-                let Some(rules) = self.group.rules() else { return Ok(None) };
-                self.stage_acquisition(&rules, request)?
-            };
-            let Some((acquired, round)) = held else { return Ok(None) };
-            self.write_state_changes_deferring(&round, wakeups)?;
-            if acquired.is_some() {
-                return Ok(acquired);
+        while let Some(staged) = self.stage_acquisition(request)? {
+            if let Some(acquired) = staged.write(wakeups)? {
+                return Ok(Some(acquired));
             }
         }
+        Ok(None)
     }
 
-    /// Marks the next records as acquired in memory, so that no other member can take them. If the next record is
-    /// corrupt, starts to archive it instead. Either change is pending until it is appended to the share state log, so
-    /// the caller must pass the returned `BatchedStateWrite` to `write_state_changes`.
-    fn stage_acquisition(
+    /// Marks the next records as acquired in memory. If the next record is corrupt, starts to archive it instead. The
+    /// caller must [write](StagedAcquisition::write) the result.
+    pub(in crate::share) fn stage_acquisition(
         self: &Arc<Self>,
-        rules: &GroupRules,
         request: AcquireRequest,
-    ) -> Result<Option<(Option<AcquiredRecords>, Arc<BatchedStateWrite>)>> {
+    ) -> Result<Option<StagedAcquisition>> {
+        let _rules = self.group.read_lock_rules();
+        let Some(rules) = &self.group.rules() else { return Ok(None) };
+        let staged = |acquired, round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired, round });
         let mut reader = self.reader.lock();
         reader.set_isolation_level(rules.isolation_level);
         let mut may_have_new_records = true;
@@ -141,7 +155,7 @@ impl SharePartition {
             let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES));
             let records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
-                Err(error) => return self.archive_unreadable(rules, &plan, error).map(|round| Some((None, round))),
+                Err(error) => return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, round)),
                 Ok(records) => records,
             };
             if records.is_empty() && records.next_offset() <= plan.first {
@@ -205,7 +219,7 @@ impl SharePartition {
                 delivery_count: count,
                 must_be_delivered_alone: plan.is_unbatched,
             };
-            return Ok(Some((Some(acquired), Arc::clone(&state.next_write))));
+            return Ok(staged(Some(acquired), Arc::clone(&state.next_write)));
         }
     }
 

@@ -20,7 +20,7 @@ use std::thread::ThreadId;
 use std::time::Duration;
 
 pub(crate) use self::acknowledge::AckAction;
-pub(crate) use self::acquire::{AcquireRequest, AcquiredRecords};
+pub(crate) use self::acquire::{AcquireRequest, AcquiredRecords, StagedAcquisition};
 use self::overruns::HandlersOutlivingDelivery;
 use self::reader::BufferedRecordReader;
 use super::group::ShareGroup;
@@ -358,13 +358,13 @@ impl SharePartition {
     }
 
     /// Writes the pending changes of all threads, and waits for a write in progress.
-    fn write_pending_changes(&self) -> Result<()> {
+    fn write_pending_changes(&self, wakeups: &mut DeferredWakeups) -> Result<()> {
         let round = {
             let state = self.state.lock();
             (!state.unwritten_changes.is_empty()).then(|| Arc::clone(&state.next_write))
         };
         match round {
-            Some(round) => self.write_state_changes(&round).map(drop),
+            Some(round) => self.write_state_changes_deferring(&round, wakeups).map(drop),
             None => {
                 drop(self.writer.lock());
                 Ok(())
