@@ -191,7 +191,7 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
         state.counters;
     let ended = accepted + released + rejected;
     let mut description = SharePartitionDescription {
-        is_held_up: share.is_at_capacity(&state),
+        is_held_up: state.is_at_capacity(share.group.rules().as_deref()),
         dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
         lost: state.deleted_unfinished_count,
         acquired,

@@ -73,6 +73,21 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
         self.runs.range(first..=last).map(|(first, run)| (*first, run.clone()))
     }
 
+    /// Like [`runs_starting_within`](OffsetRunMap::runs_starting_within). The caller must not change the last offset of
+    /// a run.
+    pub(super) fn runs_starting_within_mut(
+        &mut self,
+        first: Offset,
+        last: Offset,
+    ) -> impl Iterator<Item = (Offset, &mut T)> {
+        self.runs.range_mut(first..=last).map(|(first, run)| (*first, run))
+    }
+
+    /// Returns the runs that contain any offset from `first` to `last`, inclusive, in descending order.
+    pub(super) fn runs_overlapping(&self, first: Offset, last: Offset) -> impl Iterator<Item = (Offset, &T)> {
+        self.runs.range(..=last).rev().take_while(move |(_, run)| first <= run.last()).map(|(first, run)| (*first, run))
+    }
+
     /// Splits the run that spans `offset`, so that a new run starts there. Returns the first offset of the original
     /// run, and the new run.
     pub(super) fn split_at(&mut self, offset: Offset) -> Option<(Offset, T)> {

@@ -1,5 +1,6 @@
 //! Persistent state changes. Each is first marked as pending, and takes effect once it is written to the state log.
 
+use super::locks::delivery_runs_mut;
 use super::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
 use super::{DeliveryRange, InFlightRecords, Micros};
 use crate::types::{Offset, Timestamp};
@@ -53,17 +54,15 @@ impl InFlightRecords {
         }
         self.split_acquired_at(range.first);
         self.split_acquired_at(range.last + 1);
-        let runs = self.first_offsets_of_delivery_runs(range);
-        let next = next(&self.acquired.find(*runs.first()?)?.1);
+        let mut runs = delivery_runs_mut(&mut self.acquired, range).peekable();
+        let next = next(runs.peek()?.1);
         let changing = if next.is_finished() { PendingChange::Finishing } else { PendingChange::Updating };
         let mut count = 0;
-        for first in runs {
-            if let Some(acquired_run) = self.acquired.get_mut(first) {
-                acquired_run.pending_change = changing;
-                acquired_run.has_handler = false;
-                count = acquired_run.delivery_count;
-                self.lock_expiries.remove(&(acquired_run.lock_expiry, first));
-            }
+        for (first, acquired_run) in runs {
+            acquired_run.pending_change = changing;
+            acquired_run.has_handler = false;
+            count = acquired_run.delivery_count;
+            self.lock_expiries.remove(&(acquired_run.lock_expiry, first));
         }
         self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
         Some(StateChange::DeliveryEnded { part: range, count, next })
@@ -96,50 +95,39 @@ impl InFlightRecords {
     pub(in crate::share) fn apply_or_roll_back_change(&mut self, change: &StateChange, is_written: bool) -> bool {
         match *change {
             StateChange::Acquired { part: range, .. } if is_written => {
-                for first in self.first_offsets_of_delivery_runs(range) {
-                    if let Some(acquired_run) = self.acquired.get_mut(first) {
-                        acquired_run.pending_change = PendingChange::Nothing;
-                        self.lock_expiries.insert((acquired_run.lock_expiry, first));
-                    }
-                }
+                self.clear_pending_change(range);
                 false
             }
-            StateChange::Acquired { part: range, count, was_interrupted } => {
-                for first in self.first_offsets_of_delivery_runs(range) {
-                    if let Some(acquired_run) = self.acquired.remove(first) {
-                        let list = if acquired_run.is_poison_suspect {
-                            &mut self.suspected_poison_records
-                        } else {
-                            &mut self.available
-                        };
-                        list.insert(
-                            first,
-                            AvailableOffsetRun {
-                                last: acquired_run.last,
-                                delivery_count: count - 1,
-                                was_interrupted_by_crash: was_interrupted,
-                            },
-                        );
-                    }
+            StateChange::Acquired { part: mut range, count, was_interrupted } => {
+                while let Some((first, acquired_run)) = self.remove_next_delivery_run(&mut range) {
+                    let list = if acquired_run.is_poison_suspect {
+                        &mut self.suspected_poison_records
+                    } else {
+                        &mut self.available
+                    };
+                    list.insert(
+                        first,
+                        AvailableOffsetRun {
+                            last: acquired_run.last,
+                            delivery_count: count - 1,
+                            was_interrupted_by_crash: was_interrupted,
+                        },
+                    );
                 }
                 true
             }
-            StateChange::DeliveryEnded { part: range, next, .. } => {
+            StateChange::DeliveryEnded { part: mut range, next, .. } if is_written => {
                 let mut has_available = false;
-                for first in self.first_offsets_of_delivery_runs(range) {
-                    let len = self.acquired.find(first).map_or(0, |(_, acquired_run)| acquired_run.last - first + 1);
-                    self.pending_finished_count -= if next.is_finished() { len } else { 0 };
-                    if is_written {
-                        has_available |= self
-                            .acquired
-                            .remove(first)
-                            .is_some_and(|acquired_run| self.enter_next_state(first, acquired_run, next));
-                    } else if let Some(acquired_run) = self.acquired.get_mut(first) {
-                        acquired_run.pending_change = PendingChange::Nothing;
-                        self.lock_expiries.insert((acquired_run.lock_expiry, first));
-                    }
+                while let Some((first, acquired_run)) = self.remove_next_delivery_run(&mut range) {
+                    self.pending_finished_count -= if next.is_finished() { acquired_run.last - first + 1 } else { 0 };
+                    has_available |= self.enter_next_state(first, acquired_run, next);
                 }
                 has_available
+            }
+            StateChange::DeliveryEnded { part: range, next, .. } => {
+                let len = self.clear_pending_change(range);
+                self.pending_finished_count -= if next.is_finished() { len } else { 0 };
+                false
             }
             StateChange::DeadLettered { first, last, .. } => {
                 let mut has_available = false;
@@ -154,6 +142,17 @@ impl InFlightRecords {
                 has_available
             }
         }
+    }
+
+    /// Leaves the records of `range` acquired, and lets their locks expire again. Returns the number of records.
+    fn clear_pending_change(&mut self, range: DeliveryRange) -> i64 {
+        let mut len = 0;
+        for (first, acquired_run) in delivery_runs_mut(&mut self.acquired, range) {
+            acquired_run.pending_change = PendingChange::Nothing;
+            self.lock_expiries.insert((acquired_run.lock_expiry, first));
+            len += acquired_run.last - first + 1;
+        }
+        len
     }
 
     fn enter_next_state(&mut self, first: Offset, acquired_run: AcquiredOffsetRun, next: StateAfterDelivery) -> bool {

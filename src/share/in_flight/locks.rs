@@ -4,6 +4,7 @@ use super::runs::{AcquiredOffsetRun, PendingChange};
 use super::{InFlightRecords, Micros};
 #[cfg(feature = "server")]
 use crate::share::run_map::ConsecutiveOffsets;
+use crate::share::run_map::OffsetRunMap;
 use crate::types::Offset;
 
 /// A range of the records that one delivery has acquired. Acknowledgements and renewals refer to such ranges.
@@ -48,9 +49,7 @@ impl InFlightRecords {
 
     /// Returns whether all records in `range` are still acquired by its delivery and have no pending change.
     pub(in crate::share) fn is_acquired(&self, range: DeliveryRange) -> bool {
-        let from = self.acquired.find(range.first).map_or(range.first, |(first, _)| first);
-        let delivery_runs = self.acquired.runs_starting_within(from, range.last);
-        let delivery_runs = delivery_runs.filter(|(_, acquired)| {
+        let delivery_runs = self.acquired.runs_overlapping(range.first, range.last).filter(|(_, acquired)| {
             acquired.delivery_id == range.delivery_id && acquired.pending_change == PendingChange::Nothing
         });
         let len = delivery_runs
@@ -109,12 +108,10 @@ impl InFlightRecords {
         }
         self.split_acquired_at(range.first);
         self.split_acquired_at(range.last + 1);
-        for first in self.first_offsets_of_delivery_runs(range) {
-            if let Some(acquired) = self.acquired.get_mut(first) {
-                self.lock_expiries.remove(&(acquired.lock_expiry, first));
-                acquired.lock_expiry = until;
-                self.lock_expiries.insert((until, first));
-            }
+        for (first, acquired) in delivery_runs_mut(&mut self.acquired, range) {
+            self.lock_expiries.remove(&(acquired.lock_expiry, first));
+            acquired.lock_expiry = until;
+            self.lock_expiries.insert((until, first));
         }
         true
     }
@@ -136,11 +133,19 @@ impl InFlightRecords {
         due.filter_map(|(_, first)| Some(delivery_range(*first, self.acquired.find(*first)?.1))).collect()
     }
 
-    /// Acquired records are stored as runs of consecutive offsets. Returns the first offset of each run within `range`
-    /// that still belongs to the same delivery as `range`.
-    pub(super) fn first_offsets_of_delivery_runs(&self, range: DeliveryRange) -> Vec<Offset> {
-        let runs = self.acquired.runs_starting_within(range.first, range.last);
-        runs.filter(|(_, acquired)| acquired.delivery_id == range.delivery_id).map(|(first, _)| first).collect()
+    /// Removes and returns the first run within `range` that still belongs to its delivery. Advances `range.first` past
+    /// that run.
+    pub(super) fn remove_next_delivery_run(
+        &mut self,
+        range: &mut DeliveryRange,
+    ) -> Option<(Offset, AcquiredOffsetRun)> {
+        if range.last < range.first {
+            return None;
+        }
+        let (first, _) = delivery_runs_mut(&mut self.acquired, *range).next()?;
+        let run = self.acquired.remove(first)?;
+        range.first = run.last + 1;
+        Some((first, run))
     }
 
     pub(super) fn split_acquired_at(&mut self, offset: Offset) {
@@ -150,6 +155,16 @@ impl InFlightRecords {
             self.lock_expiries.insert((tail.lock_expiry, offset));
         }
     }
+}
+
+/// Returns the runs of acquired records that start within `range` and still belong to its delivery.
+pub(super) fn delivery_runs_mut(
+    acquired: &mut OffsetRunMap<AcquiredOffsetRun>,
+    range: DeliveryRange,
+) -> impl Iterator<Item = (Offset, &mut AcquiredOffsetRun)> {
+    acquired
+        .runs_starting_within_mut(range.first, range.last)
+        .filter(move |(_, run)| run.delivery_id == range.delivery_id)
 }
 
 fn delivery_range(first: Offset, acquired_run: AcquiredOffsetRun) -> DeliveryRange {

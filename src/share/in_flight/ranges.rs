@@ -182,18 +182,14 @@ impl StateChange {
 }
 
 /// Merges adjacent ranges that have the same state.
-fn merge_adjacent(ranges: Vec<StateRange>) -> Vec<StateRange> {
-    let mut joined: Vec<StateRange> = Vec::with_capacity(ranges.len());
-    for range in ranges {
-        match joined.last_mut() {
-            Some(last)
-                if last.last + 1 == range.first
-                    && *last == StateRange { first: last.first, last: last.last, ..range } =>
-            {
-                last.last = range.last;
-            }
-            _ => joined.push(range),
+fn merge_adjacent(mut ranges: Vec<StateRange>) -> Vec<StateRange> {
+    ranges.dedup_by(|range, previous| {
+        let can_merge = previous.last + 1 == range.first
+            && *previous == StateRange { first: previous.first, last: previous.last, ..*range };
+        if can_merge {
+            previous.last = range.last;
         }
-    }
-    joined
+        can_merge
+    });
+    ranges
 }

@@ -38,7 +38,15 @@ impl SharePartition {
         &self,
         actions: Vec<(DeliveryRange, AckAction)>,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
-        self.end_deliveries_locked(&mut *self.lock_state_if_open()?, actions)
+        let mut state = self.lock_state_if_open()?;
+        let start = state.in_flight.start();
+        let actions = actions.into_iter().filter(|(range, _)| start <= range.last);
+        let actions: Vec<_> =
+            actions.map(|(range, action)| (state.in_flight.trim_to_start_offset(range), action)).collect();
+        if let Some((range, _)) = actions.iter().find(|(range, _)| !state.in_flight.is_acquired(*range)) {
+            return Err(self.not_acquired_error(range.first));
+        }
+        Ok((!actions.is_empty()).then(|| self.mark_deliveries_ended(&mut state, actions)))
     }
 
     /// Acknowledges a single record, like `end_deliveries`. `delivery_count` is the record's delivery count in the
@@ -54,43 +62,41 @@ impl SharePartition {
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
         let mut state = self.lock_state_if_open()?;
-        if !state.in_flight.is_acquired(range) {
+        let mut is_acquired = state.in_flight.is_acquired(range);
+        if !is_acquired {
             drop(state);
             let _ = self.write_pending_changes(wakeups); // the lock expiry may still be a pending change
             state = self.lock_state_if_open()?;
             if matches!(action, AckAction::Accept) && state.handlers_outliving_delivery.contains(range.delivery_id) {
                 state.in_flight.reacquire_expired(range, delivery_count, self.now());
             }
+            is_acquired = state.in_flight.is_acquired(range);
         }
         let deferred = state.handlers_outliving_delivery.remove(range.delivery_id);
         if deferred.is_some_and(|(offset, until)| state.in_flight.make_deferred_record_available(offset, until)) {
             wakeups.wake_members(&self.group);
         }
-        self.end_deliveries_locked(&mut state, vec![(range, action)])
+        if is_acquired {
+            Ok(Some(self.mark_deliveries_ended(&mut state, [(range, action)])))
+        } else if range.last < state.in_flight.start() {
+            Ok(None)
+        } else {
+            Err(self.not_acquired_error(range.first))
+        }
     }
 
-    fn end_deliveries_locked(
+    /// Queues the state changes for acknowledgements of records that are acquired, and returns the pending write.
+    fn mark_deliveries_ended(
         &self,
         state: &mut SharePartitionState,
-        actions: Vec<(DeliveryRange, AckAction)>,
-    ) -> Result<Option<Arc<BatchedStateWrite>>> {
-        let rules = self.group.rules();
-        let start = state.in_flight.start();
-        let actions = actions.into_iter().filter(|(range, _)| start <= range.last);
-        let actions: Vec<_> =
-            actions.map(|(range, action)| (state.in_flight.trim_to_start_offset(range), action)).collect();
-        if let Some((range, _)) = actions.iter().find(|(range, _)| !state.in_flight.is_acquired(*range)) {
-            return Err(self.not_acquired_error(range.first));
-        }
-        if actions.is_empty() {
-            return Ok(None);
-        }
-        let now = self.group.context.read_clocks();
+        actions: impl IntoIterator<Item = (DeliveryRange, AckAction)>,
+    ) -> Arc<BatchedStateWrite> {
+        let (rules, now) = (self.group.rules(), self.group.context.read_clocks());
         state.last_activity = now.monotonic;
         for (range, action) in actions {
             self.mark_delivery_ended(state, range, action, rules.as_deref(), now);
         }
-        Ok(Some(Arc::clone(&state.next_write)))
+        Arc::clone(&state.next_write)
     }
 
     fn mark_delivery_ended(

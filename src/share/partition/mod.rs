@@ -95,6 +95,16 @@ pub(super) struct SharePartitionState {
     pub(super) counters: DeliveryCounters,
 }
 
+impl SharePartitionState {
+    /// Returns whether so many records are acquired or waiting that no new records may be acquired.
+    pub(super) fn is_at_capacity(&self, rules: Option<&GroupRules>) -> bool {
+        let held = usize::try_from(self.in_flight.acquired_count()).unwrap_or(usize::MAX);
+        rules.is_some_and(|rules| {
+            rules.max_record_locks <= held || self.in_flight.has_reached_waiting_record_limit(rules)
+        })
+    }
+}
+
 /// Counters of record events since the broker was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryCounters {
@@ -229,7 +239,8 @@ impl SharePartition {
             let outcome = outcome.and_then(|()| writer.append_update(update, now));
             let must_wake_members = {
                 let mut state = self.state.lock();
-                let was_at_capacity = self.is_at_capacity(&state);
+                let rules = self.group.rules();
+                let was_at_capacity = state.is_at_capacity(rules.as_deref());
                 let mut must_wake_members = false;
                 self.refresh_log_end_offset(&mut state);
                 for change in &changes {
@@ -240,8 +251,8 @@ impl SharePartition {
                     shared.poison_record_isolation.request_wake_of_all_groups(); // an isolated record may be waiting for this
                     must_wake_members = true;
                 }
-                must_wake_members |=
-                    self.release_poison_permit_if_unused(&mut state) || was_at_capacity && !self.is_at_capacity(&state);
+                must_wake_members |= self.release_poison_permit_if_unused(&mut state)
+                    || was_at_capacity && !state.is_at_capacity(rules.as_deref());
                 state.write_retry_at = if outcome.is_ok() { 0 } else { self.now() + micros(WRITE_RETRY_DELAY) };
                 self.schedule_timer(&state);
                 must_wake_members
@@ -264,14 +275,6 @@ impl SharePartition {
         }
         wakeups.prune_state_if_disk_full(shared);
         outcome
-    }
-
-    /// Returns whether so many records are acquired or waiting that no new records may be acquired.
-    pub(super) fn is_at_capacity(&self, state: &SharePartitionState) -> bool {
-        let held = usize::try_from(state.in_flight.acquired_count()).unwrap_or(usize::MAX);
-        self.group.rules().is_some_and(|rules| {
-            rules.max_record_locks <= held || state.in_flight.has_reached_waiting_record_limit(&rules)
-        })
     }
 
     fn refresh_log_end_offset(&self, state: &mut SharePartitionState) {

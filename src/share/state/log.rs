@@ -564,7 +564,7 @@ impl StateWriter {
 ///
 /// Only the last record advances the start offset. Replay discards all ranges below the start offset, so it must not
 /// advance unless all the other records were written.
-fn split_update(mut update: Update) -> Vec<Update> {
+fn split_update(mut update: Update) -> impl Iterator<Item = Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
     let annotations =
         update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD));
@@ -576,8 +576,7 @@ fn split_update(mut update: Update) -> Vec<Update> {
     let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD);
     parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
     drop(ranges);
-    parts.push(update);
-    parts
+    parts.into_iter().chain([update])
 }
 
 fn annotation_updates(annotations: &[Annotation]) -> impl Iterator<Item = Update> + '_ {

@@ -14,12 +14,13 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     let mut stored = StoredState::default();
     stored.apply(&done, Some(0), 0);
     let others = (0..100_000).step_by(2).map(|first| range(first, RecordState::Archived)).collect();
-    let parts = split_update(Update {
+    let parts: Vec<_> = split_update(Update {
         start: Some(100_000),
         ranges: others,
         delivery_complete_count: Some(0),
         ..Update::default()
-    });
+    })
+    .collect();
     let (last, parts) = parts.split_last().unwrap();
     assert!(
         parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD)
@@ -30,7 +31,7 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     assert!(done.iter().all(|range| stored.ranges.find(range.first) == Some((range.first, *range))));
     stored.apply(&last.ranges, last.start, 0);
     assert_eq!((stored.start, stored.ranges.offset_count()), (Some(100_000), 0));
-    assert_eq!(split_update(Update::default()), [Update::default()]);
+    assert_eq!(split_update(Update::default()).collect::<Vec<_>>(), [Update::default()]);
 }
 
 /// Uses so many ranges that the snapshot spans several records.
