@@ -61,7 +61,7 @@ impl World {
     /// Returns a directory whose entry `data` holds what a power cut leaves.
     fn cut(&self, at: usize, survival: Survival, seed: u64) -> TempDir {
         let dir = tempfile::tempdir().unwrap();
-        self.disk.cut(&Cut { at, survival, seed }).write(&self.data, &dir.path().join("data")).unwrap();
+        self.disk.cut(&Cut { at, survival, seed }).write(&self.data, dir.path().join("data")).unwrap();
         dir
     }
 
