@@ -79,6 +79,7 @@ impl<'a> ProducerRecord<'a> {
     }
 
     /// Sets the partition, counted from 0. By default the key determines it, or the producer chooses one if there is no key.
+    #[inline]
     pub fn partition(mut self, partition: i32) -> Self {
         self.partition = Some(partition);
         self
@@ -88,6 +89,7 @@ impl<'a> ProducerRecord<'a> {
     ///
     /// The default is the time of `send`. A topic with [`LogAppendTime`](crate::TimestampType::LogAppendTime) replaces the
     /// timestamp.
+    #[inline]
     pub fn timestamp(mut self, timestamp: Timestamp) -> Self {
         self.timestamp = Some(timestamp);
         self
@@ -112,6 +114,7 @@ impl<'a> ProducerRecord<'a> {
     /// # broker.close()
     /// # }
     /// ```
+    #[inline]
     pub fn durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
         self
@@ -150,6 +153,7 @@ impl<'a> ProducerRecord<'a> {
     }
 
     /// Returns the headers in the order in which they were added.
+    #[inline]
     pub fn get_headers(&self) -> impl ExactSizeIterator<Item = (&'a str, Option<&'a [u8]>)> + '_ {
         self.headers.iter().copied()
     }

@@ -103,4 +103,4 @@ pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::SwapRecoveryPlan;
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::usage::DiskUsage;
-pub(crate) use writer::AppendInfo;
+pub(crate) use writer::{AppendInfo, FollowingBatches};

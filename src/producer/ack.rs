@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use super::local::accumulator::DirectAppend;
 use super::local::batch::SentBatch;
 use super::local::callbacks::is_in_callback;
-use super::local::sync_sender;
 use crate::client::{ProducerRecord, RecordMetadata};
 #[cfg(feature = "kafka")]
 use crate::clock::{Clock, SystemClock};
@@ -77,40 +76,52 @@ pub(super) struct BatchedRecord {
     pub(super) requested_durability: Durability,
 }
 
+impl RecordSizesAndTimestamp {
+    #[inline]
+    pub(super) fn of(record: &ProducerRecord<'_>, timestamp: Timestamp) -> Self {
+        RecordSizesAndTimestamp { sizes: RecordSizes::of(record), timestamp }
+    }
+}
+
 impl RecordSizes {
+    /// Returns the sizes of an accepted record, which `max.request.size` keeps below 2 GiB.
     #[inline]
     pub(super) fn of(record: &ProducerRecord<'_>) -> Self {
-        let len = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| i32::try_from(bytes.len()).unwrap_or(i32::MAX));
+        let len = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i32);
         RecordSizes { key: len(record.key), value: len(record.value) }
     }
 
+    #[inline]
     fn key(self) -> Option<usize> {
         usize::try_from(self.key).ok()
     }
 
+    #[inline]
     fn value(self) -> Option<usize> {
         usize::try_from(self.value).ok()
     }
 
-    /// Computes the metadata of a record with these key and value sizes from `previous`, the result of the preceding
-    /// record. Both records must have the same timestamp and be in the same batch, which must not have been split.
-    pub(super) fn result_from_previous_record(self, previous: &Result<RecordMetadata>) -> Result<RecordMetadata> {
-        let previous = previous.as_ref().map_err(Error::clone)?;
-        Ok(RecordMetadata {
-            partition: previous.partition.clone(),
-            offset: if previous.offset < 0 { previous.offset } else { previous.offset + 1 }, // unknown with acks=0
+    /// Returns the metadata of a record with these sizes that is `distance` positions after `first`. Both records must
+    /// have the same timestamp and be in the same batch, which must not have been split.
+    #[inline]
+    pub(super) fn metadata_after(self, first: &RecordMetadata, distance: i64) -> RecordMetadata {
+        RecordMetadata {
+            partition: first.partition.clone(),
+            offset: if first.offset < 0 { first.offset } else { first.offset + distance }, // unknown with acks=0
             key_size: self.key(),
             value_size: self.value(),
-            ..*previous
-        })
+            ..*first
+        }
     }
 }
 
 impl Ack {
+    #[inline]
     pub(super) fn from_batched_record(sent: BatchedRecord) -> Self {
         Ack { state: AckState::BatchedRecord(sent), waiter: None }
     }
 
+    #[inline]
     pub(super) fn from_direct_append(direct: DirectAppend, info: RecordSizesAndTimestamp) -> Self {
         Ack { state: AckState::Written(direct, info), waiter: None }
     }
@@ -174,7 +185,7 @@ impl Ack {
     #[inline]
     pub fn wait(self) -> Result<RecordMetadata> {
         if let AckState::Written(direct, info) = &self.state {
-            sync_sender::mark_thread_waited_for_single_record();
+            direct.queue.synchronous_senders.add();
             return Ok(direct.metadata(*info));
         }
         self.wait_for_metadata()
@@ -205,7 +216,7 @@ impl Ack {
         let (_, appended) =
             batch.record_offset_and_append_info(*delta).unwrap_or_else(|| Err(missing_result_error()))?;
         if appended.end_offset == appended.base_offset + 1 {
-            sync_sender::mark_thread_waited_for_single_record();
+            batch.queue.synchronous_senders.add();
         }
         if waits_for_sync && !partition.meets_durability(appended.end_offset, *requested_durability)? {
             partition.sync_to(appended.end_offset)?;
@@ -270,6 +281,7 @@ impl Ack {
     }
 
     /// Discards the acknowledgement. The record is still written, but you do not receive its error.
+    #[inline]
     pub fn detach(self) {}
 
     /// Returns the batched record whose result must be awaited, or `None` if there is no local batch to wait for. Fails
@@ -391,6 +403,7 @@ impl Completion for Ack {
         }
     }
 
+    #[inline(never)]
     fn unregister(&self, waiter: &Arc<Waiter>) {
         #[cfg(feature = "kafka")]
         if let AckState::Cluster(delivery) = &self.state {
@@ -505,6 +518,7 @@ impl Future for Ack {
 }
 
 impl Drop for Ack {
+    #[inline]
     fn drop(&mut self) {
         if let Some(waiter) = &self.waiter {
             self.unregister(waiter);

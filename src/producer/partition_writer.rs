@@ -1,8 +1,10 @@
 //! A single-threaded, synchronous writer for one partition.
 
-use super::local::accumulator::UNBATCHED_APPEND_BYTES_MAX;
-use super::local::cached_clock;
+use std::ops::Range;
+
+use super::local::accumulator::{BatchLimits, append_unbatched, encoding_error};
 use super::local::producer::LocalProducer;
+use super::local::sending::negative_error;
 use super::local::topic_queues::{TopicPartitionQueues, batch_limits};
 #[cfg(doc)]
 use super::producer::Producer;
@@ -10,12 +12,13 @@ use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
-use crate::record::BatchBuilder;
+use crate::record::{BatchBuilder, HEADER_LEN};
 use crate::sync::Arc;
 use crate::topic::Partition;
-use crate::types::{Compression, Durability, Offset, TopicPartition};
+use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
 
-/// Appends records to one partition from one thread, and waits for each. [`Broker::partition_writer`] creates a writer.
+/// Appends records to one partition from one thread, and waits for each record or batch. [`Broker::partition_writer`] creates
+/// a writer.
 ///
 /// It works like [`send`](Producer::send) followed by [`wait`](crate::Ack::wait) on a dedicated producer, without the cost of
 /// sharing between threads. This matters in topics with [`Durability::Os`], where appends do not wait for the disk. Other writers
@@ -39,18 +42,39 @@ pub struct PartitionWriter {
     /// The producer that sends a record if it cannot be copied directly into the memory-mapped log.
     producer: LocalProducer,
     name: TopicPartition,
-    cached_lookup: Option<CachedPartitionLookup>,
-    /// The buffer in which the fast path encodes records.
+    target: WriterTarget,
+    /// Whether a record may be copied directly into the log. An error disables that until a send succeeds.
+    is_healthy: bool,
+    /// The buffer in which records are encoded.
     builder: BatchBuilder,
 }
 
-/// The partition that the fast path appends to. It must be looked up again whenever the broker's topic list changes.
+/// The partition that a writer appends to. It must be looked up again whenever the broker's topic list changes.
 #[derive(Debug)]
-struct CachedPartitionLookup {
+struct WriterTarget {
     topic_list_version: u64,
     partition: Arc<Partition>,
     /// The topic's limits, for validating records.
     queues: Arc<TopicPartitionQueues>,
+    limits: BatchLimits,
+    /// Whether the topic needs neither compression nor syncs, and the store has no size limit.
+    allows_direct_append: bool,
+}
+
+impl WriterTarget {
+    fn look_up(producer: &LocalProducer, name: &TopicPartition) -> Result<Self> {
+        let core = producer.core();
+        let topics = &core.engine.topics;
+        let topic_list_version = topics.topic_map_version(); // read first, so that a concurrent change invalidates it
+        let queues = core.queues.find(core, name.topic())?;
+        let topic = topics.get(name.topic())?;
+        let partition = Arc::clone(topic.partition(name.partition())?);
+        let limits = batch_limits(core, topic.config());
+        let allows_direct_append = limits.compression == Compression::None
+            && limits.durability == Durability::Os
+            && topics.disk_usage().limit_bytes().is_none();
+        Ok(WriterTarget { topic_list_version, partition, queues, limits, allows_direct_append })
+    }
 }
 
 impl Broker {
@@ -63,10 +87,14 @@ impl Broker {
     pub fn partition_writer(&self, partition: &TopicPartition) -> Result<PartitionWriter> {
         self.engine().check_open()?;
         let producer = LocalProducer::new(self.engine(), ProducerConfig::new());
-        let mut writer =
-            PartitionWriter { producer, name: partition.clone(), cached_lookup: None, builder: BatchBuilder::new() };
-        writer.refresh_cached_lookup()?;
-        Ok(writer)
+        let target = WriterTarget::look_up(&producer, partition)?;
+        Ok(PartitionWriter {
+            producer,
+            name: partition.clone(),
+            target,
+            is_healthy: true,
+            builder: BatchBuilder::new(),
+        })
     }
 }
 
@@ -80,14 +108,56 @@ impl PartitionWriter {
     /// errors of [`send`](Producer::send) and [`wait`](crate::Ack::wait).
     #[inline]
     pub fn append(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
-        if *record.topic != *self.name.topic() || record.partition.is_some_and(|number| number != self.name.partition())
-        {
-            return Err(self.wrong_partition_error(&record));
-        }
+        self.check_destination(&record)?;
         match self.try_append_fast(&record) {
             Some(offset) => Ok(offset),
             None => self.append_via_producer(record),
         }
+    }
+
+    /// Appends records as one batch, and returns their consecutive offsets. They are then as durable as their topic and
+    /// their [own durability](ProducerRecord::durability) require. Either all records are appended, or none.
+    ///
+    /// This is the fastest way to append: the call locks the log and reads the clock once for all records. Batches of
+    /// 64 KiB or more give the highest rate. Before compression, a batch can have at most 1 MiB, and less if the topic's
+    /// `max.message.bytes` is lower. Without records, the call returns an empty range at the end of the log.
+    ///
+    /// ```
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// use thalweg::{Broker, ProducerRecord, TopicConfig, TopicPartition};
+    ///
+    /// let broker = Broker::open(dir.path())?;
+    /// broker.create_topic("events", 1, TopicConfig::new())?;
+    /// let mut writer = broker.partition_writer(&TopicPartition::new("events", 0))?;
+    /// let offsets = writer.append_batch(["one", "two", "three"].map(|line| ProducerRecord::new("events", line)))?;
+    /// assert_eq!(offsets, 0..3);
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Unlike [`append`](PartitionWriter::append), the call neither retries a failed write nor waits for a missing topic.
+    /// No record is in the log after these errors:
+    ///
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a record of another topic or partition, or with a
+    ///   negative timestamp.
+    /// - [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge) if the batch is too large.
+    /// - [`InvalidRecord`](crate::ErrorKind::InvalidRecord) or [`InvalidTimestamp`](crate::ErrorKind::InvalidTimestamp)
+    ///   if the topic rejects a record.
+    /// - [`StorageFull`](crate::ErrorKind::StorageFull) or [`StoreFull`](crate::ErrorKind::StoreFull).
+    /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) or [`Closed`](crate::ErrorKind::Closed).
+    ///
+    /// The records may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
+    pub fn append_batch<'a>(&mut self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<Range<Offset>> {
+        let now = self.begin_batch()?;
+        let mut requested = Durability::Os;
+        for record in records {
+            self.add_to_batch(&record, now)?;
+            requested = requested.max(record.durability);
+        }
+        self.write_batch(requested)
     }
 
     /// Returns the partition that this writer appends to.
@@ -99,21 +169,19 @@ impl PartitionWriter {
     /// needed.
     #[inline]
     fn try_append_fast(&mut self, record: &ProducerRecord<'_>) -> Option<Offset> {
-        let PartitionWriter { producer, cached_lookup: target, builder, .. } = self;
-        let (core, target) = (producer.core(), target.as_ref()?);
-        let is_simple = record.timestamp.is_none() && record.durability == Durability::Os;
-        if !is_simple || target.topic_list_version != core.engine.topics.topic_map_version() {
+        let PartitionWriter { producer, target, builder, is_healthy, .. } = self;
+        let engine = &producer.core().engine;
+        let is_possible = *is_healthy
+            && target.allows_direct_append
+            && target.queues.needs_only_size_check(record)
+            && record.durability == Durability::Os
+            && target.topic_list_version == engine.topics.topic_map_version();
+        if !is_possible {
             return None;
         }
-        let now = cached_clock::now(&*core.engine.clock);
-        target
-            .queues
-            .validate_record_and_estimate_size(record, now, now)
-            .ok()
-            .filter(|size| *size <= UNBATCHED_APPEND_BYTES_MAX)?;
+        let now = producer.core().now();
         builder.clear();
-        builder.push_if_fits(usize::MAX, now, record.key, record.value, &record.headers)?;
-        let offset = target.partition.try_append_mapped(builder.finish(Compression::None, None).ok()?, now)?;
+        let offset = append_unbatched(&target.partition, builder, record, now, now, target.queues.batch_size_max())?;
         if !target.partition.has_nothing_to_notify() {
             target.partition.wake_waiters();
         }
@@ -122,34 +190,81 @@ impl PartitionWriter {
 
     #[inline(never)]
     fn append_via_producer(&mut self, record: ProducerRecord<'_>) -> Result<Offset> {
-        let target = self.cached_lookup.take(); // an error disables the fast path until a send succeeds
+        self.is_healthy = false;
         let sent = self.producer.send(record.partition(self.name.partition()))?.wait()?;
-        self.cached_lookup = target;
-        let _ = self.refresh_cached_lookup(); // the record is in the log, so an error here is ignored
+        self.is_healthy = self.refresh_target().is_ok(); // the record is in the log, so an error is not returned
         Ok(sent.offset)
     }
 
-    /// Looks up the partition in the current topic list, and enables the fast path if possible. It stays disabled if
-    /// the topic needs compression or syncs, or if the store has a size limit.
-    fn refresh_cached_lookup(&mut self) -> Result<()> {
-        let core = self.producer.core();
-        let topics = &core.engine.topics;
-        let version = topics.topic_map_version(); // read first, so that a concurrent change invalidates the target
-        if self.cached_lookup.as_ref().is_some_and(|target| target.topic_list_version == version) {
+    /// Starts an empty batch, and returns the current time.
+    fn begin_batch(&mut self) -> Result<Timestamp> {
+        self.producer.core().check_open()?;
+        self.refresh_target()?;
+        self.builder.clear();
+        Ok(self.producer.core().now())
+    }
+
+    /// Validates a record and encodes it into the batch.
+    #[inline]
+    fn add_to_batch(&mut self, record: &ProducerRecord<'_>, now: Timestamp) -> Result<()> {
+        self.check_destination(record)?;
+        let (queues, timestamp) = (&self.target.queues, record.timestamp.unwrap_or(now));
+        if timestamp < 0 {
+            return Err(negative_error("timestamp", timestamp));
+        }
+        if !queues.needs_only_size_check(record) {
+            queues.validate_record_and_estimate_size(record, timestamp, now)?;
+        }
+        if self
+            .builder
+            .push_if_fits(queues.batch_size_max(), timestamp, record.key, record.value, &record.headers)
+            .is_some()
+        {
             return Ok(());
         }
-        self.cached_lookup = None;
-        let queues = core.queues.find(core, self.name.topic())?;
-        let topic = topics.get(self.name.topic())?;
-        let partition = Arc::clone(topic.partition(self.name.partition())?);
-        let is_uncompressed = batch_limits(core, topic.config()).compression == Compression::None;
-        if is_uncompressed
-            && topic.config().get_durability() == Durability::Os
-            && topics.disk_usage().limit_bytes().is_none()
-        {
-            self.cached_lookup = Some(CachedPartitionLookup { topic_list_version: version, partition, queues });
+        let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
+        Err(queues.too_large_error(self.builder.len() + size - HEADER_LEN))
+    }
+
+    /// Appends the batch, and waits until it is as durable as its topic and `requested` require.
+    fn write_batch(&mut self, requested: Durability) -> Result<Range<Offset>> {
+        let (core, WriterTarget { partition, limits, .. }) = (self.producer.core(), &self.target);
+        if self.builder.is_empty() {
+            return partition.log_end().map(|end| end..end);
+        }
+        let batch = self.builder.finish(limits.compression, limits.level).map_err(encoding_error)?;
+        if core.engine.topics.disk_space_reserve().is_disk_full() {
+            core.engine.share_groups.reclaim_disk_space();
+        }
+        if !core.engine.topics.disk_usage().has_space(batch.len() as u64) {
+            core.wait_for_store_space(batch.len() as u64, core.max_block_deadline())?;
+        }
+        let needs_fsync = partition.requires_fsync(requested)?;
+        let appended = partition.append(batch, requested, needs_fsync);
+        partition.wake_waiters();
+        let appended = appended?;
+        if needs_fsync || !partition.meets_durability(appended.end_offset, requested)? {
+            partition.sync_to(appended.end_offset)?;
+        }
+        Ok(appended.base_offset..appended.end_offset)
+    }
+
+    /// Looks up the partition again if the topic list has changed.
+    fn refresh_target(&mut self) -> Result<()> {
+        if self.target.topic_list_version != self.producer.core().engine.topics.topic_map_version() {
+            self.target = WriterTarget::look_up(&self.producer, &self.name)?;
         }
         Ok(())
+    }
+
+    #[inline]
+    fn check_destination(&self, record: &ProducerRecord<'_>) -> Result<()> {
+        let is_own_partition = record.partition.is_none_or(|number| number == self.name.partition());
+        if is_own_partition && record.topic == self.name.topic() {
+            Ok(())
+        } else {
+            Err(self.wrong_partition_error(record))
+        }
     }
 
     #[cold]

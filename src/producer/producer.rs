@@ -112,6 +112,7 @@ impl Producer {
     /// - [`Closed`](ErrorKind::Closed) if the producer is closed.
     /// - With a `transactional.id`: [`IllegalState`](ErrorKind::IllegalState) outside a transaction, or the error of a failed
     ///   transaction.
+    #[inline]
     pub fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         dispatch!(&self.backend, send(record))
     }

@@ -36,6 +36,14 @@ struct SameBatchRecords {
     following_record_sizes: Vec<RecordSizes>,
 }
 
+impl SameBatchRecords {
+    /// Returns the metadata of the following records, given that of the first. The batch must not have been split.
+    fn following_metadata(&self, first: &RecordMetadata) -> impl Iterator<Item = RecordMetadata> {
+        let sizes = self.following_record_sizes.iter().enumerate();
+        sizes.map(|(index, sizes)| sizes.metadata_after(first, index as i64 + 1))
+    }
+}
+
 impl SentAll {
     /// Creates an acknowledgement without records.
     pub(super) fn new() -> Self {
@@ -66,8 +74,25 @@ impl SentAll {
     /// # Errors
     ///
     /// The error of the first record that failed, as in [`Ack::wait`]. The other records may be in the log.
-    pub fn wait(self) -> Result<Vec<RecordMetadata>> {
-        self.wait_each().into_iter().collect()
+    pub fn wait(mut self) -> Result<Vec<RecordMetadata>> {
+        let mut sent = Vec::with_capacity(self.len);
+        let mut first_error = None;
+        loop {
+            for result in self.results.drain(..) {
+                match result {
+                    Ok(metadata) => sent.push(metadata),
+                    Err(error) => _ = first_error.get_or_insert(error),
+                }
+            }
+            let Some(run) = self.records_by_batch.pop_front() else { return first_error.map_or(Ok(sent), Err) };
+            match run.ack.wait_for_metadata() {
+                Ok(first) if !run.ack.is_batch_split() => {
+                    sent.push(first.clone());
+                    sent.extend(run.following_metadata(&first));
+                }
+                first => self.complete_same_batch_records(run, first),
+            }
+        }
     }
 
     /// Blocks like [`wait`](SentAll::wait), and returns a separate result for each record.
@@ -138,11 +163,8 @@ impl SentAll {
     /// Stores `first`, the result of the first of several consecutive records in one batch, and derives the results of
     /// the other records from it. If the batch was split, the other records are queued to be awaited individually
     /// instead.
-    fn complete_same_batch_records(
-        &mut self,
-        SameBatchRecords { ack, following_record_sizes: following }: SameBatchRecords,
-        first: Result<RecordMetadata>,
-    ) {
+    fn complete_same_batch_records(&mut self, run: SameBatchRecords, first: Result<RecordMetadata>) {
+        let SameBatchRecords { ack, following_record_sizes: following } = &run;
         if !following.is_empty() && ack.is_batch_split() {
             self.results.push(first);
             for (index, sizes) in following.iter().enumerate().rev() {
@@ -151,12 +173,11 @@ impl SentAll {
             }
             return;
         }
-        let mut last = first;
-        for sizes in &following {
-            let next = sizes.result_from_previous_record(&last);
-            self.results.push(std::mem::replace(&mut last, next));
+        self.results.push(first.clone());
+        match first {
+            Ok(first) => self.results.extend(run.following_metadata(&first).map(Ok)),
+            Err(error) => self.results.extend(following.iter().map(|_| Err(error.clone()))),
         }
-        self.results.push(last);
     }
 }
 

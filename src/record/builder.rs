@@ -1,7 +1,6 @@
 //! Encoding of records into batches.
 
 use std::fmt;
-use std::mem::MaybeUninit;
 
 use zerocopy::FromBytes;
 
@@ -84,6 +83,7 @@ impl BatchFields {
         }
     }
 
+    #[inline]
     fn attributes(&self) -> Attributes {
         Attributes::default()
             .with_timestamp_type(self.timestamp_type)
@@ -97,8 +97,10 @@ impl BatchFields {
 /// The builder is meant to be reused. [`clear`](BatchBuilder::clear) keeps its buffers, so once they have grown to the
 /// batch size, pushing does not allocate.
 pub(crate) struct BatchBuilder {
-    /// Space for the header, followed by the uncompressed records.
+    /// Space for the header, followed by the uncompressed records up to `len`. The bytes after that are initialized, so
+    /// that records can be written without a capacity check for each field.
     uncompressed: Vec<u8>,
+    len: usize,
     /// Space for the header, followed by the compressed records. Filled by `finish`.
     compressed: Vec<u8>,
     fields: BatchFields,
@@ -128,6 +130,7 @@ impl BatchBuilder {
     pub(crate) fn new() -> Self {
         BatchBuilder {
             uncompressed: Vec::new(),
+            len: HEADER_LEN,
             compressed: Vec::new(),
             fields: BatchFields::default(),
             count: 0,
@@ -148,12 +151,10 @@ impl BatchBuilder {
         capacity.saturating_add(PreEncodedRecord::SPARE_CAPACITY_BYTES)
     }
 
-    /// Returns up to `len` bytes of the spare capacity that the next records will be written to.
+    /// Returns the `len` bytes that the next records will be written to, or none if the buffer must grow first.
     #[inline]
-    pub(crate) fn spare_capacity(&mut self, len: usize) -> &mut [MaybeUninit<u8>] {
-        let spare_capacity = self.uncompressed.spare_capacity_mut();
-        let len = len.min(spare_capacity.len());
-        spare_capacity.get_mut(..len).unwrap_or_default()
+    pub(crate) fn spare_capacity(&self, len: usize) -> &[u8] {
+        self.uncompressed.get(self.len..self.len + len).unwrap_or_default()
     }
 
     /// Returns the capacity of the uncompressed buffer in bytes.
@@ -167,13 +168,15 @@ impl BatchBuilder {
     }
 
     /// Resets the builder to its initial state, but keeps its buffers.
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.begin(BatchFields::default());
     }
 
     /// Starts a new batch with the given header fields. Discards the current records, but keeps the buffers.
+    #[inline]
     pub(crate) fn begin(&mut self, fields: BatchFields) {
-        self.uncompressed.clear();
+        self.len = HEADER_LEN;
         self.compressed.clear();
         self.fields = fields;
         self.count = 0;
@@ -183,16 +186,19 @@ impl BatchBuilder {
     }
 
     /// Returns whether the batch has no records.
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Returns the uncompressed size of the batch so far in bytes, including the header.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
-        self.uncompressed.len().max(HEADER_LEN)
+        self.len
     }
 
     /// Returns the number of records.
+    #[inline]
     pub(crate) fn count(&self) -> i32 {
         self.count
     }
@@ -210,6 +216,7 @@ impl BatchBuilder {
 
     /// Sets the idempotent producer's id, epoch and base sequence. All are non-negative, except that control batches
     /// have sequence -1.
+    #[inline]
     pub(crate) fn set_producer(&mut self, id: i64, epoch: i16, base_sequence: i32) {
         self.fields.producer_id = id;
         self.fields.producer_epoch = epoch;
@@ -249,24 +256,30 @@ impl BatchBuilder {
     }
 
     /// Returns an upper bound on the size of a batch that contains only this record, for any timestamp.
+    #[inline]
     pub(crate) fn single_record_batch_size_max<'h>(
         key: Option<&[u8]>,
         value: Option<&[u8]>,
         headers: impl Iterator<Item = (&'h str, Option<&'h [u8]>)>,
     ) -> usize {
         // The maximum encoded sizes of a record's fields, in order: length, attributes, timestamp delta, offset delta
-        // (always 0), key length and value length.
-        const RECORD_OVERHEAD_BYTES_MAX: usize = 5 + 1 + 10 + 1 + 5 + 5;
+        // (always 0), key length, value length, and the first byte of the header count.
+        const RECORD_OVERHEAD_BYTES_MAX: usize = 5 + 1 + 10 + 1 + 5 + 5 + 1;
+        // The lengths of a header's name and value, and its share of the header count.
+        const HEADER_OVERHEAD_BYTES_MAX: usize = 5 + 5 + 1;
+        let header_size = |(name, value): (&str, Option<&[u8]>)| {
+            HEADER_OVERHEAD_BYTES_MAX + name.len() + value.map_or(0, <[u8]>::len)
+        };
         HEADER_LEN
             + RECORD_OVERHEAD_BYTES_MAX
             + key.map_or(0, <[u8]>::len)
             + value.map_or(0, <[u8]>::len)
-            + measure_headers(headers).1
+            + headers.map(header_size).sum::<usize>()
     }
 
     /// Appends a record if the batch then has at most `len_max` bytes. Returns the number of uncompressed bytes added,
     /// or `None` if the record does not fit.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_if_fits(
         &mut self,
         len_max: usize,
@@ -275,16 +288,48 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> Option<usize> {
-        if headers.is_empty()
-            && let Some(encoded) = self.pre_encode(timestamp, key, value)
-        {
-            let fits = self.len() + encoded.size() <= len_max;
-            return fits.then(|| {
-                self.push_pre_encoded(&encoded, key, value);
-                encoded.size()
-            });
+        match self.push_short_record(len_max, timestamp, key, value, headers) {
+            None => self.push_if_fits_slow(len_max, timestamp, key, value, headers),
+            pushed => pushed,
         }
-        self.push_if_fits_slow(len_max, timestamp, key, value, headers)
+    }
+
+    /// Like [`push_if_fits`](BatchBuilder::push_if_fits), but also returns `None` for a record with long varints, such as
+    /// one of 8 KiB or more.
+    #[inline(always)]
+    pub(crate) fn push_short_record(
+        &mut self,
+        len_max: usize,
+        timestamp: Timestamp,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&str, Option<&[u8]>)],
+    ) -> Option<usize> {
+        let (timestamp_delta, offset_delta) = (self.timestamp_delta(timestamp), self.last_offset_delta.wrapping_add(1));
+        let encoded = PreEncodedRecord::new(timestamp_delta, offset_delta.cast_unsigned(), key, value, headers)?;
+        let (start, size) = (self.len, encoded.size());
+        let end = start + size;
+        if len_max < end {
+            return None;
+        }
+        if self.uncompressed.len() < end + PreEncodedRecord::SPARE_CAPACITY_BYTES {
+            self.initialize_up_to(end + PreEncodedRecord::SPARE_CAPACITY_BYTES);
+        }
+        self.base_timestamp = timestamp.wrapping_sub(timestamp_delta); // changed only by the first record
+        self.len = end;
+        self.count += 1;
+        self.last_offset_delta = offset_delta;
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+        let written = encoded.write(self.uncompressed.get_mut(start..).unwrap_or_default());
+        debug_assert!(written.is_some(), "the buffer was extended for the record");
+        Some(size)
+    }
+
+    /// Extends the buffer with zeros to at least `len` bytes. It stays within its capacity if that suffices.
+    #[cold]
+    fn initialize_up_to(&mut self, len: usize) {
+        const STEP_BYTES: usize = 4096;
+        self.uncompressed.resize((len + STEP_BYTES).min(self.uncompressed.capacity()).max(len), 0);
     }
 
     /// The slow path of [`push_if_fits`](BatchBuilder::push_if_fits), which handles any record.
@@ -305,42 +350,6 @@ impl BatchBuilder {
         }
         self.write_record(&measured, timestamp, key, value, |out| write_headers(counted.0, headers, out));
         Some(measured.size())
-    }
-
-    /// Pre-encodes a record without headers for [`push_pre_encoded`](BatchBuilder::push_pre_encoded). The result is valid only
-    /// until the batch changes. Returns `None` for the rare records that need the slow path.
-    #[inline]
-    pub(super) fn pre_encode(
-        &self,
-        timestamp: Timestamp,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-    ) -> Option<PreEncodedRecord> {
-        PreEncodedRecord::new(timestamp, self.timestamp_delta(timestamp), self.next_offset_delta(), key, value)
-    }
-
-    /// Appends a pre-encoded record with its key and value, and returns its offset delta.
-    #[inline]
-    pub(super) fn push_pre_encoded(
-        &mut self,
-        encoded: &PreEncodedRecord,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-    ) -> i32 {
-        debug_assert_eq!(
-            encoded.offset_delta,
-            self.next_offset_delta(),
-            "the batch has changed since the record was pre-encoded"
-        );
-        if self.is_empty() {
-            self.base_timestamp = encoded.timestamp.wrapping_sub(encoded.timestamp_delta);
-            self.uncompressed.resize(HEADER_LEN, 0);
-        }
-        encoded.write(key, value, &mut self.uncompressed);
-        self.count += 1;
-        self.last_offset_delta = encoded.offset_delta;
-        self.max_timestamp = self.max_timestamp.max(encoded.timestamp);
-        encoded.offset_delta
     }
 
     /// Appends a record and returns its offset delta.
@@ -392,30 +401,32 @@ impl BatchBuilder {
     ///
     /// `TooLarge` if the batch does not fit its size field, `UnsupportedCompression` if this build has no such codec.
     pub(crate) fn finish(&mut self, compression: Compression, level: Option<i32>) -> Result<&mut [u8], Malformed> {
+        if compression == Compression::None || self.is_empty() || self.fields.control {
+            return self.finish_uncompressed();
+        }
+        // Check the size before compressing. Record lengths above `i32::MAX` were clamped when they were encoded, so
+        // such a batch is invalid even if it compresses to a small size.
+        size_field(self.len)?;
+        compress_records(
+            self.uncompressed.get(..self.len).unwrap_or_default(),
+            compression,
+            level,
+            &mut self.compressed,
+        )?;
+        write_header_and_crc(self.header(compression), &mut self.compressed)
+    }
+
+    /// Like [`finish`](BatchBuilder::finish), without compression.
+    #[inline(always)]
+    pub(crate) fn finish_uncompressed(&mut self) -> Result<&mut [u8], Malformed> {
         if self.uncompressed.is_empty() {
             self.uncompressed.resize(HEADER_LEN, 0);
         }
-        let compression = if self.is_empty() || self.fields.control { Compression::None } else { compression };
-        // Check the size before compressing. Record lengths above `i32::MAX` were clamped when they were encoded, so
-        // such a batch is invalid even if it compresses to a small size.
-        size_field(self.uncompressed.len())?;
-        let mut header = self.header(compression);
-        let batch = match compression {
-            Compression::None => &mut self.uncompressed,
-            compression => {
-                compress_records(&self.uncompressed, compression, level, &mut self.compressed)?;
-                &mut self.compressed
-            }
-        };
-        header.size = size_field(batch.len())?.into();
-        if let Some(header_bytes) = batch.first_chunk_mut() {
-            header.write(header_bytes);
-        }
-        update_crc(batch);
-        Ok(batch)
+        write_header_and_crc(self.header(Compression::None), self.uncompressed.get_mut(..self.len).unwrap_or_default())
     }
 
     /// Builds the header, with the size and CRC left at zero.
+    #[inline(always)]
     fn header(&self, compression: Compression) -> BatchHeader {
         let fields = &self.fields;
         // An empty batch has no base timestamp, so it cannot store a delete horizon.
@@ -485,9 +496,9 @@ impl BatchBuilder {
         debug_assert!(self.last_offset_delta < offset_delta, "offsets increase within a batch");
         if self.is_empty() {
             self.base_timestamp = timestamp.wrapping_sub(timestamp_delta);
-            self.uncompressed.resize(HEADER_LEN, 0);
         }
         let out = &mut self.uncompressed;
+        out.resize(self.len, 0);
         out.reserve(measured.size());
         write_varint(to_i32(body), out);
         out.push(0);
@@ -496,22 +507,40 @@ impl BatchBuilder {
         write_bytes(key, out);
         write_bytes(value, out);
         write_headers(out);
+        self.len = out.len();
         self.count += 1;
         self.last_offset_delta = offset_delta;
         self.max_timestamp = self.max_timestamp.max(timestamp);
     }
 
+    #[inline]
     fn timestamp_delta(&self, timestamp: Timestamp) -> i64 {
-        let first = self.fields.delete_horizon.unwrap_or(timestamp);
-        timestamp.wrapping_sub(if self.is_empty() { first } else { self.base_timestamp })
+        timestamp.wrapping_sub(if self.is_empty() {
+            self.fields.delete_horizon.unwrap_or(timestamp)
+        } else {
+            self.base_timestamp
+        })
     }
 
+    #[inline]
     fn next_offset_delta(&self) -> i32 {
         self.last_offset_delta.saturating_add(1)
     }
 }
 
+/// Completes `header` with the size and the CRC of `batch`, and writes it to the start of `batch`.
+#[inline(always)]
+fn write_header_and_crc(mut header: BatchHeader, batch: &mut [u8]) -> Result<&mut [u8], Malformed> {
+    header.size = size_field(batch.len())?.into();
+    if let Some(header_bytes) = batch.first_chunk_mut() {
+        header.write(header_bytes);
+    }
+    update_crc(batch);
+    Ok(batch)
+}
+
 /// Sets the base offset and leader epoch of a finished batch. The CRC does not cover them, so it stays valid.
+#[inline]
 pub(crate) fn assign_offsets(batch: &mut [u8], base_offset: Offset, leader_epoch: i32) {
     if let Some(header) = header_mut(batch) {
         header.base_offset = base_offset.into();
@@ -558,6 +587,7 @@ pub(crate) fn set_max_timestamp(batch: &mut [u8], timestamp_type: TimestampType,
 }
 
 /// Computes the CRC of a batch and stores it in the header.
+#[inline]
 pub(crate) fn update_crc(batch: &mut [u8]) {
     let crc = crc32c(batch.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
     if let Some(header) = header_mut(batch) {
@@ -566,6 +596,7 @@ pub(crate) fn update_crc(batch: &mut [u8]) {
 }
 
 /// Returns the header of a finished batch, or `None` if `batch` is shorter than a header, which is a bug.
+#[inline]
 fn header_mut(batch: &mut [u8]) -> Option<&mut BatchHeader> {
     debug_assert!(HEADER_LEN <= batch.len(), "a finished batch has a header");
     BatchHeader::mut_from_prefix(batch).ok().map(|(header, _)| header)
@@ -586,6 +617,7 @@ fn compress_records(
 }
 
 /// Returns the value of the size field for a batch of `len` bytes.
+#[inline]
 fn size_field(len: usize) -> Result<i32, Malformed> {
     // The whole batch, including the 12 leading bytes, must stay below 2^31, because Kafka computes sizes in 32 bits.
     let limit = i32::MAX as usize;

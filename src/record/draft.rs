@@ -1,150 +1,152 @@
-//! The fast path for appending a record without headers: its varint fields are encoded up front.
+//! The fast path for encoding a record whose varints are short, as they are in any record below 8 KiB.
 
-use super::varint::{zigzag_32, zigzag_64};
-use crate::types::Timestamp;
+use super::varint::zigzag_64;
 
-/// The varint fields of a record, encoded before the record is appended to a batch.
+/// The varint fields of a record, zig-zag encoded and measured before the record is written to a batch.
 ///
-/// The builder needs the record's size to decide whether the record fits into the batch, and that size depends on the
-/// lengths of the varints. Encoding them first avoids computing those lengths twice. The encoded deltas are relative to
-/// the batch's current state, so they become invalid when the batch changes.
+/// The builder needs the record's size to decide whether the record fits into the batch. The deltas are relative to the
+/// batch's current state, so they become invalid when the batch changes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PreEncodedRecord {
-    pub(super) timestamp: Timestamp,
-    pub(super) timestamp_delta: i64,
-    pub(super) offset_delta: i32,
-    /// Encoded size of the record in bytes.
-    size: usize,
-    /// The encoded record length, attributes and timestamp delta, which take at most 3, 1 and 2 bytes.
-    length_attributes_timestamp: PackedBytes,
-    /// The encoded offset delta and key length, which take at most 3 and 2 bytes.
-    offset_delta_and_key_len: PackedBytes,
-    /// The encoded length of the record's value, which takes at most 3 bytes.
-    value_len: PackedBytes,
+pub(super) struct PreEncodedRecord<'a> {
+    /// Size in bytes, excluding the length prefix.
+    body_len: usize,
+    timestamp_delta: usize,
+    offset_delta: usize,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers: &'a [(&'a str, Option<&'a [u8]>)],
 }
 
-impl PreEncodedRecord {
-    /// Spare capacity in bytes that the output buffer must have beyond the end of the record, because varints are
-    /// written as whole 8-byte words.
-    pub(super) const SPARE_CAPACITY_BYTES: usize = PackedBytes::SPARE_CAPACITY_BYTES;
+/// The smallest numbers whose varints have two, three and four bytes.
+const TWO_BYTES: usize = 1 << 7;
+const THREE_BYTES: usize = 1 << 14;
+const FOUR_BYTES: usize = 1 << 21;
 
-    /// Encodes the fields, or returns `None` if one needs more bytes than the fast path allows, as with a key of 8 KiB
-    /// or more or a value of nearly 1 MiB.
+impl<'a> PreEncodedRecord<'a> {
+    /// Bytes that the output must have beyond the end of the record, so that one bounds check covers all fields before
+    /// the key.
+    pub(super) const SPARE_CAPACITY_BYTES: usize = 8;
+
+    /// Measures a record. Returns `None` if its offset delta needs more than three bytes, its header count more than
+    /// one, or another field more than two.
     #[inline(always)]
     pub(super) fn new(
-        timestamp: Timestamp,
         timestamp_delta: i64,
-        offset_delta: i32,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
+        offset_delta: u32,
+        key: Option<&'a [u8]>,
+        value: Option<&'a [u8]>,
+        headers: &'a [(&'a str, Option<&'a [u8]>)],
     ) -> Option<Self> {
-        let timestamp_bytes = PackedBytes::varint_up_to_2_bytes(u32::try_from(zigzag_64(timestamp_delta)).ok()?)?;
-        let offset = PackedBytes::varint_up_to_3_bytes(zigzag_32(offset_delta))?;
-        let key_len = key.map_or(Some(PackedBytes::NULL), |key| PackedBytes::varint_up_to_2_bytes(zigzag_len(key)?))?;
-        let value_len =
-            value.map_or(Some(PackedBytes::NULL), |value| PackedBytes::varint_up_to_3_bytes(zigzag_len(value)?))?;
-        let numbers = timestamp_bytes.len() + offset.len() + key_len.len() + value_len.len();
-        let body = 2 + numbers + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len); // 2: attributes, header count
-        let len = PackedBytes::varint_up_to_3_bytes(2 * u32::try_from(body).ok()?)?;
-        let head = len.concat(PackedBytes::ZERO).concat(timestamp_bytes);
-        let middle = offset.concat(key_len);
-        Some(PreEncodedRecord {
-            timestamp,
-            timestamp_delta,
-            offset_delta,
-            size: body + len.len(),
-            length_attributes_timestamp: head,
-            offset_delta_and_key_len: middle,
-            value_len,
-        })
+        let timestamp_delta = usize::try_from(zigzag_64(timestamp_delta)).ok()?;
+        let offset_delta = (offset_delta as usize).checked_mul(2)?;
+        let deltas_len =
+            varint_len(timestamp_delta) + varint_len(offset_delta) + usize::from(THREE_BYTES <= offset_delta);
+        let mut body_len = 2 + deltas_len + field_len(key) + field_len(value); // 2: attributes, header count
+        if !headers.is_empty() {
+            body_len += headers_len(headers)?;
+        }
+        // A short body implies short lengths of the key, the value and the headers.
+        let is_short = body_len < THREE_BYTES / 2 && timestamp_delta < THREE_BYTES && offset_delta < FOUR_BYTES;
+        is_short.then_some(PreEncodedRecord { body_len, timestamp_delta, offset_delta, key, value, headers })
     }
 
     /// Returns the number of bytes that the record adds to the batch.
+    #[inline(always)]
     pub(super) fn size(&self) -> usize {
-        self.size
+        varint_len(2 * self.body_len) + self.body_len
     }
 
-    /// Appends the record, with the given key and value, to `out`.
+    /// Writes the record to the start of `out`. Returns `None` if `out` lacks the record's size and the spare capacity.
     #[inline(always)]
-    pub(super) fn write(&self, key: Option<&[u8]>, value: Option<&[u8]>, out: &mut Vec<u8>) {
-        out.reserve(self.size + PackedBytes::SPARE_CAPACITY_BYTES);
-        self.length_attributes_timestamp.write(out);
-        match key {
-            None => self.offset_delta_and_key_len.concat(self.value_len).write(out),
-            Some(key) => {
-                self.offset_delta_and_key_len.write(out);
-                out.extend_from_slice(key);
-                self.value_len.write(out);
-            }
+    pub(super) fn write(&self, out: &mut [u8]) -> Option<()> {
+        let head = out.first_chunk_mut::<12>()?;
+        let mut at = write_varint(head, 0, 2 * self.body_len)?;
+        *head.get_mut(at)? = 0; // attributes
+        at = write_varint(head, at + 1, self.timestamp_delta)?;
+        let mut offset_delta = self.offset_delta;
+        if THREE_BYTES <= offset_delta {
+            *head.get_mut(at)? = offset_delta as u8 | 0x80;
+            (at, offset_delta) = (at + 1, offset_delta >> 7);
         }
-        out.extend_from_slice(value.unwrap_or_default());
-        out.push(0); // no headers
+        at = write_varint(head, at, offset_delta)?;
+        at = write_field(out, at, self.key)?;
+        let (value, rest) = write_length(out, at, self.value)?;
+        let (count, headers) = rest.split_first_mut()?;
+        *count = 2 * self.headers.len() as u8;
+        if !self.headers.is_empty() {
+            write_headers(headers, self.headers)?;
+        }
+        value.copy_from_slice(self.value.unwrap_or_default()); // last, so that no state has to outlive the call
+        Some(())
     }
 }
 
-/// Returns the zig-zag encoding of the slice's length, which is twice the length.
+/// Returns the length of a varint of one or two bytes.
 #[inline(always)]
-fn zigzag_len(bytes: &[u8]) -> Option<u32> {
-    u32::try_from(bytes.len()).ok()?.checked_mul(2)
+fn varint_len(number: usize) -> usize {
+    1 + usize::from(TWO_BYTES <= number)
 }
 
-/// Up to eight encoded bytes, packed into a word so that one store appends them regardless of their count.
-#[derive(Clone, Copy, Debug)]
-struct PackedBytes {
-    /// The bytes, with the first one in the least significant position.
-    word: u64,
-    bit_count: u32,
+/// Returns the encoded size of a key or value, if that is below 8 KiB, and otherwise a size of at least 8 KiB.
+#[inline(always)]
+fn field_len(bytes: Option<&[u8]>) -> usize {
+    match bytes {
+        None => 1,
+        Some(bytes) => varint_len(2 * bytes.len()) + bytes.len(),
+    }
 }
 
-impl PackedBytes {
-    const ZERO: PackedBytes = PackedBytes { word: 0, bit_count: 8 };
-    /// The varint -1, which is the length of a null key or value.
-    const NULL: PackedBytes = PackedBytes { word: 1, bit_count: 8 };
-    /// Bytes of spare capacity that the output buffer needs, because all eight bytes of the word are always written.
-    const SPARE_CAPACITY_BYTES: usize = 8;
+/// Returns the encoded size of `headers` without their count, or `None` if the count needs more than one byte.
+#[inline(never)]
+fn headers_len(headers: &[(&str, Option<&[u8]>)]) -> Option<usize> {
+    let header_len = |(name, value): &(&str, Option<&[u8]>)| {
+        (field_len(Some(name.as_bytes())) + field_len(*value)).min(THREE_BYTES) // bounded, so that the sum cannot overflow
+    };
+    (headers.len() < TWO_BYTES / 2).then(|| headers.iter().map(header_len).sum())
+}
 
-    /// Encodes a varint of one or two bytes.
-    #[inline(always)]
-    fn varint_up_to_2_bytes(number: u32) -> Option<Self> {
-        match number {
-            0..0x80 => Some(PackedBytes { word: u64::from(number), bit_count: 8 }),
-            0x80..0x4000 => {
-                Some(PackedBytes { word: u64::from(number & 0x7f | 0x80 | number << 1 & 0x7f00), bit_count: 16 })
-            }
-            _ => None,
-        }
+#[inline(never)]
+fn write_headers(out: &mut [u8], headers: &[(&str, Option<&[u8]>)]) -> Option<()> {
+    let mut at = 0;
+    for (name, value) in headers {
+        at = write_field(out, at, Some(name.as_bytes()))?;
+        at = write_field(out, at, *value)?;
     }
+    Some(())
+}
 
-    /// Encodes a varint of one to three bytes.
-    #[inline(always)]
-    fn varint_up_to_3_bytes(number: u32) -> Option<Self> {
-        match number {
-            0x4000..0x20_0000 => {
-                let groups = number & 0x7f | number << 1 & 0x7f00 | number << 2 & 0x7f_0000;
-                Some(PackedBytes { word: u64::from(groups | 0x8080), bit_count: 24 })
-            }
-            _ => PackedBytes::varint_up_to_2_bytes(number),
-        }
-    }
+/// Writes `bytes` with their length at position `at`, and returns the position after them.
+#[inline(always)]
+fn write_field(out: &mut [u8], at: usize, bytes: Option<&[u8]>) -> Option<usize> {
+    let Some(bytes) = bytes else { return write_varint(out, at, NULL_LENGTH) };
+    let at = write_varint(out, at, 2 * bytes.len())?;
+    out.get_mut(at..at + bytes.len())?.copy_from_slice(bytes);
+    Some(at + bytes.len())
+}
 
-    /// Concatenates `self` and `next`, which together must have at most eight bytes.
-    #[inline(always)]
-    fn concat(self, next: PackedBytes) -> Self {
-        debug_assert!(self.bit_count + next.bit_count <= u64::BITS && self.bit_count < u64::BITS);
-        PackedBytes { word: self.word | next.word << self.bit_count, bit_count: self.bit_count + next.bit_count }
-    }
+/// Writes the length of `bytes` at position `at`. Returns the space for the bytes, and the space after it.
+#[inline(always)]
+fn write_length<'o>(out: &'o mut [u8], at: usize, bytes: Option<&[u8]>) -> Option<(&'o mut [u8], &'o mut [u8])> {
+    let (number, len) = match bytes {
+        None => (NULL_LENGTH, 0),
+        Some(bytes) => (2 * bytes.len(), bytes.len()),
+    };
+    let at = write_varint(out, at, number)?;
+    out.get_mut(at..)?.split_at_mut_checked(len)
+}
 
-    #[inline(always)]
-    fn len(self) -> usize {
-        self.bit_count as usize / 8
-    }
+/// The zig-zag encoding of -1, which is the length of a null key or value.
+const NULL_LENGTH: usize = 1;
 
-    #[inline(always)]
-    fn write(self, out: &mut Vec<u8>) {
-        let end = out.len() + self.len();
-        out.extend_from_slice(&self.word.to_le_bytes());
-        out.truncate(end);
+/// Writes a varint of one or two bytes at position `at`, and returns the position after it.
+#[inline(always)]
+fn write_varint(out: &mut [u8], at: usize, number: usize) -> Option<usize> {
+    if number < TWO_BYTES {
+        *out.get_mut(at)? = number as u8;
+        return Some(at + 1);
     }
+    out.get_mut(at..at + 2)?.copy_from_slice(&[number as u8 | 0x80, (number >> 7) as u8]);
+    Some(at + 2)
 }
 
 #[cfg(test)]
@@ -161,12 +163,11 @@ mod tests {
                 builder.push_at(count - 1, 1000, None, None, std::iter::empty());
             }
         }
-        let Some(encoded) = one.pre_encode(timestamp, key, value) else { return false };
         let before = one.len();
-        assert_eq!(encoded.size(), other.record_size(timestamp, key, value, std::iter::empty()));
-        let delta = one.push_pre_encoded(&encoded, key, value);
-        assert_eq!(one.len() - before, encoded.size());
-        assert_eq!(delta, other.push(timestamp, key, value, std::iter::empty()));
+        let Some(size) = one.push_short_record(usize::MAX, timestamp, key, value, &[]) else { return false };
+        assert_eq!(size, other.record_size(timestamp, key, value, std::iter::empty()));
+        assert_eq!(one.len() - before, size);
+        assert_eq!(one.last_offset_delta(), other.push(timestamp, key, value, std::iter::empty()));
         let [one, other] = [&mut one, &mut other].map(|builder| builder.finish(Default::default(), None).unwrap());
         assert!(one == other, "{count} {timestamp} {:?} {:?}", key.map(<[u8]>::len), value.map(<[u8]>::len));
         true
@@ -176,15 +177,34 @@ mod tests {
     fn fast_path_encodes_same_bytes_as_slow_path() {
         let bytes = vec![7; 1 << 20];
         let of = |len: Option<usize>| len.map(|len| &bytes[..len]);
-        let keys = [None, Some(0), Some(1), Some(63), Some(64), Some(100), Some(8191)];
-        let values =
-            [None, Some(0), Some(1), Some(50), Some(63), Some(64), Some(8100), Some(8191), Some(8192), Some(1 << 19)];
+        let keys = [None, Some(0), Some(1), Some(63), Some(64), Some(100), Some(4000)];
+        let values = [None, Some(0), Some(1), Some(50), Some(56), Some(57), Some(58), Some(63), Some(64), Some(4100)];
         for count in [0, 1, 63, 64, 65, 8191, 8192, 8193, 1_048_575] {
             for timestamp in [1000, 1001, 999, 1063, 1064, 936, 935, 9191, -7192].into_iter().step_by(search_size(4, 1))
             {
                 for (key, value) in keys.iter().flat_map(|key| values.iter().map(move |value| (*key, *value))) {
                     assert!(paths_agree(count, timestamp, of(key), of(value)), "{count} {timestamp} {key:?} {value:?}");
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn headers_are_encoded_alike_on_both_sides_of_each_length_limit() {
+        let text = "x".repeat(8192);
+        let lens = [0, 1, 63, 64, 4000, 8191, 8192];
+        for (name_len, value_len) in
+            lens.iter().flat_map(|name| lens.map(Some).into_iter().chain([None]).map(move |value| (*name, value)))
+        {
+            for count in [1, 2, 63, 64] {
+                let headers = vec![(&text[..name_len], value_len.map(|len| &text.as_bytes()[..len])); count];
+                let (mut one, mut other) = (BatchBuilder::new(), BatchBuilder::new());
+                let size = one.push_if_fits(usize::MAX, 5, Some(b"k"), Some(b"v"), &headers).unwrap();
+                other.push(5, Some(b"k"), Some(b"v"), headers.iter().copied());
+                assert_eq!(size + crate::record::HEADER_LEN, other.len());
+                let size_max = BatchBuilder::single_record_batch_size_max(Some(b"k"), Some(b"v"), headers.into_iter());
+                assert!(other.len() <= size_max);
+                assert!(one.finish_uncompressed() == other.finish_uncompressed(), "{name_len} {value_len:?} {count}");
             }
         }
     }
@@ -203,11 +223,8 @@ mod tests {
                 && !paths_agree(1, i64::MIN, None, None)
         );
         assert!(paths_agree(1_048_575, 1000, None, None) && !paths_agree(1_048_576, 1000, None, None));
-        assert!(paths_agree(1, 1000, Some(&bytes[..8191]), None) && !paths_agree(1, 1000, Some(&bytes[..8192]), None));
-        assert!(
-            paths_agree(1, 1000, None, Some(&bytes[..1_048_567]))
-                && !paths_agree(1, 1000, None, Some(&bytes[..1_048_568]))
-        );
+        assert!(paths_agree(1, 1000, Some(&bytes[..8184]), None) && !paths_agree(1, 1000, Some(&bytes[..8185]), None));
+        assert!(paths_agree(1, 1000, None, Some(&bytes[..8184])) && !paths_agree(1, 1000, None, Some(&bytes[..8185])));
         assert!(!paths_agree(1, 1000, None, Some(&bytes)));
     }
 }

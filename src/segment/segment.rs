@@ -1,6 +1,6 @@
 //! The in-memory state of a segment, and its writer.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::end::{AtomicSegmentEnd, SegmentEnd};
@@ -405,17 +405,33 @@ impl Segment {
         Ok(SegmentWriter { active: written, indexer, first_timestamp, needs_preallocation, index_files, write_map })
     }
 
-    /// Appends one finished batch.
-    pub(crate) fn append(&self, writer: &mut SegmentWriter, batch: &Batch<'_>) -> Result<(), WriteFailure> {
-        let appended = writer.active.file.append(batch.bytes());
-        let file_pos = appended.inspect_err(|_| writer.write_map = None)?; // a failed append may truncate the mapped range
-        writer.indexer.index_batch(self.base(), file_pos, batch, &writer.active.indexes);
-        if file_pos == 0 {
-            writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
+    /// Appends a finished batch and the batches that follow it, with one system call if possible. After a failure,
+    /// [`written_end`](Segment::written_end) shows which of them were appended before it.
+    pub(crate) fn append(
+        &self,
+        writer: &mut SegmentWriter,
+        batch: &Batch<'_>,
+        following: &[Batch<'_>],
+    ) -> Result<(), WriteFailure> {
+        let (file, batches) = (&writer.active.file, || std::iter::once(batch).chain(following));
+        let mut file_pos = file.published_len();
+        let appended = match following {
+            [] => file.append_parts(&[IoSlice::new(batch.bytes())]),
+            _ => file.append_parts(&batches().map(|batch| IoSlice::new(batch.bytes())).collect::<Vec<_>>()),
+        };
+        for batch in batches() {
+            if file_pos == file.published_len() {
+                break;
+            }
+            writer.indexer.index_batch(self.base(), file_pos, batch, &writer.active.indexes);
+            if file_pos == 0 {
+                writer.first_timestamp = Some(batch.max_timestamp()).filter(|timestamp| 0 <= *timestamp);
+            }
+            file_pos += batch.size() as FilePos;
+            self.written_end.advance_to(self.base(), SegmentEnd { offset: batch.next_offset(), file_pos });
         }
-        let end = SegmentEnd { offset: batch.next_offset(), file_pos: file_pos + batch.size() as FilePos };
-        self.written_end.advance_to(self.base(), end);
-        self.write_indexes_if_due(writer, end);
+        appended.inspect_err(|_| writer.write_map = None)?; // a failed append may truncate the mapped range
+        self.write_indexes_if_due(writer, self.written_end());
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 
@@ -126,6 +126,11 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// Writes all of `bytes` at `pos`. On error, any part of them may have been written.
     fn write_at(&self, bytes: &[u8], pos: u64) -> io::Result<()>;
 
+    /// Writes `parts` one after the other from `pos`, with one system call if possible.
+    fn write_parts_at(&self, parts: &[IoSlice<'_>], pos: u64) -> Result<(), PartialWrite> {
+        write_parts_separately(self, parts, pos, 0)
+    }
+
     /// Overwrites `range` with zeros. On error, any part of the range may have been written.
     fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
         let mut pos = range.start;
@@ -181,6 +186,31 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
 
     /// Returns the underlying file, for example to map it.
     fn as_file(&self) -> &File;
+}
+
+/// The failure of [`DiskFile::write_parts_at`].
+#[derive(Debug)]
+pub(crate) struct PartialWrite {
+    /// The total length of the parts that were written completely. Any part of the next one may have been written.
+    pub(super) complete_len: usize,
+    pub(super) error: io::Error,
+}
+
+/// Writes `parts` from `pos` with one call each. Skips the parts that lie within the first `written` bytes.
+pub(super) fn write_parts_separately(
+    file: &(impl DiskFile + ?Sized),
+    parts: &[IoSlice<'_>],
+    pos: u64,
+    written: usize,
+) -> Result<(), PartialWrite> {
+    let mut complete_len = 0;
+    for part in parts {
+        if written < complete_len + part.len() {
+            file.write_at(part, pos + complete_len as u64).map_err(|error| PartialWrite { complete_len, error })?;
+        }
+        complete_len += part.len();
+    }
+    Ok(())
 }
 
 pub(super) static ZEROS: [u8; 64 << 10] = [0; 64 << 10];

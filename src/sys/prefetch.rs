@@ -1,7 +1,5 @@
 //! CPU cache prefetch hints.
 
-use std::mem::MaybeUninit;
-
 /// Asks the CPU to load `bytes` into its cache in the background. Does nothing except on x86-64.
 #[inline(always)]
 pub(crate) fn prefetch(bytes: &[u8]) {
@@ -14,20 +12,6 @@ pub(crate) fn prefetch(bytes: &[u8]) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = bytes;
-}
-
-/// Like [`prefetch`], but for memory that is about to be written.
-#[inline(always)]
-pub(crate) fn prefetch_for_write(memory: &mut [MaybeUninit<u8>]) {
-    #[cfg(target_arch = "x86_64")]
-    for line in memory.chunks(CACHE_LINE_LEN) {
-        use std::arch::x86_64::{_MM_HINT_ET0, _mm_prefetch};
-        // SAFETY: a prefetch has no effect that the program can observe and is valid for any address, even if the
-        // memory is uninitialized. This address is also inside a live slice.
-        unsafe { _mm_prefetch::<_MM_HINT_ET0>(line.as_ptr().cast()) };
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = memory;
 }
 
 /// Size of a CPU cache line in bytes.

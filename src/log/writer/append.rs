@@ -9,7 +9,7 @@ use crate::log::Log;
 use crate::record::{self, Batch, BatchHeader};
 use crate::segment::Segment;
 use crate::sys::{WriteFailure, is_out_of_handles};
-use crate::types::{Offset, Timestamp, TimestampType};
+use crate::types::{FilePos, Offset, Timestamp, TimestampType};
 
 /// The result of appending a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +28,14 @@ pub(crate) struct AppendInfo {
     pub(crate) is_duplicate: bool,
 }
 
+/// Finished batches that may be appended together with an earlier one.
+#[derive(Debug, Default)]
+pub(crate) struct FollowingBatches<'a> {
+    pub(crate) bytes: Vec<&'a mut [u8]>,
+    /// Set if the write failed at one of these batches. It is the error of the first one that was not appended.
+    pub(crate) error: Option<Error>,
+}
+
 /// Returns the size in bytes of the largest batch that an append accepts under the given settings.
 type BatchSizeLimitFn = fn(&TopicConfig) -> usize;
 
@@ -42,10 +50,26 @@ impl Log {
     /// - `Storage` if the log has failed, and `Closed` if it is closed.
     /// - `OutOfOrderSequence`, `InvalidProducerEpoch` or `InvalidTxnState` for a batch of an idempotent producer.
     pub(crate) fn append(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
-        if let Some(appended) = self.append_mapped(batch, now) {
+        self.append_with_following(batch, &mut FollowingBatches::default(), now)
+    }
+
+    /// Appends `batch` like [`append`](Log::append), and with the same system call as many of the batches in `following`
+    /// as can join it. Those must continue its sequence, and fit into the same segment.
+    ///
+    /// The result spans all appended batches, so its end offset tells how many there are. An error means that none was
+    /// appended.
+    pub(crate) fn append_with_following(
+        &self,
+        batch: &mut [u8],
+        following: &mut FollowingBatches<'_>,
+        now: Timestamp,
+    ) -> Result<AppendInfo> {
+        if following.bytes.is_empty()
+            && let Some(appended) = self.append_mapped(batch, now)
+        {
             return Ok(appended);
         }
-        self.append_with_disk_full_handling(batch, now, TopicConfig::get_max_message_bytes)
+        self.append_with_disk_full_handling(batch, following, now, TopicConfig::get_max_message_bytes)
     }
 
     /// Appends like [`append`](Log::append), but only `segment.bytes` limits the size of the batch.
@@ -54,23 +78,27 @@ impl Log {
     /// that is reserved for queues, because the original records can be deleted afterwards.
     pub(crate) fn append_copy_of_stored_records(&self, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
         if self.is_job_queue() {
-            return self
-                .context
-                .disk_space_reserve
-                .run_job_move_with_workspace(|| self.append_without_retry(batch, now, |_| usize::MAX), is_disk_full);
+            return self.context.disk_space_reserve.run_job_move_with_workspace(
+                || self.append_without_retry(batch, &mut FollowingBatches::default(), now, |_| usize::MAX),
+                is_disk_full,
+            );
         }
-        self.append_with_disk_full_handling(batch, now, |_| usize::MAX)
+        self.append_with_disk_full_handling(batch, &mut FollowingBatches::default(), now, |_| usize::MAX)
     }
 
     fn append_with_disk_full_handling(
         &self,
         batch: &mut [u8],
+        following: &mut FollowingBatches<'_>,
         now: Timestamp,
         limit: BatchSizeLimitFn,
     ) -> Result<AppendInfo> {
         let reserve = &self.context.disk_space_reserve;
         if self.context.may_use_disk_space_reserve || is_transaction_marker(batch) {
-            return reserve.retry_releasing_space(|| self.append_without_retry(batch, now, limit), is_disk_full);
+            return reserve.retry_releasing_space(
+                || self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit),
+                is_disk_full,
+            );
         }
         // If the disk space reserve was used up while the disk was full, refill it first. An ordinary append fails
         // until that succeeds.
@@ -78,19 +106,27 @@ impl Log {
         refilled
             .map_err(|error| Error::io("write to the log", &self.context.dir, error).in_partition(self.partition()))?;
         if !self.is_job_queue() {
-            return self.append_without_retry(batch, now, limit).inspect_err(|error| {
-                if is_disk_full(error) {
-                    reserve.mark_depleted();
-                }
-            });
+            let appended = self.append_without_retry(batch, following, now, limit);
+            if appended.as_ref().err().or(following.error.as_ref()).is_some_and(is_disk_full) {
+                reserve.mark_depleted();
+            }
+            return appended;
         }
-        let appended =
-            reserve.run_job_append_with_workspace(|| self.append_without_retry(batch, now, limit), is_disk_full)?;
+        let appended = reserve.run_job_append_with_workspace(
+            || self.append_without_retry(batch, &mut FollowingBatches::default(), now, limit),
+            is_disk_full,
+        )?;
         self.grow_queue_disk_workspace(batch.len());
         Ok(appended)
     }
 
-    fn append_without_retry(&self, batch: &mut [u8], now: Timestamp, limit: BatchSizeLimitFn) -> Result<AppendInfo> {
+    fn append_without_retry(
+        &self,
+        batch: &mut [u8],
+        following: &mut FollowingBatches<'_>,
+        now: Timestamp,
+        limit: BatchSizeLimitFn,
+    ) -> Result<AppendInfo> {
         let stamped = self.config().get_message_timestamp_type() == TimestampType::LogAppendTime;
         if stamped {
             record::stamp_log_append_time(batch, now);
@@ -118,7 +154,8 @@ impl Log {
         }
         let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
         let rolled_on_open = self.open_for_writing(&mut writer)?;
-        let rolled = self.must_roll(&mut writer, &batch, now);
+        let file_pos = writer.end().file_pos;
+        let rolled = self.must_roll(&mut writer, &batch, file_pos, now);
         if rolled {
             // Refill the disk space reserve before creating a new segment, but only for appends that may not use the
             // reserve. For the others, reserved space may have just been released so that they can succeed. Taking it
@@ -128,6 +165,8 @@ impl Log {
             }
             self.roll(&mut writer)?;
         }
+        let FollowingBatches { bytes: following, error: following_error } = following;
+        let following = self.prepare_following(&mut writer, batch, following, stamped, now);
         let LogWriter {
             active,
             segment_writer: Some(segment_writer),
@@ -142,30 +181,69 @@ impl Log {
         segment_writer.preallocate_if_pending().map_err(|error| self.open_error(active, error))?;
         let mut write = || {
             active
-                .append(segment_writer, &batch)
+                .append(segment_writer, &batch, &following)
                 .map_err(|failure| self.handle_write_failure(active, must_roll, failure))
         };
-        if batch.is_transactional() {
+        let written = if batch.is_transactional() {
             self.open_transactions.write_transactional(self, active, &batch, write)
         } else {
             write()
-        }?;
-        self.context.disk_usage.add_appended(batch.size() as u64);
+        };
+        let end = active.written_end().offset;
+        match written {
+            Err(error) if following.is_empty() || end == base_offset => return Err(error),
+            written => *following_error = written.err(),
+        }
+        let mut size = 0;
+        for batch in std::iter::once(&batch).chain(&following).take_while(|batch| batch.base_offset() < end) {
+            size += batch.size();
+            producers.on_append(batch, now);
+        }
+        self.context.disk_usage.add_appended(size as u64);
         first_append.get_or_insert(now);
-        producers.on_append(&batch, now);
         drop(guard);
         if !self.exposes_only_durable_records() {
             active.advance_visible_end(active.written_end());
         }
-        self.on_batch_written_with_pwrite(&mut writer, batch.size());
-        let (end, log_append_time) = (batch.next_offset(), stamped.then_some(now));
+        self.on_batch_written_with_pwrite(&mut writer, size);
         Ok(AppendInfo {
             base_offset,
             end_offset: end,
-            log_append_time,
+            log_append_time: stamped.then_some(now),
             has_rolled_segment: rolled || rolled_on_open,
             is_duplicate: false,
         })
+    }
+
+    /// Assigns offsets to the leading batches of `following` that need no other handling than `first`, which is about to
+    /// be written, and returns them.
+    fn prepare_following<'a>(
+        &self,
+        writer: &mut LogWriter,
+        first: Batch<'a>,
+        following: &'a mut [&mut [u8]],
+        stamped: bool,
+        now: Timestamp,
+    ) -> Vec<Batch<'a>> {
+        let (mut previous, mut file_pos) = (first, writer.end().file_pos);
+        if file_pos == 0 {
+            return Vec::new(); // the age of a segment is known only once its first batch is written
+        }
+        let prepare = |bytes: &'a mut &mut [u8]| {
+            self.check_size(bytes, TopicConfig::get_max_message_bytes).ok()?;
+            if stamped {
+                record::stamp_log_append_time(bytes, now);
+            }
+            record::assign_offsets(bytes, previous.next_offset(), self.leader_epochs.latest());
+            let batch = Batch::parse_first(bytes).ok().flatten()?;
+            file_pos += previous.size() as FilePos;
+            if !continues(&previous, &batch) || self.must_roll(writer, &batch, file_pos, now) {
+                return None;
+            }
+            previous = batch;
+            Some(batch)
+        };
+        following.iter_mut().map_while(prepare).collect()
     }
 
     fn check_size(&self, batch: &[u8], limit: BatchSizeLimitFn) -> Result<()> {
@@ -237,6 +315,15 @@ impl Log {
         let unsynced = self.log_end().saturating_sub(self.durable_offset());
         u64::try_from(unsynced).unwrap_or(0) >= self.config().get_flush_messages()
     }
+}
+
+/// Returns whether `next` is certain to pass the checks of its producer's state once `previous` has passed them.
+fn continues(previous: &BatchHeader, next: &BatchHeader) -> bool {
+    let producer = |batch: &BatchHeader| batch.producer_id().map(|id| (id, batch.producer_epoch()));
+    let is_next_in_sequence = next.base_sequence() == previous.last_sequence().wrapping_add(1) & i32::MAX;
+    [previous, next].iter().all(|batch| !batch.is_transactional() && !batch.is_control())
+        && producer(previous) == producer(next)
+        && (next.producer_id().is_none() || is_next_in_sequence)
 }
 
 fn is_disk_full(error: &Error) -> bool {

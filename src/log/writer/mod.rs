@@ -1,7 +1,8 @@
 //! The write path of a log. One thread at a time appends to the end of the active segment.
 //!
 //! An append goes to the end of the active segment or to a [new segment](roll), and gets the offsets that follow the
-//! previous batch. Small batches may take the [mapped fast path](mapped_append).
+//! previous batch. Small batches may take the [mapped fast path](mapped_append), and consecutive batches of one
+//! producer can share a system call.
 //!
 //! # Invariants
 //!
@@ -24,7 +25,7 @@ use crate::segment::{Segment, SegmentEnd, SegmentWriter};
 use crate::sync::Arc;
 use crate::types::Timestamp;
 
-pub(crate) use append::AppendInfo;
+pub(crate) use append::{AppendInfo, FollowingBatches};
 
 /// The state of the write path, protected by the writer lock.
 #[derive(Debug)]

@@ -11,23 +11,27 @@ use crate::log::Log;
 use crate::record::Batch;
 use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
 use crate::sync::Arc;
-use crate::types::{Offset, Timestamp};
+use crate::types::{FilePos, Offset, Timestamp};
 
 impl Log {
-    /// Returns whether `batch` must be appended to a new segment.
+    /// Returns whether `batch` must be appended to a new segment instead of at `file_pos` of the active one.
     ///
     /// Follows Kafka's `LogSegment.shouldRoll`, without the condition for a full index, because indexes grow in memory.
-    pub(super) fn must_roll(&self, writer: &mut LogWriter, batch: &Batch<'_>, now: Timestamp) -> bool {
-        let (base, end) = (writer.active.base(), writer.active.written_end());
+    pub(super) fn must_roll(
+        &self,
+        writer: &mut LogWriter,
+        batch: &Batch<'_>,
+        file_pos: FilePos,
+        now: Timestamp,
+    ) -> bool {
+        let base = writer.active.base();
         // Use the smaller of the segment's capacity and `segment.bytes`. The capacity can be larger if the file already
         // exceeded `segment.bytes` when it was opened.
         let capacity = writer.segment_writer.as_ref().map_or(0, SegmentWriter::capacity).min(self.segment_bytes());
-        let full = u64::from(end.file_pos) + batch.size() as u64 > u64::from(capacity)
-            || self.should_roll_queue_segment_early(end.file_pos);
+        let full = u64::from(file_pos) + batch.size() as u64 > u64::from(capacity)
+            || self.should_roll_queue_segment_early(file_pos);
         let is_offset_overflow = batch.last_offset() - base > Offset::from(i32::MAX);
-        full || is_offset_overflow
-            || writer.must_roll
-            || (end.file_pos > 0 && self.must_roll_by_age(writer, batch, now))
+        full || is_offset_overflow || writer.must_roll || (file_pos > 0 && self.must_roll_by_age(writer, batch, now))
     }
 
     /// Returns whether the segment must roll by age. The age is the difference between the timestamps of `batch` and of

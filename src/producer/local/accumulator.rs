@@ -4,7 +4,7 @@
 //!
 //! - `state` guards the open batch and the queue of closed batches. It is held only to encode a record or, for a direct
 //!   append, to copy it into the mapped log.
-//! - `writer` is held by the thread that appends. It takes closed batches from the queue one by one, so they reach the
+//! - `writer` is held by the thread that appends. It takes closed batches from the front of the queue, so they reach the
 //!   log in the order in which they were closed. If a sender closes a batch while another thread holds `writer`, it
 //!   leaves the batch in the queue. That thread checks the queue again after unlocking, so the batch is not stranded.
 //!
@@ -12,7 +12,9 @@
 //!
 //! Waiters and callbacks are notified with no lock held, because a woken task may run inline and send again.
 
+mod deferral;
 mod direct_append;
+mod pushing;
 mod syncing;
 mod timers;
 mod writing;
@@ -20,23 +22,24 @@ mod writing;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-pub(in crate::producer) use self::direct_append::{DirectAppend, UNBATCHED_APPEND_BYTES_MAX};
-use self::writing::{WriteAttempt, WriterState};
+use self::deferral::WriteDeferral;
+use self::direct_append::SynchronousSenders;
+pub(in crate::producer) use self::direct_append::{DirectAppend, append_unbatched};
+pub(in crate::producer) use self::pushing::{PushError, PushResult};
+pub(in crate::producer) use self::writing::encoding_error;
+use self::writing::{CompletedBatches, WriteAttempt, WriterState};
 use super::batch::SentBatch;
 use super::callbacks::Callbacks;
 use super::compression_ratio::CompressionRatio;
-use super::memory::{BufferReservation, GrantedRequests};
+use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
-use super::sending::SendAttempt;
 use super::split::BatchSplitProgress;
-use crate::client::ProducerRecord;
 use crate::config::Acks;
+use crate::error::Error;
 use crate::producer::stats::DirectAppendCounts;
-use crate::record::BatchBuilder;
-use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, CachePadded, Mutex, MutexGuard, Ordering, Weak};
-use crate::sys::prefetch_for_write;
+use crate::sync::{Arc, AtomicBool, AtomicI64, AtomicU64, CachePadded, Mutex, Ordering, Weak};
 use crate::topic::{Partition, UnwrittenProducerBatches};
-use crate::types::{Compression, Durability, Offset, Timestamp, TopicPartition};
+use crate::types::{Compression, Durability, Offset, TopicPartition};
 
 /// The settings that determine when a batch is closed and how it is written.
 #[derive(Clone, Copy, Debug)]
@@ -47,10 +50,18 @@ pub(in crate::producer) struct BatchLimits {
     pub(super) linger: Duration,
     /// The compression codec. `level` is its compression level.
     pub(in crate::producer) compression: Compression,
-    pub(super) level: Option<i32>,
+    pub(in crate::producer) level: Option<i32>,
     pub(in crate::producer) acks: Acks,
     /// The topic's durability.
-    pub(super) durability: Durability,
+    pub(in crate::producer) durability: Durability,
+}
+
+impl BatchLimits {
+    /// Returns whether consecutive batches can share a system call. That would gain little next to compression, and
+    /// each batch of a transaction passes through the coordinator.
+    fn can_write_batches_together(&self, core: &ProducerCore) -> bool {
+        self.compression == Compression::None && core.transactional.is_none()
+    }
 }
 
 /// The batches of one partition that have not been appended to its log yet.
@@ -74,13 +85,13 @@ pub(in crate::producer) struct PartitionQueue {
     /// Whether the queue is in the producer's list of unsynced queues. A sender sets it, and the waiter that takes the
     /// queue from the list clears it before it writes the open batch. A stale value only costs a separate sync.
     is_listed_as_unsynced: AtomicBool,
+    pub(in crate::producer) synchronous_senders: SynchronousSenders,
     /// Statistics of the records that were appended directly, without batching.
     pub(in crate::producer) direct_stats: Arc<DirectAppendCounts>,
     pub(in crate::producer) callbacks: Callbacks,
     /// Completed batches whose callbacks and waiters have not been notified yet, because the completing thread could
-    /// not run callbacks at the time. Each batch is paired with the blocked senders that were granted its buffer
-    /// memory, which must be woken too.
-    unnotified: Mutex<Vec<(Arc<SentBatch>, GrantedRequests)>>,
+    /// not run callbacks at the time.
+    unnotified: Mutex<Vec<CompletedBatches>>,
 }
 
 #[derive(Debug)]
@@ -92,8 +103,9 @@ struct QueueState {
     open_batch: Option<PendingBatch>,
     /// Closed batches that wait to be written, oldest first.
     closed_batches: VecDeque<PendingBatch>,
-    /// The batch that is being written or retried.
-    in_flight: Option<Arc<SentBatch>>,
+    /// The batches that are being written, or the one that is being retried.
+    in_flight: Vec<Arc<SentBatch>>,
+    deferral: WriteDeferral,
     next_batch_number: u64,
     /// The sort index for the callback of the next record that is appended without batching. Callbacks run in order of
     /// batch number and index. Such a record uses the next batch's number with this negative index, so its callback
@@ -116,39 +128,11 @@ struct PendingBatch {
     len_max: usize,
     /// The results so far, if the batch had to be split.
     split_progress: BatchSplitProgress,
+    /// The error of a write that it shared with earlier batches, which counts as its first attempt.
+    write_error: Option<Error>,
 }
 
-/// The result of adding a record to a batch. It is stored in the record's `SendAttempt` instead of being returned,
-/// which avoids copies on the hot path.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::producer) struct PushResult {
-    /// The record's offset delta within the batch.
-    pub(in crate::producer) delta: i32,
-    /// The number of bytes added to the batch.
-    pub(in crate::producer) size: usize,
-    /// Whether the batch is now full.
-    pub(super) is_full: bool,
-}
-
-/// Why a record could not be added to a batch.
-#[derive(Debug)]
-pub(in crate::producer) enum PushError {
-    /// A new batch needs this many bytes of `buffer.memory`, which are not available now.
-    NeedsMemory(usize),
-    /// The queue accepts no more records, because the producer was closed or the topic was deleted.
-    Retired,
-    /// The transaction in which the send started has ended.
-    TransactionEnded,
-}
-
-/// Maximum uncompressed size of a compressed batch, as a multiple of `batch.size`. It is bounded because readers
-/// decompress whole batches.
-const UNCOMPRESSED_BATCH_SIZE_MULTIPLE_MAX: usize = 16;
-
-/// Maximum number of bytes of the batch buffer to prefetch for the next record.
-const PREFETCH_BYTES_MAX: usize = 2048;
-
-/// Maximum number of batches that one call writes before it leaves the rest to the timer thread. Without a limit, a
+/// Maximum number of batches after which one call stops writing and leaves the rest to the timer thread. Without a limit, a
 /// sender could be kept writing for as long as other threads keep filling batches.
 const BATCHES_WRITTEN_PER_CALL_MAX: usize = 32;
 
@@ -169,7 +153,8 @@ impl PartitionQueue {
                 partition: Some(partition),
                 open_batch: None,
                 closed_batches: VecDeque::new(),
-                in_flight: None,
+                in_flight: Vec::new(),
+                deferral: WriteDeferral::default(),
                 next_batch_number: 0,
                 next_direct_append_callback_order: i32::MIN,
                 linger_timer_deadline: None,
@@ -179,6 +164,7 @@ impl PartitionQueue {
             queued_bytes: AtomicU64::new(0),
             last_append_end_offset: AtomicI64::new(-1),
             is_listed_as_unsynced: AtomicBool::new(false),
+            synchronous_senders: SynchronousSenders::default(),
             direct_stats: core.stats.register_partition(),
             callbacks: Callbacks::default(),
             unnotified: Mutex::default(),
@@ -197,134 +183,6 @@ impl PartitionQueue {
     /// Returns the number of bytes in closed batches that are not in the log yet.
     pub(super) fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Adds a record to the open batch, or opens a new batch. A new batch uses the buffer memory that this send was
-    /// granted after waiting, or else free memory. Then writes the closed batches, unless another thread is already
-    /// writing.
-    #[inline]
-    pub(in crate::producer) fn push(
-        self: &Arc<Self>,
-        core: &ProducerCore,
-        attempt: &mut SendAttempt<'_, '_>,
-    ) -> Result<Arc<SentBatch>, PushError> {
-        let SendAttempt { record, timestamp, .. } = *attempt;
-        let mut state = self.state.lock();
-        loop {
-            if core.has_transaction_ended(attempt.txn) {
-                return Err(PushError::TransactionEnded);
-            }
-            let is_linger_zero = state.limits.linger.is_zero();
-            let Some(pending) = &mut state.open_batch else { break };
-            let builder = &mut pending.reservation.builder;
-            let batch = Arc::clone(&pending.batch); // clone first: the atomic increment would wait for the stores below
-            let pushed = builder.push_if_fits(pending.len_max, timestamp, record.key, record.value, &record.headers);
-            if let Some(size) = pushed {
-                let before = builder.len();
-                attempt.following_added =
-                    push_records_while_they_fit(builder, pending.len_max, timestamp, attempt.following);
-                let size = size + builder.len() - before;
-                let is_full = builder.len() >= pending.len_max || attempt.following_added < attempt.following.len();
-                // Prefetch the part of the batch buffer that the next record will be written to. Unlocking `state`
-                // waits for all pending CPU stores, so a cache miss while writing that record would slow down its send.
-                prefetch_for_write(builder.spare_capacity(size.min(PREFETCH_BYTES_MAX)));
-                let delta = builder.last_offset_delta() - attempt.following_added as i32; // a batch's record count fits
-                attempt.pushed = PushResult { delta, size, is_full };
-                if pending.durability < record.durability {
-                    pending.durability = record.durability;
-                    if record.durability == Durability::Fsync {
-                        self.list_as_unsynced(core);
-                    }
-                }
-                if is_full {
-                    self.close_open_batch(&mut state);
-                }
-                let is_due = is_full || is_linger_zero || core.memory.has_waiters();
-                drop(state);
-                if is_due {
-                    self.write_closed_batches(core);
-                }
-                return Ok(batch);
-            }
-            self.close_open_batch(&mut state);
-            drop(state);
-            // Write the closed batch before opening a new one, so that the new batch can reuse its buffer while the
-            // buffer is still in the CPU cache.
-            self.write_closed_batches(core);
-            state = self.state.lock();
-        }
-        self.push_into_new_batch(state, core, attempt)
-    }
-
-    /// Opens a new batch with the attempt's record as its first.
-    #[inline(never)]
-    fn push_into_new_batch(
-        self: &Arc<Self>,
-        mut state: MutexGuard<'_, QueueState>,
-        core: &ProducerCore,
-        attempt: &mut SendAttempt<'_, '_>,
-    ) -> Result<Arc<SentBatch>, PushError> {
-        let SendAttempt { record, timestamp, .. } = *attempt;
-        let headers = || record.headers.iter().copied();
-        let limits = state.limits;
-        let Some(partition) = state.partition.clone() else { return Err(PushError::Retired) };
-        let needed =
-            limits.size.max(BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, headers()));
-        let preferred = self.uncompressed_target_size(&limits, core.memory.limit()).max(needed);
-        let reservation = attempt.granted.take_if(|reservation| needed <= reservation.bytes);
-        let reservation =
-            reservation.or_else(|| core.memory.try_reserve(preferred)).or_else(|| core.memory.try_reserve(needed));
-        let Some(mut reservation) = reservation else { return Err(PushError::NeedsMemory(needed)) };
-        let len_max = if limits.size == 0 { needed } else { reservation.bytes };
-        let opened = core.engine.clock.instant();
-        let batch = SentBatch::new(Arc::clone(self), partition, state.next_batch_number, limits.acks, opened);
-        state.next_batch_number += 1;
-        state.next_direct_append_callback_order = i32::MIN;
-        let pushed = reservation.builder.push_if_fits(usize::MAX, timestamp, record.key, record.value, &record.headers);
-        let before = reservation.builder.len();
-        attempt.following_added =
-            push_records_while_they_fit(&mut reservation.builder, len_max, timestamp, attempt.following);
-        let size = pushed.unwrap_or_default() + reservation.builder.len() - before; // the first push has no size limit
-        core.expiry.on_batch_opened(core, opened);
-        let linger_deadline = opened + limits.linger;
-        let is_full = reservation.builder.len() >= len_max
-            || limits.size == 0
-            || attempt.following_added < attempt.following.len();
-        let (batch, split_progress) = (Arc::new(batch), BatchSplitProgress::default());
-        let pending = PendingBatch {
-            reservation,
-            batch: Arc::clone(&batch),
-            durability: record.durability,
-            linger_deadline,
-            len_max,
-            split_progress,
-        };
-        state.open_batch = Some(pending);
-        if limits.durability.max(record.durability) == Durability::Fsync {
-            self.list_as_unsynced(core);
-        }
-        if is_full {
-            self.close_open_batch(&mut state);
-        }
-        if !limits.linger.is_zero() {
-            self.schedule_timer(&mut state, core, linger_deadline);
-        }
-        drop(state);
-        attempt.pushed = PushResult { delta: 0, size, is_full };
-        if is_full || limits.linger.is_zero() || core.memory.has_waiters() {
-            self.write_closed_batches(core);
-        }
-        Ok(batch)
-    }
-
-    /// Returns the uncompressed size at which a batch is expected to reach `batch.size` after compression.
-    fn uncompressed_target_size(&self, limits: &BatchLimits, memory: usize) -> usize {
-        if limits.compression == Compression::None {
-            return limits.size;
-        }
-        let compressed = self.ratio.estimated_size(limits.compression, 0, limits.size).max(1);
-        let plain = limits.size.saturating_mul(limits.size) / compressed;
-        plain.min(limits.size.saturating_mul(UNCOMPRESSED_BATCH_SIZE_MULTIPLE_MAX)).min(memory / 4).max(limits.size)
     }
 
     /// Closes the open batch, if there is one, and queues it for writing.
@@ -356,11 +214,10 @@ impl PartitionQueue {
             let resume_at = match self.write_next_batch(core, self.writer.try_lock(), synced_by_caller) {
                 WriteAttempt::WriterBusy => return,
                 WriteAttempt::Empty => None,
-                WriteAttempt::Completed(batch, granted) => {
-                    granted.wake();
-                    self.notify_completed(&batch);
-                    batches_written += 1;
-                    (batches_written == BATCHES_WRITTEN_PER_CALL_MAX).then(|| core.engine.clock.instant())
+                WriteAttempt::Completed(completed) => {
+                    batches_written += completed.iter().count();
+                    self.notify_all(completed);
+                    (batches_written >= BATCHES_WRITTEN_PER_CALL_MAX).then(|| core.engine.clock.instant())
                 }
                 WriteAttempt::RetryAt(at) => Some(at),
             };
@@ -419,8 +276,7 @@ impl PartitionQueue {
     pub(super) fn start_flush(self: &Arc<Self>, core: &ProducerCore) -> Option<Arc<SentBatch>> {
         let mut state = self.state.lock();
         self.close_open_batch(&mut state);
-        let last =
-            state.closed_batches.back().map(|pending| Arc::clone(&pending.batch)).or_else(|| state.in_flight.clone());
+        let last = state.closed_batches.back().map(|pending| &pending.batch).or(state.in_flight.last()).cloned();
         drop(state);
         self.write_closed_batches(core);
         last.filter(|last| !last.is_completed())
@@ -430,10 +286,9 @@ impl PartitionQueue {
     pub(super) fn drain(self: &Arc<Self>, core: &ProducerCore) -> Option<Arc<SentBatch>> {
         let last = self.start_flush(core)?;
         while !last.is_completed()
-            && let WriteAttempt::Completed(batch, granted) = self.write_next_batch(core, self.writer.try_lock(), false)
+            && let WriteAttempt::Completed(completed) = self.write_next_batch(core, self.writer.try_lock(), false)
         {
-            granted.wake();
-            self.notify_completed(&batch);
+            self.notify_all(completed);
         }
         self.write_closed_batches(core); // batches that other senders queued while the lock was held here
         Some(last).filter(|last| !last.is_completed())
@@ -470,20 +325,6 @@ impl PartitionQueue {
     }
 }
 
-/// Adds `records` to the batch for as long as they fit. Returns how many were added.
-#[inline]
-fn push_records_while_they_fit(
-    builder: &mut BatchBuilder,
-    len_max: usize,
-    timestamp: Timestamp,
-    records: &[ProducerRecord<'_>],
-) -> usize {
-    let push = |record: &&ProducerRecord<'_>| {
-        builder.push_if_fits(len_max, timestamp, record.key, record.value, &record.headers).is_some()
-    };
-    records.iter().take_while(push).count()
-}
-
 impl QueueState {
     /// Returns whether a batch should be written now.
     fn has_ready_batch(&self, core: &ProducerCore) -> bool {
@@ -504,10 +345,10 @@ impl UnwrittenProducerBatches for PartitionQueue {
         let mut is_awaited = false;
         loop {
             match self.write_next_batch(&core, Some(self.writer.lock()), true) {
-                WriteAttempt::Completed(batch, granted) => {
-                    let is_last = end <= batch.number + 1;
-                    if batch.has_waiters() || !self.callbacks.is_empty() || !granted.is_empty() {
-                        self.unnotified.lock().push((batch, granted));
+                WriteAttempt::Completed(completed) => {
+                    let is_last = end <= completed.end_number();
+                    if completed.are_awaited() || !self.callbacks.is_empty() {
+                        self.unnotified.lock().push(completed);
                         is_awaited = true;
                     }
                     if is_last && !self.is_shutting_down(&core) {
@@ -529,9 +370,8 @@ impl UnwrittenProducerBatches for PartitionQueue {
     fn notify_written(&self) {
         let Some(this) = self.this.upgrade() else { return };
         let unnotified = std::mem::take(&mut *self.unnotified.lock());
-        for (batch, granted) in unnotified {
-            granted.wake();
-            this.notify_completed(&batch);
+        for completed in unnotified {
+            this.notify_all(completed);
         }
     }
 }

@@ -45,6 +45,16 @@ impl BatchResult {
         }
     }
 
+    /// Returns the end offset of the last part that was appended, if any.
+    pub(super) fn end_offset(&self) -> Option<i64> {
+        match self {
+            BatchResult::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end_offset),
+            BatchResult::Split(parts) => {
+                parts.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end_offset)
+            }
+        }
+    }
+
     /// Returns how many of the batch's `record_count` records failed.
     pub(in crate::producer) fn failed_record_count(&self, record_count: i32) -> i32 {
         match self {
@@ -146,12 +156,7 @@ impl SentBatch {
 
     /// Returns the end offset of the last part of the batch that was appended, if any.
     pub(in crate::producer) fn end_offset(&self) -> Option<i64> {
-        match self.outcome.get()? {
-            BatchResult::Whole(appended) => appended.as_ref().ok().map(|appended| appended.end_offset),
-            BatchResult::Split(parts) => {
-                parts.iter().rev().find_map(|(_, appended)| appended.as_ref().ok()).map(|appended| appended.end_offset)
-            }
-        }
+        self.outcome.get()?.end_offset()
     }
 
     /// Registers `waiter` to be woken when the batch has a result. The caller must check the result again afterwards.

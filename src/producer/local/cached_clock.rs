@@ -24,19 +24,17 @@ thread_local! {
     static CACHED: Cell<CachedMillisecond> = const { Cell::new(CachedMillisecond { timestamp: 0, valid_from_cpu_tick: 0, valid_until_cpu_tick: 0 }) };
 }
 
-/// Returns the current time of `clock`, from the cache if possible.
-#[inline]
-pub(in crate::producer) fn now(clock: &dyn Clock) -> Timestamp {
-    let Some(tick) = ticks().filter(|_| clock.is_system_clock()) else { return clock.now() };
-    match CACHED.try_with(Cell::get) {
-        Ok(last) if last.valid_from_cpu_tick <= tick && tick < last.valid_until_cpu_tick => last.timestamp,
-        _ => read_clock_and_refresh_cache(clock, tick),
-    }
+/// Returns the system time, if this thread has read it within the current millisecond.
+#[inline(always)]
+pub(super) fn cached_system_time() -> Option<Timestamp> {
+    let (tick, last) = (ticks()?, CACHED.try_with(Cell::get).ok()?);
+    (last.valid_from_cpu_tick <= tick && tick < last.valid_until_cpu_tick).then_some(last.timestamp)
 }
 
-/// Reads the system clock and refreshes the cache. `tick` must have been read just before.
+/// Returns the time of `clock`, and caches it if that is the system clock.
 #[inline(never)]
-fn read_clock_and_refresh_cache(clock: &dyn Clock, tick: u64) -> Timestamp {
+pub(super) fn read_and_cache(clock: &dyn Clock) -> Timestamp {
+    let Some(tick) = ticks().filter(|_| clock.is_system_clock()) else { return clock.now() };
     let since_epoch = clock.since_epoch();
     let timestamp = Timestamp::try_from(since_epoch.as_millis()).unwrap_or(Timestamp::MAX);
     if let Some(rate) = cpu_ticks_per_nanosecond(clock, tick) {
@@ -57,19 +55,19 @@ fn cpu_ticks_per_nanosecond(clock: &dyn Clock, tick: u64) -> Option<f64> {
         return Some(*rate);
     }
     let now = clock.instant();
-    let (started, first_tick) = *CALIBRATION_START.get_or_init(|| (now, tick));
+    let (started, first_tick) = *CALIBRATION_START.get_or_init(|| (now, ticks().unwrap_or(tick)));
     let elapsed = now.saturating_duration_since(started);
     if elapsed < TICK_RATE_CALIBRATION_TIME {
         return None;
     }
-    // `tick` was read before `now`, so this underestimates the ticks per nanosecond. That is safe, because it only
-    // makes cached timestamps expire early.
+    // `first_tick` was read after `started`, and `tick` before `now`, so this underestimates the ticks per nanosecond.
+    // That is safe, because it only makes cached timestamps expire early.
     let rate = tick.saturating_sub(first_tick) as f64 / elapsed.as_nanos() as f64 * TICK_RATE_SAFETY_FACTOR;
     Some(*CPU_TICKS_PER_NANOSECOND.get_or_init(|| rate))
 }
 
-/// Duration of the calibration. It is long enough that being preempted between two readings hardly matters.
-const TICK_RATE_CALIBRATION_TIME: Duration = Duration::from_millis(200);
+/// Duration of the calibration. Being preempted between two readings only lowers the estimate.
+const TICK_RATE_CALIBRATION_TIME: Duration = Duration::from_millis(20);
 
 /// Factor applied to the tick rate, so that a cached millisecond expires early rather than late.
 const TICK_RATE_SAFETY_FACTOR: f64 = 0.9;
@@ -87,7 +85,7 @@ mod tests {
         let (mut hits, mut calls) = (0_u64, 0_u64);
         while clock.instant() < end {
             let (known, before) = (CACHED.get().valid_from_cpu_tick, clock.now());
-            let found = now(&clock);
+            let found = cached_system_time().unwrap_or_else(|| read_and_cache(&clock));
             let after = clock.now();
             assert!(before <= found && found <= after, "{before} {found} {after}");
             calls += 1;

@@ -90,6 +90,7 @@ impl BufferPool {
     }
 
     /// Returns whether any sender is waiting for memory, in which case batches should be written without lingering.
+    #[inline]
     pub(super) fn has_waiters(&self) -> bool {
         self.waiting_sender_count.load(Ordering::Relaxed) > 0
     }
@@ -217,13 +218,17 @@ impl BufferReservation {
 }
 
 /// Requests that were granted memory and still have to be woken.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[must_use = "these senders were granted buffer memory, and stay blocked unless they are woken"]
 pub(crate) struct GrantedRequests(Vec<Arc<MemoryRequest>>);
 
 impl GrantedRequests {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn extend(&mut self, other: GrantedRequests) {
+        self.0.extend(other.0);
     }
 
     /// Wakes the waiting senders. The caller must hold no lock.

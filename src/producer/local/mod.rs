@@ -14,12 +14,12 @@
 //! | `batch`, `callbacks` | the result of a batch, and the callbacks that report it in send order |
 //! | `memory`, `store_limit` | enforce `buffer.memory` and `store.max.bytes` |
 //! | `compression_ratio`, `split` | estimate the compressed size of batches, and split those that turn out too large |
-//! | `sync_sender`, `cached_clock` | shortcuts on the hot path |
+//! | `cached_clock` | the time for record timestamps, without a call for each |
 //! | `transaction_manager` | the state of the current transaction |
 
 pub(super) mod accumulator;
 pub(super) mod batch;
-pub(super) mod cached_clock;
+mod cached_clock;
 pub(super) mod callbacks;
 mod compression_ratio;
 mod lazy_queues;
@@ -32,7 +32,6 @@ pub(super) mod producer_core;
 pub(super) mod sending;
 mod split;
 mod store_limit;
-pub(super) mod sync_sender;
 pub(super) mod topic_queues;
 pub(super) mod transaction_manager;
 mod unsynced_queues;

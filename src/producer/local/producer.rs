@@ -37,6 +37,7 @@ impl LocalProducer {
         LocalProducer { core }
     }
 
+    #[inline]
     pub(in crate::producer) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
         let core = &*self.core;
         if !core.interceptors.is_empty() {

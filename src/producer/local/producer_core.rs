@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::accumulator::PartitionQueue;
+use super::cached_clock;
 use super::memory::BufferPool;
 use super::missing_topics::MissingTopics;
 use super::topic_queues::QueuesByTopic;
@@ -15,6 +16,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::producer::interceptors::Interceptors;
 use crate::producer::stats::ProducerCounters;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
+use crate::types::Timestamp;
 use crate::wait::{DueQueue, TimerTask};
 
 /// The state of a local producer, shared with its partition queues, futures and timer tasks.
@@ -33,6 +35,8 @@ pub(in crate::producer) struct ProducerCore {
     pub(super) unsynced: UnsyncedQueues,
     pub(in crate::producer) interceptors: Interceptors,
     pub(super) missing: MissingTopics,
+    /// Whether the engine's clock is the system clock, whose time can be cached.
+    has_system_clock: bool,
     producer_id: OnceLock<i64>,
     pub(in crate::producer) transactional: Option<TransactionManager>,
     /// Whether `send` needs further checks, because the producer is closed or transactional. One flag covers both
@@ -58,6 +62,7 @@ impl ProducerCore {
             unsynced: UnsyncedQueues::default(),
             interceptors: Interceptors::new(&config),
             missing: MissingTopics::default(),
+            has_system_clock: engine.clock.is_system_clock(),
             producer_id: OnceLock::new(),
             transactional: config.get_transactional_id().map(TransactionManager::new),
             needs_send_check: AtomicBool::new(config.get_transactional_id().is_some()),
@@ -82,6 +87,22 @@ impl ProducerCore {
     pub(in crate::producer) fn check_open(&self) -> Result<()> {
         self.engine.check_open()?;
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+    }
+
+    /// Returns whether the producer accepts records, and needs no transaction for them.
+    #[inline]
+    pub(super) fn is_open_without_transactions(&self) -> bool {
+        self.engine.check_open().is_ok() && !self.needs_send_check.load(Ordering::Acquire)
+    }
+
+    /// Returns the time for the timestamps of records.
+    #[inline(always)]
+    pub(in crate::producer) fn now(&self) -> Timestamp {
+        let cached = if self.has_system_clock { cached_clock::cached_system_time() } else { None };
+        match cached {
+            Some(now) => now,
+            None => cached_clock::read_and_cache(&*self.engine.clock),
+        }
     }
 
     /// Like [`check_open`](ProducerCore::check_open), but a transactional producer also needs an open transaction, which is

@@ -4,22 +4,20 @@
 use std::collections::HashSet;
 use std::time::Instant;
 
-use super::accumulator::{DirectAppend, PartitionQueue, PushError, PushResult, UNBATCHED_APPEND_BYTES_MAX};
+use super::accumulator::{DirectAppend, PartitionQueue, PushError, PushResult};
 use super::batch::SentBatch;
-use super::cached_clock;
 use super::memory::BufferReservation;
 use super::producer_core::ProducerCore;
 use super::store_limit::ensure_store_space;
-use super::sync_sender;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::{TxnNumber, transaction_ended_error};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::ack::{Ack, BatchedRecord, RecordSizes, RecordSizesAndTimestamp};
-use crate::producer::partitioner::{PartitionChoice, choose_partition};
+use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
+use crate::producer::partitioner::{PartitionChoice, choose_by_key_or_sticky, choose_partition};
 use crate::sync::Arc;
 use crate::topic::unknown_partition_error;
-use crate::types::{Durability, Timestamp};
+use crate::types::Timestamp;
 use crate::wait::Waiter;
 
 /// Why a record has not been added to a batch.
@@ -44,6 +42,8 @@ pub(in crate::producer) struct SendAttempt<'r, 'a> {
     pub(in crate::producer) record: &'r ProducerRecord<'a>,
     pub(in crate::producer) timestamp: Timestamp,
     pub(in crate::producer) txn: TxnNumber,
+    /// The time at which the record was validated.
+    pub(in crate::producer) now: Timestamp,
     /// The partition that a custom partitioner chose. It is cached so that the partitioner is called only once.
     pub(in crate::producer) chosen_partition: Option<i32>,
     /// Memory that was granted to the record after it waited.
@@ -52,11 +52,33 @@ pub(in crate::producer) struct SendAttempt<'r, 'a> {
     pub(in crate::producer) pushed: PushResult,
     /// The record's location, if it was appended directly.
     pub(in crate::producer) direct: Option<DirectAppend>,
-    /// The records after this one that may be added to the same batch without further checks, because they have the
-    /// same topic, timestamp and partition.
+    /// The records after this one, which are added to the same batch for as long as `join_rule` admits them.
     pub(in crate::producer) following: &'r [ProducerRecord<'a>],
+    pub(in crate::producer) join_rule: JoinRule,
     /// How many of the following records were added to the batch.
     pub(in crate::producer) following_added: usize,
+}
+
+/// The conditions under which a record may join the batch of an earlier one without being sent individually.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::producer) struct JoinRule {
+    /// Whether records with a key may join, and whether those without one may.
+    with_key: bool,
+    without_key: bool,
+    /// Maximum size of the batch in bytes. No record of such a batch can be too large.
+    pub(in crate::producer) len_max: usize,
+}
+
+impl JoinRule {
+    /// Returns whether `record` would get the same partition, timestamp and durability as `first`, and is valid.
+    #[inline(always)]
+    pub(in crate::producer) fn admits(self, first: &ProducerRecord<'_>, record: &ProducerRecord<'_>) -> bool {
+        (std::ptr::eq(record.topic, first.topic) || record.topic == first.topic)
+            && record.timestamp.is_none()
+            && record.durability == first.durability
+            && record.partition == first.partition
+            && if record.key.is_some() { self.with_key } else { self.without_key }
+    }
 }
 
 /// The batch that a record was added to, or `None` if it was appended directly. The error is boxed to keep the result
@@ -70,29 +92,29 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
             record,
             timestamp,
             txn,
+            now: timestamp,
             chosen_partition: None,
             granted: None,
             pushed: PushResult::default(),
             direct: None,
             following: &[],
+            join_rule: JoinRule::default(),
             following_added: 0,
         }
     }
 
     /// Builds the acknowledgement for a record that was added to `batch` or appended directly.
-    #[inline]
+    #[inline(always)]
     pub(in crate::producer) fn ack(&mut self, batch: Option<Arc<SentBatch>>) -> Ack {
         let SendAttempt { record, timestamp, pushed: PushResult { delta, .. }, .. } = *self;
-        let info = RecordSizesAndTimestamp { sizes: RecordSizes::of(record), timestamp };
-        match (batch, self.direct.take()) {
-            (Some(batch), _) => Ack::from_batched_record(BatchedRecord {
-                batch,
-                offset_delta: delta,
-                info,
-                requested_durability: record.durability,
-            }),
-            (None, Some(direct)) => Ack::from_direct_append(direct, info),
-            (None, None) => Ack::rejected(Error::illegal_state(
+        let info = RecordSizesAndTimestamp::of(record, timestamp);
+        if let Some(batch) = batch {
+            let requested_durability = record.durability;
+            return Ack::from_batched_record(BatchedRecord { batch, offset_delta: delta, info, requested_durability });
+        }
+        match self.direct.take() {
+            Some(direct) => Ack::from_direct_append(direct, info),
+            None => Ack::rejected(Error::illegal_state(
                 "internal error: the record was neither added to a pending batch nor appended directly to the log",
             )),
         }
@@ -101,8 +123,54 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
 
 impl ProducerCore {
     /// Sends a record, blocking for up to `max.block.ms` if it needs a resource.
-    #[inline]
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
+        match self.send_to_known_queue(record) {
+            Some(ack) => Ok(ack),
+            None => self.send_with_all_steps(record),
+        }
+    }
+
+    /// Sends a record to a queue that an earlier send has prepared. Whatever depends only on the producer and the topic
+    /// was checked then. Returns `None`, with nothing sent, if the record needs a new batch, a wait or an error.
+    #[inline(always)]
+    fn send_to_known_queue(&self, record: &ProducerRecord<'_>) -> Option<Ack> {
+        if !self.is_open_without_transactions() || self.engine.topics.disk_space_reserve().is_disk_full() {
+            return None;
+        }
+        let lookup = self.queues.last_lookup(self, record.topic)?;
+        let ack = self.push_to_known_queue(lookup.queues(), record);
+        lookup.keep_for_next_send();
+        ack
+    }
+
+    #[inline(always)]
+    fn push_to_known_queue(&self, queues: &TopicPartitionQueues, record: &ProducerRecord<'_>) -> Option<Ack> {
+        if queues.needs_all_steps || !queues.needs_only_size_check(record) {
+            return None;
+        }
+        let choice = match record.partition {
+            Some(partition) => PartitionChoice { partition, is_sticky: false },
+            None if queues.partition_count() == 1 => PartitionChoice { partition: 0, is_sticky: false },
+            None => choose_by_key_or_sticky(record, &self.config, &queues.sticky, queues.partition_count()),
+        };
+        let queue = queues.queue(usize::try_from(choice.partition).ok()?)?;
+        queue.try_push(self, record, self.now(), queues.batch_size_max(), |size, is_complete| {
+            if choice.is_sticky {
+                self.report_to_sticky_partitioner(queues, size, is_complete);
+            }
+        })
+    }
+
+    /// Counts `size` bytes for the topic's current sticky partition, whose last batch `is_complete` or not.
+    #[inline(never)]
+    fn report_to_sticky_partitioner(&self, queues: &TopicPartitionQueues, size: usize, is_complete: bool) {
+        let is_adaptive = self.config.get_partitioner_adaptive();
+        let queued = |number| if is_adaptive { queues.queued_bytes(number) } else { 0 };
+        queues.sticky.on_append(size, is_complete, queues.partition_count(), queued);
+    }
+
+    #[inline(never)]
+    fn send_with_all_steps(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, txn) = self.check_record(record)?;
         let mut attempt = SendAttempt::new(record, timestamp, txn);
         match self.enqueue(&mut attempt) {
@@ -225,18 +293,16 @@ impl ProducerCore {
     }
 
     /// Performs the checks whose errors `send` returns directly. Returns the record's timestamp and transaction.
-    #[inline]
+    #[inline(always)]
     pub(in crate::producer) fn check_record(&self, record: &ProducerRecord<'_>) -> Result<(Timestamp, TxnNumber)> {
         let txn = self.check_can_send()?;
         if let Some(partition) = record.partition.filter(|partition| *partition < 0) {
-            return Err(Error::illegal_argument(format!("invalid partition {partition}: it must not be negative")));
+            return Err(negative_error("partition", partition.into()));
         }
-        let now = cached_clock::now(&*self.engine.clock);
+        let now = self.now();
         match record.timestamp {
             None => Ok((now, txn)),
-            Some(timestamp) if timestamp < 0 => {
-                Err(Error::illegal_argument(format!("invalid timestamp {timestamp}: it must not be negative")))
-            }
+            Some(timestamp) if timestamp < 0 => Err(negative_error("timestamp", timestamp)),
             Some(timestamp) => Ok((timestamp, txn)),
         }
     }
@@ -257,30 +323,26 @@ impl ProducerCore {
     }
 
     /// Validates the record against its topic, chooses its partition, and adds it to a batch.
-    #[inline]
     pub(in crate::producer) fn enqueue(&self, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
-        let missing = |error| {
-            let awaited = self.check_missing_topic_may_appear(error);
-            Err(Box::new(
-                awaited.map_or_else(SendFailure::Rejected, |error| SendFailure::Blocked(NeededResource::Topic(error))),
-            ))
-        };
-        self.queues.with_topic_queues(
-            self,
-            attempt.record.topic,
-            |queues| self.enqueue_in_topic(queues, attempt),
-            missing,
-        )
+        let lookup = self.queues.look_up(self, attempt.record.topic).map_err(|error| self.lookup_failure(error))?;
+        let enqueued = self.enqueue_in_topic(lookup.queues(), attempt);
+        lookup.keep_for_next_send();
+        enqueued
+    }
+
+    /// Classifies the error of a topic lookup. The record waits for a topic that may still be created.
+    #[cold]
+    fn lookup_failure(&self, error: Error) -> Box<SendFailure> {
+        Box::new(match self.check_missing_topic_may_appear(error) {
+            Ok(missing) => SendFailure::Blocked(NeededResource::Topic(missing)),
+            Err(error) => SendFailure::Rejected(error),
+        })
     }
 
     #[inline]
-    pub(super) fn enqueue_in_topic(
-        &self,
-        queues: &TopicPartitionQueues,
-        attempt: &mut SendAttempt<'_, '_>,
-    ) -> EnqueueResult {
+    fn enqueue_in_topic(&self, queues: &TopicPartitionQueues, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
         let SendAttempt { record, timestamp, .. } = *attempt;
-        let now = if record.timestamp.is_some() { cached_clock::now(&*self.engine.clock) } else { timestamp };
+        let now = if record.timestamp.is_some() { self.now() } else { timestamp };
         let size = queues
             .validate_record_and_estimate_size(record, timestamp, now)
             .map_err(|error| Box::new(SendFailure::Rejected(error)))?;
@@ -309,57 +371,28 @@ impl ProducerCore {
         if self.config.get_partitioner().is_some() {
             attempt.chosen_partition = Some(choice.partition);
         }
-        attempt.following =
-            attempt.following.get(..self.count_records_that_can_join_batch(queues, attempt, now)).unwrap_or_default();
-        if record.durability == Durability::Os
-            && sync_sender::take_thread_will_wait_hint()
-            && attempt.following.is_empty()
-            && size <= UNBATCHED_APPEND_BYTES_MAX
-        {
-            let _ = queue.try_append_without_batching(self, attempt, now);
+        if !attempt.following.is_empty() {
+            attempt.join_rule = self.join_rule(queues, record);
         }
-        let batch = match attempt.direct {
-            Some(_) => None,
-            None => Some(
-                queue.push(self, attempt).map_err(|push_error| self.push_error_to_send_failure(queue, push_error))?,
-            ),
-        };
-        let PushResult { size, is_full: complete, .. } = attempt.pushed;
+        attempt.now = now;
+        let batch = queue.push(self, attempt).map_err(|error| self.push_error_to_send_failure(queue, error))?;
         if choice.is_sticky && count > 1 {
-            let is_adaptive = self.config.get_partitioner_adaptive();
-            let queued = |number| if is_adaptive { queues.queued_bytes(number) } else { 0 };
-            queues.sticky.on_append(size, complete, count, queued);
+            self.report_to_sticky_partitioner(queues, attempt.pushed.size, attempt.pushed.is_full);
         }
         Ok(batch)
     }
 
-    /// Returns how many of the attempt's following records can join its batch without being partitioned individually.
-    #[inline]
-    fn count_records_that_can_join_batch(
-        &self,
-        queues: &TopicPartitionQueues,
-        attempt: &SendAttempt<'_, '_>,
-        now: Timestamp,
-    ) -> usize {
-        let SendAttempt { record: first, following, .. } = attempt;
-        if following.is_empty()
-            || self.config.get_partitioner().is_some()
-            || self.engine.topics.disk_usage().limit_bytes().is_some()
-        {
-            return 0;
+    /// Returns the rule for the records that may join the batch of `first`.
+    fn join_rule(&self, queues: &TopicPartitionQueues, first: &ProducerRecord<'_>) -> JoinRule {
+        let is_possible = first.timestamp.is_none()
+            && self.config.get_partitioner().is_none()
+            && self.engine.topics.disk_usage().limit_bytes().is_none();
+        let is_partition_fixed = first.partition.is_some() || queues.partition_count() == 1;
+        JoinRule {
+            with_key: is_possible && is_partition_fixed,
+            without_key: is_possible && !queues.needs_key() && (is_partition_fixed || first.key.is_none()),
+            len_max: queues.batch_size_max(),
         }
-        let has_choice = queues.partition_count() > 1;
-        let mut left = self.config.get_batch_size(); // records beyond one batch are checked by the next call
-        let follows = |record: &&ProducerRecord<'_>| {
-            let size = || queues.validate_record_and_estimate_size(record, now, now).ok();
-            record.topic == first.topic
-                && record.timestamp.is_none()
-                && record.durability == first.durability
-                && record.partition == first.partition
-                && !(has_choice && record.partition.is_none() && (record.key.is_some() || first.key.is_some()))
-                && size().and_then(|size| left.checked_sub(size)).map(|rest| left = rest).is_some()
-        };
-        if first.timestamp.is_some() { 0 } else { following.iter().take_while(follows).count() }
     }
 
     /// Creates the queue of a partition for its first record.
@@ -550,6 +583,12 @@ impl ProducerCore {
         self.stats.record_flush(self.engine.clock.instant().saturating_duration_since(started));
         synced.into_iter().fold(outcome, Result::and).map(|()| all_completed)
     }
+}
+
+/// Returns the error for a record's negative partition or timestamp.
+#[cold]
+pub(in crate::producer) fn negative_error(field: &str, value: i64) -> Error {
+    Error::illegal_argument(format!("invalid {field} {value}: it must not be negative"))
 }
 
 /// Classifies a partitioner error. The record waits for a partition that does not exist yet, and any other error

@@ -1,6 +1,6 @@
 //! The queues of a producer, by topic and partition.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -33,6 +33,9 @@ struct TopicEntry {
 pub(in crate::producer) struct TopicPartitionQueues {
     pub(in crate::producer) name: Arc<str>,
     pub(in crate::producer) sticky: StickyPartitioner,
+    /// Whether every record needs the complete send path, for a custom partitioner, the store's size limit, or an
+    /// immediate write.
+    pub(super) needs_all_steps: bool,
     /// Number of partitions.
     partition_count: usize,
     /// The queues of the partitions that have received a record. A queue is created only while the write lock of
@@ -55,58 +58,65 @@ struct RecordLimits {
     timestamp_before_and_after_max_ms: Option<(Timestamp, Timestamp)>,
 }
 
+/// The queues of a topic, for one producer and one version of the broker's topic list.
+pub(super) struct TopicLookup(Box<(LookupKey, Arc<TopicPartitionQueues>)>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LookupKey {
+    producer: u64,
+    topic_list_version: u64,
+}
+
 thread_local! {
-    /// This thread's cached topic lookup: the id of the producer, the change counter of the broker's topic list at the
-    /// time, and the topic's queues.
-    static LAST_TOPIC_LOOKUP: RefCell<Option<(u64, u64, Arc<TopicPartitionQueues>)>> = const { RefCell::new(None) };
+    /// This thread's last topic lookup, which the next send can use without a lock or a reference count. A send takes
+    /// it out while it runs, so a callback that sends from inside another send finds none.
+    static LAST_TOPIC_LOOKUP: Cell<Option<TopicLookup>> = const { Cell::new(None) };
+}
+
+impl LookupKey {
+    #[inline(always)]
+    fn current(core: &ProducerCore) -> Self {
+        LookupKey { producer: core.number, topic_list_version: core.engine.topics.topic_map_version() }
+    }
+}
+
+impl TopicLookup {
+    #[inline]
+    pub(super) fn queues(&self) -> &TopicPartitionQueues {
+        &self.0.1
+    }
+
+    /// Stores the lookup for this thread's next send, unless the thread is exiting.
+    #[inline(always)]
+    pub(super) fn keep_for_next_send(self) {
+        let _ = LAST_TOPIC_LOOKUP.try_with(|last| last.replace(Some(self)));
+    }
 }
 
 impl QueuesByTopic {
-    /// Calls `work` with the queues of topic `name`. If the lookup fails, calls `missing` with the error, such as
-    /// `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
-    #[inline]
-    pub(in crate::producer) fn with_topic_queues<R>(
-        &self,
-        core: &ProducerCore,
-        name: &str,
-        mut work: impl FnMut(&TopicPartitionQueues) -> R,
-        missing: impl FnOnce(Error) -> R,
-    ) -> R {
-        let version = core.engine.topics.topic_map_version();
-        // Try the thread-local cache of the last topic lookup, which needs no lock. If a callback is sending from
-        // inside another send, the cache is already borrowed and is not updated. If the thread is exiting, the cache
-        // may be destroyed and is bypassed.
-        let done = LAST_TOPIC_LOOKUP.try_with(|last| {
-            let last = last.try_borrow().ok()?;
-            let (number, known, queues) = last.as_ref()?;
-            let is_hit = *number == core.number && *known == version && *queues.name == *name;
-            if is_hit { Some(work(queues)) } else { None }
-        });
-        match done {
-            Ok(Some(done)) => done,
-            _ => match self.find_and_cache(core, name, version) {
-                Ok(queues) => work(&queues),
-                Err(error) => missing(error),
-            },
+    /// Takes this thread's last lookup, if that was for topic `name` and is still valid.
+    #[inline(always)]
+    pub(super) fn last_lookup(&self, core: &ProducerCore, name: &str) -> Option<TopicLookup> {
+        let last = LAST_TOPIC_LOOKUP.try_with(Cell::take).ok()??;
+        if last.0.0 == LookupKey::current(core) && *last.queues().name == *name {
+            return Some(last);
         }
+        last.keep_for_next_send();
+        None
     }
 
-    #[inline(never)]
-    fn find_and_cache(
-        &self,
-        core: &ProducerCore,
-        name: &str,
-        topic_list_version: u64,
-    ) -> Result<Arc<TopicPartitionQueues>> {
-        let queues = self.find(core, name)?;
-        let _ = LAST_TOPIC_LOOKUP.try_with(|last| {
-            if let Ok(mut last) = last.try_borrow_mut() {
-                let former = last.replace((core.number, topic_list_version, Arc::clone(&queues)));
-                drop(last);
-                drop(former);
-            }
-        });
-        Ok(queues)
+    /// Returns the queues of topic `name`. Fails with `UnknownTopicOrPartition`, or `InvalidTopic` for an internal topic.
+    #[inline]
+    pub(super) fn look_up(&self, core: &ProducerCore, name: &str) -> Result<TopicLookup> {
+        if let Some(last) = self.last_lookup(core, name) {
+            return Ok(last);
+        }
+        let found = (LookupKey::current(core), self.find(core, name)?);
+        let Ok(Some(mut reused)) = LAST_TOPIC_LOOKUP.try_with(Cell::take) else {
+            return Ok(TopicLookup(Box::new(found)));
+        };
+        *reused.0 = found;
+        Ok(reused)
     }
 
     /// Returns the queues of a topic, creating or refreshing its entry if necessary.
@@ -209,6 +219,9 @@ impl TopicPartitionQueues {
         TopicPartitionQueues {
             name: Arc::clone(topic.name()),
             sticky: StickyPartitioner::new(limits.size),
+            needs_all_steps: core.config.get_partitioner().is_some()
+                || core.engine.topics.disk_usage().limit_bytes().is_some()
+                || limits.linger.is_zero(),
             partition_count: topic.partitions().len(),
             partition_queues,
             limits: RecordLimits::new(core, topic.config()),
@@ -228,12 +241,26 @@ impl TopicPartitionQueues {
     }
 
     /// Returns the number of partitions.
+    #[inline]
     pub(in crate::producer) fn partition_count(&self) -> i32 {
         i32::try_from(self.partition_count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
 
+    /// Returns whether every record needs a key.
+    pub(super) fn needs_key(&self) -> bool {
+        self.limits.needs_key
+    }
+
+    /// Returns whether `record` is valid if it fits into a batch of [`batch_size_max`](Self::batch_size_max) bytes, and
+    /// gets the current time as its timestamp.
+    #[inline(always)]
+    pub(in crate::producer) fn needs_only_size_check(&self, record: &ProducerRecord<'_>) -> bool {
+        record.timestamp.is_none() && (!self.limits.needs_key || record.key.is_some())
+    }
+
     /// Validates a record against the topic's limits, and returns an upper bound on its size as a batch of one. Records
     /// are validated individually, so that an invalid record does not fail a whole batch.
+    #[inline(always)]
     pub(in crate::producer) fn validate_record_and_estimate_size(
         &self,
         record: &ProducerRecord<'_>,
@@ -249,16 +276,30 @@ impl TopicPartitionQueues {
         {
             check_timestamp(timestamp, now, before, after).map_err(|kind| self.rejection(kind, ""))?;
         }
-        let headers = record.headers.iter().copied();
-        let size_max = BatchBuilder::single_record_batch_size_max(record.key, record.value, headers.clone());
-        let (limit, setting) = limits.max_bytes_and_setting_name;
-        if size_max > limit {
-            let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, headers);
-            if size > limit {
-                return Err(self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting));
-            }
+        let size_max = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
+        if size_max > limits.max_bytes_and_setting_name.0 {
+            self.check_exact_size(record, timestamp)?;
         }
         Ok(size_max)
+    }
+
+    #[cold]
+    fn check_exact_size(&self, record: &ProducerRecord<'_>, timestamp: Timestamp) -> Result<()> {
+        let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, record.get_headers());
+        if size <= self.batch_size_max() { Ok(()) } else { Err(self.too_large_error(size)) }
+    }
+
+    /// Returns the size in bytes of the largest batch that may be sent, before compression.
+    #[inline]
+    pub(in crate::producer) fn batch_size_max(&self) -> usize {
+        self.limits.max_bytes_and_setting_name.0
+    }
+
+    /// Returns the error for a batch of `size` bytes that exceeds [`batch_size_max`](Self::batch_size_max).
+    #[cold]
+    pub(in crate::producer) fn too_large_error(&self, size: usize) -> Error {
+        let (limit, setting) = self.limits.max_bytes_and_setting_name;
+        self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting)
     }
 
     /// Builds the error for a rejected record. It names the topic and the violated setting, because no partition has
@@ -310,6 +351,7 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
 }
 
 /// Returns the size in bytes of the largest batch that the topic's logs accept.
+#[inline]
 fn batch_size_max(topic: &TopicConfig) -> usize {
     topic.get_max_message_bytes().min(usize::try_from(topic.get_segment_bytes()).unwrap_or(usize::MAX))
 }

@@ -25,6 +25,7 @@ pub(crate) struct PartitionChoice {
 ///
 /// `IllegalArgument` for a negative partition, which `send` returns directly. `UnknownTopicOrPartition` for a partition
 /// that does not exist, which is reported through the acknowledgement, because the topic may still grow.
+#[inline]
 pub(crate) fn choose_partition(
     record: &ProducerRecord<'_>,
     config: &ProducerConfig,
@@ -45,14 +46,26 @@ pub(crate) fn choose_partition(
         }
         return check_partition_exists(record, partition, partitions);
     }
-    Ok(match record.key {
+    Ok(choose_by_key_or_sticky(record, config, sticky, partitions))
+}
+
+/// Like [`choose_partition`], for a record without a partition and a producer without a custom partitioner.
+#[inline]
+pub(crate) fn choose_by_key_or_sticky(
+    record: &ProducerRecord<'_>,
+    config: &ProducerConfig,
+    sticky: &StickyPartitioner,
+    partitions: i32,
+) -> PartitionChoice {
+    match record.key {
         Some(key) if !config.get_partitioner_ignore_keys() => {
             PartitionChoice { partition: partition_for_key(key, partitions), is_sticky: false }
         }
         _ => PartitionChoice { partition: sticky.current(partitions), is_sticky: true },
-    })
+    }
 }
 
+#[inline]
 fn check_partition_exists(record: &ProducerRecord<'_>, partition: i32, partitions: i32) -> Result<PartitionChoice> {
     if partition < partitions {
         return Ok(PartitionChoice { partition, is_sticky: false });

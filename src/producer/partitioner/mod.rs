@@ -9,5 +9,5 @@
 mod choice;
 mod sticky;
 
-pub(super) use choice::{PartitionChoice, choose_partition};
+pub(super) use choice::{PartitionChoice, choose_by_key_or_sticky, choose_partition};
 pub(super) use sticky::StickyPartitioner;

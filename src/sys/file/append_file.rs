@@ -1,6 +1,6 @@
 //! An append-only file.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::PathBuf;
 
 use super::file_bytes::{FileBytes, PreadFile};
@@ -8,7 +8,7 @@ use super::handle::EvictableFile;
 use super::open_files::OpenFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
-use crate::sys::disk::{Disk, DiskFile};
+use crate::sys::disk::{Disk, DiskFile, PartialWrite};
 use crate::sys::space::reserve::is_disk_full_error;
 use crate::sys::sync::sync_point::SyncPoint;
 use crate::types::{FilePos, ReadMode};
@@ -274,43 +274,58 @@ impl AppendFile {
         self.published_len.load(Ordering::Acquire)
     }
 
-    /// Appends `bytes` and returns their position. They are readable on return, and durable after the next
-    /// [`sync`](AppendFile::sync).
+    /// Appends `bytes` and returns their position.
+    #[cfg(test)]
     pub(crate) fn append(&self, bytes: &[u8]) -> Result<FilePos, WriteFailure> {
+        let start = self.published_len();
+        self.append_parts(&[IoSlice::new(bytes)]).map(|()| start)
+    }
+
+    /// Appends `parts`, with one system call if possible. They are readable on return, and durable after the next
+    /// [`sync`](AppendFile::sync).
+    ///
+    /// A failure concerns one part and those after it. The parts before it stay appended, as
+    /// [`published_len`](AppendFile::published_len) shows. Undoing them would be unsafe: the truncation is not synced,
+    /// so a power cut could bring back a complete part that was reported as failed.
+    pub(crate) fn append_parts(&self, parts: &[IoSlice<'_>]) -> Result<(), WriteFailure> {
         let mut tail = self.append_lock.lock();
         let start = self.published_len();
-        let end = FilePos::try_from(bytes.len())
+        let mut end = FilePos::try_from(parts.iter().map(|part| part.len()).sum::<usize>())
             .ok()
             .and_then(|len| start.checked_add(len))
             .filter(|end| *end <= self.capacity())
             .ok_or_else(|| WriteFailure::RolledBack(io::Error::from(io::ErrorKind::FileTooLarge)))?;
         let file = self.handle.get().map_err(WriteFailure::RolledBack)?;
         self.handle.dirty.store(true, Ordering::Release); // before the write: eviction may follow right after it
-        if let Err(error) = file.write_at(bytes, u64::from(start)) {
+        let written = file.write_parts_at(parts, u64::from(start)).map_err(|PartialWrite { complete_len, error }| {
+            end = start + complete_len as FilePos;
             // The failed write may have been partial. Readers cannot see those bytes, but they must be truncated before
             // the next append. Truncating also drops the preallocated space, so the file grows with each append from
             // now on.
             if !is_disk_full_error(&error) {
                 self.handle.open_files.running_marker.remove();
             }
-            return Err(match file.set_len(u64::from(start)) {
+            match file.set_len(u64::from(end)) {
                 Ok(()) => {
                     self.undone_appends.fetch_add(1, Ordering::AcqRel);
-                    tail.on_truncated(u64::from(start));
+                    tail.on_truncated(u64::from(end));
                     WriteFailure::RolledBack(error)
                 }
                 Err(_) => WriteFailure::Torn(error),
-            });
+            }
+        });
+        if end == start {
+            return written;
         }
         self.handle.dirty.store(true, Ordering::Release); // again: a sync may have cleared the flag meanwhile
         self.published_len.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended_bytes += u64::from(end - start);
         tail.write_map_len = 0; // the last map saw little use, so start small again
-        if self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
+        if written.is_ok() && self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
             self.write_zeros(&*file, &mut tail, end);
         }
-        Ok(start)
+        written
     }
 
     /// Writes zeros after `end`, the end of the appended data, so that later appends overwrite existing blocks. Syncing
@@ -344,7 +359,7 @@ impl AppendFile {
     /// file must [support writable maps](AppendFile::supports_write_maps).
     ///
     /// Bytes copied into the map become readable with [`publish_up_to`](AppendFile::publish_up_to). Do not access the
-    /// map again after anything that can truncate the file: a failed `append`, or a call to `preallocate`,
+    /// map again after anything that can truncate the file: a failed `append_parts`, or a call to `preallocate`,
     /// `trim_unused_zeros` or [`trim_preallocated_tail`](AppendFile::trim_preallocated_tail).
     pub(crate) fn open_write_map(&self) -> io::Result<WriteMap> {
         let mut tail = self.append_lock.lock();

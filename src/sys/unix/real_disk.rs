@@ -318,6 +318,20 @@ impl DiskFile for RealFile {
         write_full(bytes, pos, |rest, pos| self.file.write_at(rest, pos))
     }
 
+    #[cfg(target_os = "linux")]
+    fn write_parts_at(&self, parts: &[io::IoSlice<'_>], pos: u64) -> Result<(), super::super::disk::PartialWrite> {
+        use super::super::disk::{PartialWrite, write_parts_separately};
+        use crate::sys::file::full_io::check_retryable;
+
+        let write_together = || {
+            self.check_not_lost_or_forked()?;
+            rustix::io::pwritev(&self.file, parts, pos)
+                .or_else(|error| check_retryable(error.into(), &mut 0).map(|()| 0))
+        };
+        let written = if parts.len() > 1 { write_together() } else { Ok(0) };
+        write_parts_separately(self, parts, pos, written.map_err(|error| PartialWrite { complete_len: 0, error })?)
+    }
+
     /// Writes the zeros with a few large system calls, so that the page cache stores them in large folios (groups of
     /// pages), one per call. Large folios are faster to map and read. Their drawback is that a write through a memory
     /// map dirties a whole folio, and a sync writes all of it back.

@@ -33,7 +33,7 @@ use super::fetch::delayed_fetch::FetchLimits;
 use crate::clock::Clock;
 use crate::config::{IsolationLevel, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{AppendInfo, FetchBudget, Fetched, Log, LogCounts};
+use crate::log::{AppendInfo, FetchBudget, Fetched, FollowingBatches, Log, LogCounts};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::sys::ForkGuard;
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
@@ -254,6 +254,20 @@ impl Partition {
     ) -> Result<AppendInfo> {
         let log = self.log()?;
         self.after_append(log, log.append(batch, self.clock.now()), requested, synced_by_caller)
+    }
+
+    /// Like [`append`](Partition::append), and also appends as many of the batches in `following` as can share the
+    /// system call. See [`Log::append_with_following`].
+    pub(crate) fn append_with_following(
+        self: &Arc<Self>,
+        batch: &mut [u8],
+        following: &mut FollowingBatches<'_>,
+        requested: Durability,
+        synced_by_caller: bool,
+    ) -> Result<AppendInfo> {
+        let log = self.log()?;
+        let appended = log.append_with_following(batch, following, self.clock.now());
+        self.after_append(log, appended, requested, synced_by_caller)
     }
 
     /// Appends a copy of a record that is already stored in another topic, such as a dead letter, without enforcing

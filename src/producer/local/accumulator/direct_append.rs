@@ -1,17 +1,18 @@
 //! The fast path for synchronous senders: a record is appended as a batch of its own, if no batch precedes it and the
 //! append does not block.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 
-use super::PartitionQueue;
 use super::writing::WriterState;
+use super::{PartitionQueue, QueueState};
+use crate::client::ProducerRecord;
 use crate::config::Acks;
 use crate::producer::local::producer_core::ProducerCore;
-use crate::producer::local::sending::SendAttempt;
 use crate::record::BatchBuilder;
 use crate::segment::MAPPED_APPEND_BYTES_MAX;
-use crate::sync::{Arc, Ordering};
-use crate::types::{Compression, Offset, Timestamp};
+use crate::sync::{Arc, AtomicU32, MutexGuard, Ordering};
+use crate::topic::Partition;
+use crate::types::{Compression, Durability, Offset, Timestamp};
 
 /// The location of a record that was appended directly.
 #[derive(Clone, Debug)]
@@ -27,10 +28,36 @@ pub(in crate::producer) struct DirectAppend {
 
 /// Maximum size in bytes of a record that is appended without batching. The log's memory-mapped append path accepts
 /// nothing larger. The limit also bounds the encoding buffer, which does not count against `buffer.memory`.
-pub(in crate::producer) const UNBATCHED_APPEND_BYTES_MAX: usize = MAPPED_APPEND_BYTES_MAX as usize;
+const UNBATCHED_APPEND_BYTES_MAX: usize = MAPPED_APPEND_BYTES_MAX as usize;
 
-/// Exponential backoff for the fast path that appends a record without batching. On a partition that requires fsyncs,
-/// the fast path always fails, and trying it would encode every record twice. On other partitions, a failure is usually
+/// The number of senders that have waited for a batch of one record in a queue, and have not sent to it since.
+///
+/// Such a sender gains nothing from lingering, because its wait makes each record a batch of its own anyway. So each of
+/// these waits lets one record skip batching. Senders and waiters update the count without synchronization: a lost
+/// update only sends one record the other way.
+#[derive(Debug, Default)]
+pub(in crate::producer) struct SynchronousSenders(AtomicU32);
+
+/// Bounds the records that skip batching after a sender has stopped waiting for each.
+const SYNCHRONOUS_SENDERS_MAX: u32 = 8;
+
+impl SynchronousSenders {
+    /// Records that a thread has waited for a batch of one record.
+    #[inline]
+    pub(in crate::producer) fn add(&self) {
+        self.0.store((self.0.load(Ordering::Relaxed) + 1).min(SYNCHRONOUS_SENDERS_MAX), Ordering::Relaxed);
+    }
+
+    /// Returns whether the next record should skip batching, and counts that record.
+    #[inline]
+    pub(super) fn take(&self) -> bool {
+        let left = self.0.load(Ordering::Relaxed).checked_sub(1);
+        left.inspect(|left| self.0.store(*left, Ordering::Relaxed)).is_some()
+    }
+}
+
+/// Exponential backoff for the fast path that appends a record without batching. On a file system without mapped
+/// appends, it always fails, and trying it would encode every record twice. On others, a failure is usually
 /// temporary.
 #[derive(Debug, Default)]
 pub(super) struct DirectAppendBackoff {
@@ -58,48 +85,74 @@ impl DirectAppendBackoff {
 thread_local! {
     /// The buffer for encoding directly appended records. It is per thread, because one per partition would use
     /// unbounded memory.
-    static BUILDER: RefCell<BatchBuilder> = RefCell::new(BatchBuilder::new());
+    static BUILDER: Cell<Option<Box<BatchBuilder>>> = const { Cell::new(None) };
 }
 
 impl PartitionQueue {
-    /// Appends the attempt's record as a batch of its own, and stores its location in `attempt`. Returns `None`, with
-    /// nothing written, if the record must take the batching path.
-    #[inline]
-    pub(in crate::producer) fn try_append_without_batching(
+    /// Appends `record` as a batch of its own of at most `len_max` bytes, if its sender is expected to wait for it. The
+    /// queue must have no open batch. Returns the record's location and the batch's size, or the lock, with nothing
+    /// written, if the record must be batched.
+    #[inline(never)]
+    pub(super) fn try_append_directly<'q>(
         self: &Arc<Self>,
+        mut state: MutexGuard<'q, QueueState>,
         core: &ProducerCore,
-        attempt: &mut SendAttempt<'_, '_>,
+        record: &ProducerRecord<'_>,
+        timestamp: Timestamp,
         now: Timestamp,
-    ) -> Option<()> {
-        let record = attempt.record;
-        let mut state = self.state.lock();
-        let is_idle = state.open_batch.is_none() && state.closed_batches.is_empty() && state.in_flight.is_none();
-        if !is_idle || state.limits.compression != Compression::None || state.limits.acks == Acks::None {
-            return None;
+        len_max: usize,
+    ) -> Result<(DirectAppend, usize), MutexGuard<'q, QueueState>> {
+        let append = |partition: &Partition, builder: &mut BatchBuilder| {
+            append_unbatched(partition, builder, record, timestamp, now, len_max)
+        };
+        let is_wanted = self.synchronous_senders.take() && record.durability == Durability::Os;
+        let appended = if is_wanted { self.append_if_idle(&state, core, append) } else { None };
+        let Some((partition, offset, len)) = appended else { return Err(state) };
+        let awaited = (!partition.has_nothing_to_notify()).then(|| Arc::clone(partition));
+        let send_order = (state.next_batch_number, state.next_direct_append_callback_order);
+        let direct =
+            DirectAppend { queue: Arc::clone(self), offset, durable: partition.durable_end_offset(), send_order };
+        state.next_direct_append_callback_order = state.next_direct_append_callback_order.saturating_add(1).min(-1);
+        drop(state);
+        if let Some(partition) = awaited {
+            partition.wake_waiters();
         }
+        Ok((direct, len))
+    }
+
+    /// Calls `append` with an empty builder for the next sequence number, if no batch is waiting to be written.
+    #[inline(always)]
+    fn append_if_idle<'s>(
+        &self,
+        state: &'s QueueState,
+        core: &ProducerCore,
+        append: impl FnOnce(&Partition, &mut BatchBuilder) -> Option<Offset>,
+    ) -> Option<(&'s Arc<Partition>, Offset, usize)> {
+        let limits = &state.limits;
+        let is_possible = state.closed_batches.is_empty()
+            && state.in_flight.is_empty()
+            && limits.durability == Durability::Os
+            && limits.compression == Compression::None
+            && limits.acks != Acks::None;
+        let partition = state.partition.as_ref().filter(|_| is_possible)?;
         // Normally, a thread that releases the `writer` lock must check for batches that others queued in the meantime.
         // That is unnecessary here: the queue is empty, and no batch can be added while this thread holds `state`.
         let mut writer = self.writer.try_lock()?;
-        let partition = state.partition.as_ref()?;
         let WriterState { sequence_state, direct_append_backoff: backoff, .. } = &mut *writer;
         if !backoff.should_try() {
             return None;
         }
-        if sequence_state.is_none() && core.config.get_enable_idempotence() {
+        if core.transactional.is_some() || sequence_state.is_none() && core.config.get_enable_idempotence() {
             return None; // the batching path allocates the producer id
         }
-        let append = |builder: &mut BatchBuilder| {
-            builder.clear();
-            builder.push_if_fits(usize::MAX, attempt.timestamp, record.key, record.value, &record.headers);
-            if let Some(sequence_state) = &*sequence_state {
-                sequence_state.write_to_batch_header(builder);
-            }
-            let batch = builder.finish(Compression::None, None).ok()?;
-            Some((batch.len(), partition.try_append_mapped(batch, now)?))
-        };
-        let appended =
-            BUILDER.try_with(|builder| builder.try_borrow_mut().ok().and_then(|mut builder| append(&mut builder)));
-        let Some((len, offset)) = appended.ok().flatten() else {
+        let mut builder = BUILDER.try_with(Cell::take).ok()?.unwrap_or_default();
+        builder.clear();
+        if let Some(sequence_state) = &*sequence_state {
+            sequence_state.write_to_batch_header(&mut builder);
+        }
+        let (appended, len) = (append(partition, &mut builder), builder.len());
+        let _ = BUILDER.try_with(|kept| kept.replace(Some(builder)));
+        let Some(offset) = appended else {
             backoff.on_failure();
             return None;
         };
@@ -109,20 +162,29 @@ impl PartitionQueue {
         }
         self.last_append_end_offset.store(offset + 1, Ordering::Release); // only ever increased under the writer lock
         self.direct_stats.record(len);
-        drop(writer);
-        attempt.pushed.size = len;
-        attempt.pushed.is_full = true;
-        let awaited = (!partition.has_nothing_to_notify()).then(|| Arc::clone(partition));
-        let send_order = (state.next_batch_number, state.next_direct_append_callback_order);
-        attempt.direct =
-            Some(DirectAppend { queue: Arc::clone(self), offset, durable: partition.durable_end_offset(), send_order });
-        state.next_direct_append_callback_order = state.next_direct_append_callback_order.saturating_add(1).min(-1);
-        drop(state);
-        if let Some(partition) = awaited {
-            partition.wake_waiters();
-        }
-        Some(())
+        Some((partition, offset, len))
     }
+}
+
+/// Encodes `record` into the empty `builder` and appends it to `partition`, if the batch has at most `len_max` bytes and
+/// needs neither blocking nor a system call. The caller must then wake the partition's waiters.
+#[inline(always)]
+pub(in crate::producer) fn append_unbatched(
+    partition: &Partition,
+    builder: &mut BatchBuilder,
+    record: &ProducerRecord<'_>,
+    timestamp: Timestamp,
+    now: Timestamp,
+    len_max: usize,
+) -> Option<Offset> {
+    builder.push_if_fits(
+        len_max.min(UNBATCHED_APPEND_BYTES_MAX),
+        timestamp,
+        record.key,
+        record.value,
+        &record.headers,
+    )?;
+    partition.try_append_mapped(builder.finish_uncompressed().ok()?, now)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ impl PartitionQueue {
         {
             let mut state = self.state.lock();
             state.linger_timer_deadline = state.linger_timer_deadline.filter(|listed| now < *listed);
+            state.deferral.on_timer(now);
             let is_due = |pending: &PendingBatch| {
                 pending.linger_deadline <= now || core.is_broker_closing() || core.memory.has_waiters()
             };
@@ -26,11 +27,9 @@ impl PartitionQueue {
         if core.is_broker_closing() {
             // The broker is closing, so the linger timer will not run again. If another thread is writing, block on the
             // `writer` lock instead of scheduling another attempt.
-            while let WriteAttempt::Completed(batch, granted) =
-                self.write_next_batch(core, Some(self.writer.lock()), false)
+            while let WriteAttempt::Completed(completed) = self.write_next_batch(core, Some(self.writer.lock()), false)
             {
-                granted.wake();
-                self.notify_completed(&batch);
+                self.notify_all(completed);
             }
         }
         self.write_closed_batches(core);
@@ -103,7 +102,7 @@ impl PartitionQueue {
             self.close_open_batch(&mut state);
             state.partition = None;
             if retrying.is_some() {
-                state.in_flight = None;
+                state.in_flight.clear();
             }
             failed.extend(retrying);
             failed.extend(std::mem::take(&mut state.closed_batches));

@@ -1,18 +1,19 @@
-//! Writing the oldest closed batch: it is appended to the log, retried, or failed.
+//! Writing the oldest closed batch: it is appended to the log, retried, or failed. The closed batches after it share its
+//! system call if they can.
 
 use std::time::Instant;
 
 use super::direct_append::DirectAppendBackoff;
-use super::{BatchLimits, PartitionQueue, PendingBatch};
+use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::AppendInfo;
+use crate::log::{AppendInfo, FollowingBatches};
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::memory::{BufferReservation, GrantedRequests};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::split::split;
 use crate::record::{BatchBuilder, Malformed};
 use crate::sync::{Arc, MutexGuard, Ordering};
-use crate::types::Compression;
+use crate::types::{Compression, Offset};
 
 #[derive(Debug, Default)]
 pub(super) struct WriterState {
@@ -56,20 +57,66 @@ pub(super) struct RetryingBatch {
     pub(super) error: Error,
 }
 
+/// A batch that is written together with an earlier one.
+#[derive(Debug)]
+struct JoinedBatch {
+    pending: PendingBatch,
+    /// Set if the log accepted it. Otherwise it returns to the queue.
+    appended: Option<AppendInfo>,
+}
+
 /// The result of one attempt to write the next batch.
 pub(super) enum WriteAttempt {
     /// Another thread holds the writer lock. It checks the queue again after unlocking.
     WriterBusy,
     /// There was nothing to write.
     Empty,
-    /// A batch completed, and its buffer memory was granted to these blocked senders. The caller must wake the senders,
-    /// and must also notify the batch's waiters and callbacks.
-    Completed(Arc<SentBatch>, GrantedRequests),
+    /// Batches completed. The caller must [notify](PartitionQueue::notify_all) their waiters.
+    Completed(CompletedBatches),
     /// The oldest batch is in retry backoff until this time.
     RetryAt(Instant),
 }
 
+/// The batches that one write has completed.
+#[derive(Debug)]
+pub(super) struct CompletedBatches {
+    first: Arc<SentBatch>,
+    following: Vec<Arc<SentBatch>>,
+    /// The blocked senders that were granted their buffer memory.
+    granted: GrantedRequests,
+}
+
+impl CompletedBatches {
+    /// Returns the number of the batch after these.
+    pub(super) fn end_number(&self) -> u64 {
+        self.following.last().unwrap_or(&self.first).number + 1
+    }
+
+    /// Returns whether a thread or task waits for one of the batches, or for their memory.
+    pub(super) fn are_awaited(&self) -> bool {
+        self.iter().any(|batch| batch.has_waiters()) || !self.granted.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<SentBatch>> {
+        std::iter::once(&self.first).chain(&self.following)
+    }
+}
+
+/// Maximum number of batches that share a system call with the first one.
+pub(super) const FOLLOWING_BATCHES_MAX: usize = 31;
+
+/// Size in bytes from which no further batch joins a write.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+
 impl PartitionQueue {
+    /// Wakes the senders that were granted memory, and notifies the batches' callbacks and waiters. No lock may be held.
+    pub(super) fn notify_all(self: &Arc<Self>, mut completed: CompletedBatches) {
+        std::mem::take(&mut completed.granted).wake();
+        for batch in completed.iter() {
+            self.notify_completed(batch);
+        }
+    }
+
     /// Writes the oldest closed batch, if there is one. `writer` is `None` if the caller could not get the lock.
     pub(super) fn write_next_batch(
         &self,
@@ -92,9 +139,22 @@ impl PartitionQueue {
         };
         let mut pending = pending;
         if pending.batch.is_completed() {
-            return self.complete_and_release_batch(core, writer, pending, None); // it has already expired
+            return self.complete_and_release(core, writer, pending, None, Vec::new()); // it has already expired
         }
-        let attempted = self.append(core, &mut writer, &mut pending, synced_by_caller);
+        let mut state = self.state.lock();
+        let limits = state.limits;
+        let is_sequenced = writer.sequence_state.is_some() || !core.config.get_enable_idempotence();
+        let may_join = attempts == 0 && is_sequenced && limits.can_write_batches_together(core);
+        let mut following = if may_join { state.take_batches_that_can_follow(&pending) } else { Vec::new() };
+        drop(state);
+        let attempted = match pending.write_error.take() {
+            Some(error) => Err(error),
+            None => self.append(core, &mut writer, &limits, &mut pending, &mut following, synced_by_caller),
+        };
+        let appended_following = following.iter().take_while(|pending| pending.appended.is_some()).count();
+        if appended_following < following.len() {
+            self.state.lock().return_unwritten(following.drain(appended_following..));
+        }
         let outcome = match attempted {
             Ok(outcome) => outcome,
             Err(error) if self.is_shutting_down(core) => pending.split_progress.fail_remaining(error),
@@ -111,7 +171,7 @@ impl PartitionQueue {
                 }
             }
         };
-        self.complete_and_release_batch(core, writer, pending, Some(outcome))
+        self.complete_and_release(core, writer, pending, Some(outcome), following)
     }
 
     /// Returns whether the broker is closing or the queue is retired, in which case a failed write is not retried.
@@ -119,23 +179,34 @@ impl PartitionQueue {
         core.is_broker_closing() || self.state.lock().partition.is_none()
     }
 
-    /// Completes a batch, removes it from the queue and releases its memory.
-    fn complete_and_release_batch(
+    /// Completes a batch and those that were appended with it, removes them from the queue and releases their memory.
+    fn complete_and_release(
         &self,
         core: &ProducerCore,
         writer: MutexGuard<'_, WriterState>,
         pending: PendingBatch,
         outcome: Option<BatchResult>,
+        following: Vec<JoinedBatch>,
     ) -> WriteAttempt {
-        let PendingBatch { reservation, batch, .. } = pending;
-        complete_batch(core, &batch, outcome, reservation.builder.count());
-        self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
-        if let Some(end) = batch.end_offset() {
-            self.last_append_end_offset.fetch_max(end, Ordering::AcqRel);
-        }
-        self.state.lock().in_flight = None; // before unlocking, because the next writer sets it
+        let mut granted = GrantedRequests::default();
+        let mut complete = |PendingBatch { reservation, batch, .. }, outcome: Option<BatchResult>| {
+            // Raise the end offset first, because a flush that sees the completed batch syncs up to that offset.
+            if let Some(end) = outcome.as_ref().and_then(BatchResult::end_offset) {
+                self.last_append_end_offset.fetch_max(end, Ordering::AcqRel);
+            }
+            complete_batch(core, &batch, outcome, reservation.builder.count());
+            self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
+            granted.extend(core.memory.release_without_waking(reservation));
+            batch
+        };
+        let first = complete(pending, outcome);
+        let following = following
+            .into_iter()
+            .map(|batch| complete(batch.pending, batch.appended.map(|appended| BatchResult::Whole(Ok(appended)))))
+            .collect();
+        self.state.lock().in_flight.clear(); // before unlocking, because the next writer fills it
         MutexGuard::unlock_fair(writer); // the sync leader may be waiting, and many threads wait for it
-        WriteAttempt::Completed(batch, core.memory.release_without_waking(reservation))
+        WriteAttempt::Completed(CompletedBatches { first, following, granted })
     }
 
     fn take_next_ready_batch(&self, core: &ProducerCore) -> Option<PendingBatch> {
@@ -144,11 +215,12 @@ impl PartitionQueue {
             self.close_open_batch(&mut state);
         }
         let pending = state.closed_batches.pop_front()?;
-        state.in_flight = Some(Arc::clone(&pending.batch));
+        state.in_flight.push(Arc::clone(&pending.batch));
         Some(pending)
     }
 
-    /// Appends a batch to the log, splitting it if it is too large.
+    /// Appends a batch to the log, splitting it if it is too large. Sets the results of the batches in `following` that
+    /// were appended with it.
     ///
     /// After an error, one of two things holds. Either the log contains exactly the parts that `pending.split_progress`
     /// records as written, or the outcome is unknown and the log accepts no further appends.
@@ -156,39 +228,56 @@ impl PartitionQueue {
         &self,
         core: &ProducerCore,
         writer: &mut WriterState,
+        limits: &BatchLimits,
         pending: &mut PendingBatch,
+        following: &mut [JoinedBatch],
         synced_by_caller: bool,
     ) -> Result<BatchResult> {
-        let limits = self.state.lock().limits;
         let PendingBatch { reservation: BufferReservation { builder, .. }, batch, durability, split_progress, .. } =
             pending;
         let started = core.engine.clock.instant();
-        let mut append = |builder: &mut BatchBuilder| {
-            let appended = self.append_builder(core, writer, builder, &limits, |bytes| {
-                batch.partition.append(bytes, *durability, synced_by_caller)
-            })?;
-            Ok(appended)
+        let bytes = finish_following(following, writer.sequence_state, builder.count());
+        let mut finished = FollowingBatches { bytes, error: None };
+        let mut append = |builder: &mut BatchBuilder, following: &mut FollowingBatches<'_>| {
+            self.append_builder(core, writer, builder, limits, |bytes| {
+                batch.partition.append_with_following(bytes, following, *durability, synced_by_caller)
+            })
         };
-        let whole = if split_progress.has_started() { None } else { Some(append(builder)) };
+        let whole = if split_progress.has_started() { None } else { Some(append(builder, &mut finished)) };
         let outcome = match whole {
             Some(Err(error)) if is_too_large(&error) && builder.count() > 1 => {
                 core.stats.record_split();
                 self.ratio.reset_after_split(limits.compression, 1.0);
                 None
             }
-            Some(appended) => Some(BatchResult::Whole(Ok(appended?))),
+            Some(appended) => Some(appended?),
             None => None,
         };
-        let outcome = match outcome {
-            Some(outcome) => outcome,
-            None => {
-                split(builder, split_progress, &mut append)?;
-                split_progress.take_result()
-            }
+        let Some(appended) = outcome else {
+            split(builder, split_progress, &mut |part| append(part, &mut FollowingBatches::default()))?;
+            core.stats.record_append(batch.opened, started, core.engine.clock.instant());
+            return Ok(split_progress.take_result());
         };
-        let ended = core.engine.clock.instant();
+        let (following_error, ended) = (finished.error, core.engine.clock.instant());
         core.stats.record_append(batch.opened, started, ended);
-        Ok(outcome)
+        let own = AppendInfo { end_offset: appended.base_offset + Offset::from(builder.count()), ..appended };
+        let mut base_offset = own.end_offset;
+        for JoinedBatch { pending, appended: result } in following {
+            if appended.end_offset <= base_offset {
+                pending.write_error = following_error;
+                break;
+            }
+            let builder = &pending.reservation.builder;
+            let end_offset = base_offset + Offset::from(builder.count());
+            *result = Some(AppendInfo { base_offset, end_offset, ..appended });
+            base_offset = end_offset;
+            if let Some(sequence_state) = &mut writer.sequence_state {
+                sequence_state.advance(builder.count());
+            }
+            core.stats.record_append(pending.batch.opened, started, ended);
+            core.stats.record_size(builder.len(), builder.len());
+        }
+        Ok(BatchResult::Whole(Ok(own)))
     }
 
     /// Stamps the batch with the producer id, epoch and sequence number, then compresses it and passes it to `append`.
@@ -259,10 +348,7 @@ impl PartitionQueue {
                 self.ratio.record(limits.compression, len as f32 / uncompressed_len as f32);
                 append(bytes).inspect(|_| core.stats.record_size(uncompressed_len, len))
             }
-            Err(Malformed::UnsupportedCompression(codec)) => {
-                Err(Error::new(ErrorKind::UnsupportedCompression { codec }))
-            }
-            Err(malformed) => Err(Error::illegal_argument(format!("cannot encode the batch: {malformed}"))),
+            Err(malformed) => Err(encoding_error(malformed)),
         };
         builder.swap_compression_buffer(&mut compressed);
         if is_compressed {
@@ -270,6 +356,50 @@ impl PartitionQueue {
         }
         appended
     }
+}
+
+impl QueueState {
+    /// Takes the closed batches that may be written together with `first`.
+    fn take_batches_that_can_follow(&mut self, first: &PendingBatch) -> Vec<JoinedBatch> {
+        let mut len = first.reservation.builder.len();
+        let can_follow = |next: &&PendingBatch| {
+            len += next.reservation.builder.len();
+            len <= WRITE_BYTES_MAX && next.durability == first.durability && !next.batch.is_completed()
+        };
+        let count = self.closed_batches.iter().take(FOLLOWING_BATCHES_MAX).take_while(can_follow).count();
+        let take = |pending: PendingBatch| {
+            self.in_flight.push(Arc::clone(&pending.batch));
+            JoinedBatch { pending, appended: None }
+        };
+        self.closed_batches.drain(..count).map(take).collect()
+    }
+
+    /// Puts the last batches in flight back at the front of the closed batches.
+    fn return_unwritten(&mut self, batches: impl DoubleEndedIterator<Item = JoinedBatch>) {
+        for batch in batches.rev() {
+            self.in_flight.pop();
+            self.closed_batches.push_front(batch.pending);
+        }
+    }
+}
+
+/// Finishes the batches that follow one of `first_count` records, which gets the sequence number in `sequence_state`.
+fn finish_following(
+    following: &mut [JoinedBatch],
+    mut sequence_state: Option<SequenceState>,
+    first_count: i32,
+) -> Vec<&mut [u8]> {
+    let mut previous_count = first_count;
+    let builders = following.iter_mut().map(|batch| &mut batch.pending.reservation.builder);
+    let finished = builders.map_while(|builder| {
+        if let Some(sequence_state) = &mut sequence_state {
+            sequence_state.advance(previous_count);
+            sequence_state.write_to_batch_header(builder);
+        }
+        previous_count = builder.count();
+        builder.finish(Compression::None, None).ok()
+    });
+    finished.collect()
 }
 
 /// Returns the sequence number that follows `count` records starting at `sequence`. It wraps to 0 after `i32::MAX`.
@@ -286,6 +416,15 @@ pub(super) fn complete_batch(core: &ProducerCore, batch: &SentBatch, outcome: Op
         batch.complete(outcome);
     }
     core.stats.record_completion(|| core.name(), batch, count);
+}
+
+/// Returns the error for a batch that could not be finished.
+#[cold]
+pub(in crate::producer) fn encoding_error(malformed: Malformed) -> Error {
+    match malformed {
+        Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec }),
+        malformed => Error::illegal_argument(format!("cannot encode the batch: {malformed}")),
+    }
 }
 
 fn is_too_large(error: &Error) -> bool {

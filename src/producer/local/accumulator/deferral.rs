@@ -1,0 +1,76 @@
+//! Under sustained load, a full batch waits briefly for the next ones, so that one system call writes them all.
+//!
+//! The kernel stores one large write faster than several small ones. A batch waits only while batches keep filling
+//! quickly, and never beyond `linger.ms`. A waiter, a flush and a lack of buffer memory end the wait at once.
+
+use std::time::{Duration, Instant};
+
+use super::writing::FOLLOWING_BATCHES_MAX;
+use super::{PartitionQueue, QueueState};
+use crate::producer::local::producer_core::ProducerCore;
+use crate::sync::Arc;
+
+/// Size in bytes at which the deferred batches are written. It is small enough for them to stay in the CPU cache.
+const DEFERRED_BYTES_MAX: u64 = 256 << 10;
+
+/// Maximum time from a full batch's first record to its write, if `linger.ms` is longer.
+const DEFERRAL_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// A batch that fills within this time is a sign of load.
+const FILL_TIME_MAX: Duration = Duration::from_millis(2);
+
+/// The load counts as sustained once consecutive batches of this many bytes have filled quickly.
+const SUSTAINED_LOAD_BYTES: usize = 256 << 10;
+
+/// The state for deferring the writes of one queue.
+#[derive(Debug, Default)]
+pub(super) struct WriteDeferral {
+    /// Bytes in the batches that filled quickly since one last filled slowly.
+    quickly_filled_bytes: usize,
+    /// The time at which the timer writes the deferred batches, if it was scheduled for them. It is separate from the
+    /// queue's linger deadline, which would otherwise be scheduled again after each deferral.
+    timer_deadline: Option<Instant>,
+}
+
+impl WriteDeferral {
+    /// Counts a full batch of `len` bytes, and returns whether the queue is under sustained load.
+    fn record_full_batch(&mut self, len: usize, fill_time: Duration) -> bool {
+        let is_quick = fill_time < FILL_TIME_MAX;
+        self.quickly_filled_bytes = if is_quick { self.quickly_filled_bytes.saturating_add(len) } else { 0 };
+        SUSTAINED_LOAD_BYTES <= self.quickly_filled_bytes
+    }
+
+    /// Records that the timer visits the queue at `now`.
+    pub(super) fn on_timer(&mut self, now: Instant) {
+        self.timer_deadline.take_if(|deadline| *deadline <= now);
+    }
+}
+
+impl PartitionQueue {
+    /// Closes the open batch, which is full. Returns whether its write may be left to a later sender or the timer.
+    pub(super) fn close_full_batch_and_defer_write(
+        self: &Arc<Self>,
+        state: &mut QueueState,
+        core: &ProducerCore,
+    ) -> bool {
+        let Some(pending) = &state.open_batch else { return false };
+        let (opened, len, limits) = (pending.batch.opened, pending.reservation.builder.len(), state.limits);
+        self.close_open_batch(state);
+        let is_deferred = limits.size > 0
+            && !limits.linger.is_zero()
+            && limits.can_write_batches_together(core)
+            && core.engine.topics.disk_usage().limit_bytes().is_none() // that limit ignores the batches of other queues
+            && state.deferral.record_full_batch(len, core.engine.clock.instant().saturating_duration_since(opened))
+            && self.queued_bytes() + len as u64 <= DEFERRED_BYTES_MAX
+            && state.closed_batches.len() <= FOLLOWING_BATCHES_MAX
+            && core.memory.limit() / 2 <= core.memory.available()
+            && !core.is_broker_closing();
+        let deadline = opened + limits.linger.min(DEFERRAL_TIME_MAX);
+        let visits = [state.linger_timer_deadline, state.deferral.timer_deadline];
+        if is_deferred && !visits.into_iter().flatten().any(|visit| visit <= deadline) {
+            state.deferral.timer_deadline = Some(deadline);
+            core.linger_schedule.add(deadline, self, core);
+        }
+        is_deferred
+    }
+}

@@ -1,0 +1,164 @@
+//! Under sustained load, full batches wait for each other and are written together.
+//!
+//! The simulated clock stands still, so every batch fills quickly unless a test advances it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
+use thalweg::{
+    Ack, Broker, BrokerConfig, Durability, ErrorKind, Offset, Producer, ProducerConfig, ProducerRecord, TimestampType,
+    TopicConfig,
+};
+
+use crate::support::tp;
+
+/// The number of records after which the load counts as sustained. Each record fills a batch.
+const WARM_UP: Offset = 20;
+const RECORD_BYTES: usize = 16 << 10;
+const ENOSPC: i32 = 28;
+
+struct Fixture {
+    producer: Producer,
+    broker: Broker,
+    disk: SimulatedDisk,
+    data: PathBuf,
+    _dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    fn under_load(topic: TopicConfig, config: ProducerConfig) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, data) = (SimulatedDisk::new(), dir.path().join("data"));
+        let broker = disk.open_broker(&data, BrokerConfig::new()).unwrap();
+        broker.create_topic("t", 1, topic).unwrap();
+        let producer = broker.producer(config.linger(Duration::from_secs(60))).unwrap();
+        let fixture = Fixture { producer, broker, disk, data, _dir: dir };
+        fixture.send(0..10);
+        assert_eq!(fixture.log_end(), 10, "the first full batches must be written at once");
+        fixture.send(10..WARM_UP);
+        fixture.producer.flush().unwrap();
+        fixture
+    }
+
+    fn send(&self, numbers: std::ops::Range<Offset>) -> Vec<Ack> {
+        numbers
+            .map(|number| self.producer.send(ProducerRecord::new("t", &[number as u8; RECORD_BYTES])).unwrap())
+            .collect()
+    }
+
+    fn log_end(&self) -> Offset {
+        self.broker.partition(&tp(0)).unwrap().log_end().unwrap()
+    }
+
+    fn stored_after_power_cut(&self, survival: Survival) -> Vec<Offset> {
+        let dir = tempfile::tempdir().unwrap();
+        let after = dir.path().join("after");
+        let cut = Cut { at: self.disk.operations(), survival, seed: 0 };
+        assert!(self.disk.cut(&cut).write(&self.data, &after).unwrap());
+        stored_in(&after)
+    }
+}
+
+/// Returns the numbers of the records in a directory.
+fn stored_in(data: &Path) -> Vec<Offset> {
+    let broker = Broker::open(data).unwrap();
+    let (partition, mut numbers) = (broker.partition(&tp(0)).unwrap(), Vec::new());
+    while (numbers.len() as Offset) < partition.log_end().unwrap() {
+        let records = partition.fetch(numbers.len() as Offset, &Default::default()).unwrap().decode(true).unwrap();
+        numbers.extend(records.iter().map(|record| Offset::from(record.value().unwrap()[RECORD_BYTES - 1])));
+    }
+    numbers
+}
+
+fn os() -> TopicConfig {
+    TopicConfig::new().durability(Durability::Os)
+}
+
+#[test]
+fn deferred_batches_are_written_when_enough_have_filled_or_after_five_milliseconds() {
+    let fixture = Fixture::under_load(os(), ProducerConfig::new());
+    fixture.send(WARM_UP..WARM_UP + 3);
+    assert_eq!(fixture.log_end(), WARM_UP);
+    fixture.disk.clock().advance(Duration::from_millis(5));
+    Background::of(&fixture.broker).run_timers();
+    assert_eq!(fixture.log_end(), WARM_UP + 3);
+    for number in WARM_UP + 3..100 {
+        fixture.send(number..number + 1);
+        assert!(number - fixture.log_end() < 16, "the deferred bytes must be bounded");
+    }
+}
+
+#[test]
+fn deferred_batches_do_not_exhaust_a_small_buffer() {
+    let fixture = Fixture::under_load(os(), ProducerConfig::new().buffer_memory(40_000));
+    for _ in 0..50 {
+        fixture.producer.try_send(ProducerRecord::new("t", &[0; RECORD_BYTES])).unwrap().detach();
+    }
+}
+
+#[test]
+fn combined_writes_keep_order_across_segments_and_survive_a_power_cut() {
+    for timestamps in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
+        for is_idempotent in [false, true] {
+            let topic = TopicConfig::new().internal_segment_bytes(200_000).message_timestamp_type(timestamps);
+            let fixture = Fixture::under_load(topic, ProducerConfig::new().enable_idempotence(is_idempotent));
+            let acks = fixture.send(WARM_UP..70);
+            assert!(fixture.stored_after_power_cut(Survival::Nothing).len() < 70);
+            assert!(acks.into_iter().map(|ack| ack.wait().unwrap().offset).eq(WARM_UP..70));
+            assert!(fixture.stored_after_power_cut(Survival::Nothing).into_iter().eq(0..70));
+            let stats = fixture.producer.stats();
+            assert_eq!((stats.record_send_total, stats.records_per_request_avg), (70, 1.0));
+            assert_eq!(stats.buffer_available_bytes, stats.buffer_total_bytes);
+        }
+    }
+}
+
+#[test]
+fn disk_that_fills_during_a_combined_write_fails_only_the_unwritten_batches() {
+    for complete in 0..4 {
+        let fixture = Fixture::under_load(os(), ProducerConfig::new().enable_idempotence(false).retries(0));
+        let acks = fixture.send(WARM_UP..WARM_UP + 4);
+        fixture.disk.fail(Fault::of(OperationKind::Write).after(complete).errno(ENOSPC).written(1000).for_ever());
+        fixture.producer.flush().unwrap();
+        for (index, ack) in acks.into_iter().enumerate() {
+            match ack.wait() {
+                Ok(sent) => assert!(index < complete && sent.offset == WARM_UP + index as Offset),
+                Err(error) => assert!(complete <= index && *error.kind() == ErrorKind::StorageFull, "{error}"),
+            }
+        }
+        assert!(fixture.stored_after_power_cut(Survival::Everything).into_iter().eq(0..WARM_UP + complete as Offset));
+    }
+}
+
+#[test]
+fn batches_after_a_failure_in_a_combined_write_are_appended_once_and_in_order() {
+    for complete in 1..4 {
+        let fixture = Fixture::under_load(TopicConfig::new(), ProducerConfig::new());
+        let acks = fixture.send(WARM_UP..WARM_UP + 4);
+        fixture.disk.fail(Fault::of(OperationKind::Write).after(complete).errno(ENOSPC).written(1000));
+        assert!(acks[3].wait_timeout(Duration::ZERO).is_err());
+        assert_eq!((fixture.log_end(), fixture.producer.stats().record_retry_total), (WARM_UP + complete as Offset, 1));
+        fixture.disk.clock().advance(Duration::from_secs(2));
+        assert!(acks.into_iter().map(|ack| ack.wait().unwrap().offset).eq(WARM_UP..WARM_UP + 4));
+        assert!(fixture.stored_after_power_cut(Survival::Nothing).into_iter().eq(0..WARM_UP + 4));
+    }
+}
+
+#[test]
+fn deferred_batches_fail_with_their_deleted_topic() {
+    let fixture = Fixture::under_load(os(), ProducerConfig::new());
+    let acks = fixture.send(WARM_UP..WARM_UP + 4);
+    fixture.broker.delete_topic("t").unwrap();
+    for ack in acks {
+        assert!(matches!(ack.wait().unwrap_err().kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+    }
+}
+
+#[test]
+fn dropping_the_producer_writes_deferred_batches() {
+    let fixture = Fixture::under_load(os(), ProducerConfig::new());
+    fixture.send(WARM_UP..WARM_UP + 4);
+    drop(fixture.producer);
+    assert_eq!(fixture.broker.partition(&tp(0)).unwrap().log_end().unwrap(), WARM_UP + 4);
+}
