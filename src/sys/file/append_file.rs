@@ -38,6 +38,8 @@ pub(crate) struct AppendFile {
     /// unsynced, which decides whether to write zeros after the end of the data. A stale value affects only that
     /// optimization.
     len_at_last_sync: AtomicU32,
+    /// Number of bytes that the last sync covered. It predicts the size of the next one, for the same decision.
+    bytes_in_last_sync: AtomicU32,
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
@@ -102,8 +104,8 @@ const ZERO_FILL_AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// Zeros are written up to a multiple of this size, because the kernel writes back whole pages anyway.
 const PAGE_BYTES: u64 = 4096;
 
-/// An append writes zeros after the end of the data only if at most this many bytes are unsynced. With more unsynced
-/// data, writing every byte twice (zeros, then data) costs more time than it saves in the sync.
+/// An append writes zeros after the end of the data only if at most this many bytes are unsynced, and the last sync
+/// covered no more. With larger syncs, writing every byte twice (zeros, then data) costs more time than it saves in the sync.
 const UNSYNCED_BYTES_MAX_FOR_ZERO_FILL: FilePos = 256 * 1024;
 
 /// Minimum and maximum size in bytes of a writable memory map of the file. While appends are frequent, each new map is
@@ -182,6 +184,7 @@ impl AppendFile {
             published_len: published,
             append_lock: writing,
             len_at_last_sync: AtomicU32::new(len),
+            bytes_in_last_sync: AtomicU32::new(0),
             writes_zeros_ahead: requires_sync,
             undone_appends: AtomicU32::new(0),
             durably_undone_appends: AtomicU32::new(0),
@@ -337,7 +340,8 @@ impl AppendFile {
     fn write_zeros(&self, file: &dyn DiskFile, tail: &mut PreallocatedTail, end: FilePos) {
         let from = u64::from(end);
         tail.zeroed_end = from;
-        if end - self.len_at_last_sync.load(Ordering::Relaxed).min(end) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL {
+        let unsynced = end.saturating_sub(self.len_at_last_sync.load(Ordering::Relaxed));
+        if unsynced.max(self.bytes_in_last_sync.load(Ordering::Relaxed)) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL {
             return;
         }
         let to = (from + tail.appended_bytes.min(ZERO_FILL_AHEAD_BYTES_MAX))
@@ -466,7 +470,9 @@ impl AppendFile {
     /// Records that a sync is about to start, and returns the number of undone appends that it covers.
     fn on_sync_started(&self) -> u32 {
         self.handle.dirty.store(false, Ordering::Release);
-        self.len_at_last_sync.store(self.published_len(), Ordering::Relaxed);
+        let len = self.published_len();
+        let synced_before = self.len_at_last_sync.swap(len, Ordering::Relaxed);
+        self.bytes_in_last_sync.store(len.saturating_sub(synced_before), Ordering::Relaxed);
         self.undone_appends.load(Ordering::Acquire)
     }
 }
@@ -592,6 +598,18 @@ mod tests {
             end + u64::from(UNSYNCED_BYTES_MAX_FOR_ZERO_FILL) + 1,
             "a large append should not write zeros ahead"
         );
+    }
+
+    #[test]
+    fn no_zeros_are_written_ahead_after_a_large_sync() {
+        let (dir, file) = new_file(4 << 20);
+        let tail_len = || std::fs::metadata(dir.path().join("x.log")).unwrap().len() - u64::from(file.published_len());
+        file.append(&[7; UNSYNCED_BYTES_MAX_FOR_ZERO_FILL as usize + 1]).unwrap();
+        for expects_zeros in [false, true] {
+            file.sync(SyncPoint::Commit).unwrap();
+            file.append(&[7; 1000]).unwrap();
+            assert_eq!(tail_len() > 0, expects_zeros);
+        }
     }
 
     #[test]
