@@ -42,7 +42,8 @@ impl JobExchanger {
         let index = job.topic_partition().partition().unsigned_abs() as usize % COMBINER_COUNT;
         {
             let mut exchange = slot.lock();
-            (exchange.job, exchange.end) = (Some(job), Some(end));
+            exchange.job = Some(job);
+            exchange.end = Some(end);
         }
         let mut wakeups = DeferredWakeups::default(); // dropped after the round
         if let Some(mut round) = self.0.get(index).and_then(|combiner| combiner.submit(slot)) {
@@ -85,7 +86,7 @@ impl Exchange {
         if let (Some(job), Some(staged)) = (&mut self.job, self.staged_next.take())
             && let Ok(Some(acquired)) = staged.write(wakeups)
         {
-            job.replace_record(acquired);
+            job.replace_record(*acquired);
         }
     }
 

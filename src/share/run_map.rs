@@ -53,13 +53,19 @@ impl<T: ConsecutiveOffsets> OffsetRunMap<T> {
 
     /// Returns the run that contains `offset`, with its first offset.
     pub(super) fn find(&self, offset: Offset) -> Option<(Offset, T)> {
-        let (first, run) = self.runs.range(..=offset).next_back()?;
+        // Most lookups are for the start of a run, and an exact search is cheaper than a range search.
+        let (first, run) = self.runs.get_key_value(&offset).or_else(|| self.runs.range(..offset).next_back())?;
         (offset <= run.last()).then(|| (*first, run.clone()))
     }
 
     /// Returns the first run that ends at or after `offset`.
     pub(super) fn first_run_at_or_after(&self, offset: Offset) -> Option<(Offset, T)> {
         self.find(offset).or_else(|| self.runs.range(offset..).next().map(|(first, run)| (*first, run.clone())))
+    }
+
+    /// Returns the run that starts at `first` and ends at `last`.
+    pub(super) fn get_exact(&self, first: Offset, last: Offset) -> Option<&T> {
+        self.runs.get(&first).filter(|run| run.last() == last)
     }
 
     /// Returns the run that starts at `first`. The caller must not change its last offset.

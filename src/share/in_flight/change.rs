@@ -52,8 +52,7 @@ impl InFlightRecords {
         if !self.is_acquired(range) {
             return None;
         }
-        self.split_acquired_at(range.first);
-        self.split_acquired_at(range.last + 1);
+        self.split_acquired_around(range);
         let mut runs = delivery_runs_mut(&mut self.acquired, range).peekable();
         let next = next(runs.peek()?.1);
         let changing = if next.is_finished() { PendingChange::Finishing } else { PendingChange::Updating };

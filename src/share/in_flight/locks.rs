@@ -49,9 +49,14 @@ impl InFlightRecords {
 
     /// Returns whether all records in `range` are still acquired by its delivery and have no pending change.
     pub(in crate::share) fn is_acquired(&self, range: DeliveryRange) -> bool {
-        let delivery_runs = self.acquired.runs_overlapping(range.first, range.last).filter(|(_, acquired)| {
+        let is_held = |acquired: &AcquiredOffsetRun| {
             acquired.delivery_id == range.delivery_id && acquired.pending_change == PendingChange::Nothing
-        });
+        };
+        if let Some(acquired) = self.acquired.get_exact(range.first, range.last) {
+            return is_held(acquired) && range.record_count == range.last - range.first + 1;
+        }
+        let delivery_runs =
+            self.acquired.runs_overlapping(range.first, range.last).filter(|(_, acquired)| is_held(acquired));
         let len = delivery_runs
             .map(|(first, acquired)| acquired.last.min(range.last) - first.max(range.first) + 1)
             .sum::<i64>();
@@ -106,8 +111,7 @@ impl InFlightRecords {
         if !self.is_acquired(range) {
             return false;
         }
-        self.split_acquired_at(range.first);
-        self.split_acquired_at(range.last + 1);
+        self.split_acquired_around(range);
         for (first, acquired) in delivery_runs_mut(&mut self.acquired, range) {
             self.lock_expiries.remove(&(acquired.lock_expiry, first));
             acquired.lock_expiry = until;
@@ -146,6 +150,14 @@ impl InFlightRecords {
         let run = self.acquired.remove(first)?;
         range.first = run.last + 1;
         Some((first, run))
+    }
+
+    /// Splits the runs of acquired records that cross an end of `range`.
+    pub(super) fn split_acquired_around(&mut self, range: DeliveryRange) {
+        if self.acquired.get_exact(range.first, range.last).is_none() {
+            self.split_acquired_at(range.first);
+            self.split_acquired_at(range.last + 1);
+        }
     }
 
     pub(super) fn split_acquired_at(&mut self, offset: Offset) {

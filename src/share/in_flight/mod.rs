@@ -117,8 +117,9 @@ impl InFlightRecords {
     }
 
     /// Returns [`finished_count`](InFlightRecords::finished_count) as it will be once the pending changes are written.
-    pub(super) fn finished_count_after_pending_writes(&self) -> i64 {
-        self.end - self.start_offset_after_pending_writes() - (self.unfinished_count() - self.pending_finished_count)
+    /// `start` is the start offset at that time.
+    pub(super) fn finished_count_after_pending_writes(&self, start: Offset) -> i64 {
+        self.end - start - (self.unfinished_count() - self.pending_finished_count)
     }
 
     fn unfinished_count(&self) -> i64 {

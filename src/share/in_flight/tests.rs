@@ -202,7 +202,7 @@ impl Simulation {
         assert_eq!(actual.finished_count(), self.end - actual.start() - len(&|_| true));
         assert_eq!(actual.start_offset_after_pending_writes(), start(&|model_state| !is_finishing(model_state)));
         assert_eq!(
-            actual.finished_count_after_pending_writes(),
+            actual.finished_count_after_pending_writes(actual.start_offset_after_pending_writes()),
             self.end - actual.start_offset_after_pending_writes() - len(&|model_state| !is_finishing(model_state))
         );
         assert_eq!(actual.acquired_count(), len(&|model_state| matches!(model_state, ModelState::Acquired { .. })));

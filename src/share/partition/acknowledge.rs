@@ -112,7 +112,8 @@ impl SharePartition {
         let since = state.in_flight.acquired_at(range.first).unwrap_or(now.monotonic);
         state.counters.processing_time =
             state.counters.processing_time.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
-        let attempts = state.in_flight.counted_delivery_attempts_of(range);
+        let may_be_retried = matches!(action, AckAction::Release | AckAction::Fail(_));
+        let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
         let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
         let mut reason = None;
         let change = match action {

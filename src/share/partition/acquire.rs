@@ -31,15 +31,16 @@ pub(crate) struct AcquiredRecords {
 #[derive(Debug)]
 pub(crate) struct StagedAcquisition {
     share_partition: Arc<SharePartition>,
-    /// `None` if the next record was corrupt, and is being archived instead.
-    acquired: Option<AcquiredRecords>,
+    /// `None` if the next record was corrupt, and is being archived instead. The records are boxed because they are
+    /// large, and are passed through several layers for each job.
+    acquired: Option<Box<AcquiredRecords>>,
     round: Arc<BatchedStateWrite>,
 }
 
 impl StagedAcquisition {
     /// Appends the change to the state log, unless another thread already has. Returns the acquired records, or `None`
     /// if a corrupt record was archived instead.
-    pub(crate) fn write(self, wakeups: &mut DeferredWakeups) -> Result<Option<AcquiredRecords>> {
+    pub(crate) fn write(self, wakeups: &mut DeferredWakeups) -> Result<Option<Box<AcquiredRecords>>> {
         self.share_partition.write_state_changes_deferring(&self.round, wakeups)?;
         Ok(self.acquired)
     }
@@ -117,7 +118,7 @@ impl SharePartition {
     ) -> Result<Option<AcquiredRecords>> {
         while let Some(staged) = self.stage_acquisition(request)? {
             if let Some(acquired) = staged.write(wakeups)? {
-                return Ok(Some(acquired));
+                return Ok(Some(*acquired));
             }
         }
         Ok(None)
@@ -194,7 +195,7 @@ impl SharePartition {
                 }
                 continue; // the plan is out of date
             }
-            let (offset_runs, next) = (consecutive_offset_runs(&records), records.next_offset());
+            let (offset_runs, next) = (consecutive_offset_runs(&records, plan.first), records.next_offset());
             self.skip_records_missing_from_log(&mut state, &plan, &offset_runs, next);
             let is_deferred = request.is_for_in_process_handler
                 && offset_runs
@@ -212,13 +213,13 @@ impl SharePartition {
             state.last_activity = now;
             state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
             state.unwritten_changes.push(StateChange::Acquired { part, count, was_interrupted: plan.was_interrupted });
-            let acquired = AcquiredRecords {
+            let acquired = Box::new(AcquiredRecords {
                 share_partition: Arc::clone(self),
                 records,
                 range: part,
                 delivery_count: count,
                 must_be_delivered_alone: plan.is_unbatched,
-            };
+            });
             return Ok(staged(Some(acquired), Arc::clone(&state.next_write)));
         }
     }

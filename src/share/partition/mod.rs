@@ -217,7 +217,7 @@ impl SharePartition {
                 let changes = std::mem::take(&mut state.unwritten_changes);
                 let start = state.in_flight.start_offset_after_pending_writes();
                 let done_count =
-                    Some(i32::try_from(state.in_flight.finished_count_after_pending_writes()).unwrap_or(i32::MAX));
+                    Some(i32::try_from(state.in_flight.finished_count_after_pending_writes(start)).unwrap_or(i32::MAX));
                 let ranges = InFlightRecords::ranges_of_changes(&changes, start);
                 let start = Some(start);
                 let notes = state.in_flight.annotations_mut().take_unwritten();

@@ -33,12 +33,23 @@ impl BufferedRecordReader {
         whole_batches: bool,
         options: &FetchOptions,
     ) -> Result<Records> {
-        let queue = self.queue.take().filter(|queue| self.next_offset == plan.first && !queue.is_empty());
-        let mut queue = match queue {
+        if self.next_offset != plan.first {
+            self.discard_buffer();
+        }
+        let queue = match &mut self.queue {
             Some(queue) => queue,
-            None => CompletedFetch::new(partition.fetch(plan.first, options)?, true),
+            empty => empty.insert(CompletedFetch::new(partition.fetch(plan.first, options)?, true)),
         };
-        let mut records = if whole_batches { queue.take_to_batch_end(count)? } else { queue.take(count)? };
+        let taken = if whole_batches { queue.take_to_batch_end(count) } else { queue.take(count) };
+        match &taken {
+            // An empty buffer would pin a deleted segment.
+            Ok(records) if records.next_offset() - 1 <= plan.last && !queue.is_empty() => {
+                self.next_offset = records.next_offset();
+                return taken;
+            }
+            _ => self.discard_buffer(),
+        }
+        let mut records = taken?;
         if plan.last < records.next_offset() - 1 {
             let within = records.iter().take_while(|record| record.offset() <= plan.last).count();
             records = match within {
@@ -46,8 +57,6 @@ impl BufferedRecordReader {
                 _ if within < records.len() => records.split_to(within),
                 _ => records.with_next_offset(plan.last + 1),
             };
-        } else if !queue.is_empty() {
-            (self.next_offset, self.queue) = (records.next_offset(), Some(queue)); // an empty buffer would pin a deleted segment
         }
         Ok(records)
     }
@@ -74,12 +83,10 @@ impl BufferedRecordReader {
     }
 }
 
-/// Returns the first and last offset of each run of consecutive offsets in `records`.
-pub(in crate::share) fn consecutive_offset_runs(records: &Records) -> Vec<(Offset, Offset)> {
-    let Some(first) = records.iter().next().map(|record| record.offset()) else { return Vec::new() };
-    let len = Offset::try_from(records.len()).unwrap_or(Offset::MAX);
-    if records.next_offset() - first == len {
-        return vec![(first, records.next_offset() - 1)];
+/// Returns the first and last offset of each run of consecutive offsets in `records`, none of which is below `from`.
+pub(in crate::share) fn consecutive_offset_runs(records: &Records, from: Offset) -> Vec<(Offset, Offset)> {
+    if !records.is_empty() && usize::try_from(records.next_offset() - from) == Ok(records.len()) {
+        return vec![(from, records.next_offset() - 1)];
     }
     let mut runs: Vec<(Offset, Offset)> = Vec::new();
     for record in records {

@@ -39,7 +39,7 @@ impl AcquiredBatches {
 
     /// Adds all acquired records or none, because a client treats an acquired offset without a record as a gap.
     pub(super) fn add(&mut self, acquired: &AcquiredRecords) -> Result<()> {
-        let runs = consecutive_offset_runs(&acquired.records);
+        let runs = consecutive_offset_runs(&acquired.records, acquired.range.first);
         for (mut next, last) in runs.iter().copied() {
             while next <= last {
                 next = self.add_batch(&acquired.share_partition.partition, next)?;
