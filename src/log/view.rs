@@ -48,6 +48,7 @@ impl SegmentList {
     /// Converts a position in the segment at `base` to a byte position in the whole log. The difference between two
     /// such positions is the size of the batches in between, across any number of segments. The origin is arbitrary,
     /// but positions stay stable across rolls and deletions while the log is open.
+    #[inline]
     pub(super) fn log_byte_position(&self, base: Offset, file_pos: FilePos) -> i64 {
         let preceding = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
         let between: i64 = preceding.map(|segment| i64::from(segment.written_end().file_pos)).sum();
@@ -64,12 +65,14 @@ impl SegmentList {
 
     /// Returns the segments from the one that contains `offset` to the end of the log. If `offset` is below the first
     /// segment, returns all segments.
+    #[inline]
     pub(super) fn segments_from(&self, offset: Offset) -> &[Arc<Segment>] {
         let index = self.segments.partition_point(|segment| segment.base() <= offset);
         self.segments.get(index.saturating_sub(1)..).unwrap_or_default()
     }
 
     /// Returns the log end offset, which the next record will get.
+    #[inline]
     pub(super) fn log_end(&self) -> Offset {
         self.active.written_end().offset
     }
@@ -78,6 +81,7 @@ impl SegmentList {
     ///
     /// That is the last segment with visible data, because a segment has visible data only if all earlier ones are
     /// fully visible.
+    #[inline]
     pub(super) fn high_watermark_segment_and_end(&self) -> (Offset, SegmentEnd) {
         let visible_end = |segment: &Arc<Segment>| (segment.base(), segment.visible_end());
         self.segments

@@ -4,9 +4,11 @@ use std::fmt;
 use std::ops::Deref;
 
 use super::compress::Decompressor;
-use super::header::{BatchHeader, Compression, HEADER_LEN};
+use super::crc::crc32c_prefetching;
+use super::header::{ATTRIBUTES_OFFSET, BatchHeader, Compression, HEADER_LEN};
 use super::malformed::Malformed;
 use super::record::RawRecord;
+use crate::types::Offset;
 
 /// A record batch with valid framing: all its bytes are present, and its offsets form a valid range.
 ///
@@ -27,6 +29,17 @@ impl<'a> Batch<'a> {
     pub(crate) fn parse_first(bytes: &'a [u8]) -> Result<Option<Self>, Malformed> {
         let Some(header) = BatchHeader::parse_first(bytes, bytes.len())? else { return Ok(None) };
         Ok(bytes.get(..header.size()).map(|bytes| Batch { header, bytes }))
+    }
+
+    /// Parses the batch at the start of `bytes` if it is complete, valid and starts at offset `expected`, and also
+    /// returns the bytes after it. Takes fewer instructions than [`parse_first`](Batch::parse_first), which explains a
+    /// failure.
+    #[inline(always)]
+    pub(crate) fn parse_expected(bytes: &'a [u8], expected: Offset) -> Option<(Self, &'a [u8])> {
+        let (size, _) = BatchHeader::size_and_next_offset(bytes, expected)?;
+        let header = BatchHeader::from_prefix_unchecked(bytes)?;
+        let (bytes, rest) = bytes.split_at_checked(size)?;
+        Some((Batch { header, bytes }, rest))
     }
 
     /// Returns the size of the batch in bytes, including the header.
@@ -73,15 +86,28 @@ impl<'a> Batch<'a> {
         self.header.verify_crc(self.bytes)
     }
 
+    /// Like [`verify_crc`](Batch::verify_crc), for a reader that continues with the `following` bytes.
+    #[inline(always)]
+    pub(crate) fn verify_crc_prefetching(&self, following: &[u8]) -> Result<(), Malformed> {
+        let computed = crc32c_prefetching(self.bytes.get(ATTRIBUTES_OFFSET..).unwrap_or_default(), following);
+        let stored = self.crc();
+        if stored == computed { Ok(()) } else { Err(Malformed::BadCrc { stored, computed }) }
+    }
+
     /// Checks that `record_bytes`, the uncompressed records, holds exactly as many well-formed records as the header declares,
     /// and that their offsets increase and stay within the batch.
     pub(crate) fn check_records(&self, record_bytes: &[u8]) -> Result<(), Malformed> {
-        self.check_records_with(record_bytes, || {})
+        self.check_records_with(record_bytes, |_| {})
     }
 
-    /// Like [`check_records`](Batch::check_records), but also calls `on_record` once per record.
+    /// Like [`check_records`](Batch::check_records), but also calls `on_record` for each record, with the bytes after
+    /// it.
     #[inline]
-    pub(crate) fn check_records_with(&self, record_bytes: &[u8], mut on_record: impl FnMut()) -> Result<(), Malformed> {
+    pub(crate) fn check_records_with(
+        &self,
+        record_bytes: &[u8],
+        mut on_record: impl FnMut(&[u8]),
+    ) -> Result<(), Malformed> {
         let count = self.record_count();
         let last_offset_delta = self.last_offset_delta();
         let (mut rest, mut previous) = (record_bytes, -1);
@@ -96,7 +122,7 @@ impl<'a> Batch<'a> {
             if delta <= previous || last_offset_delta < delta {
                 return Err(Malformed::BadOffsetDelta { index, delta });
             }
-            on_record();
+            on_record(after);
             (rest, previous) = (after, delta);
         }
         match rest.len() {

@@ -68,7 +68,7 @@ impl BatchHeader {
     /// if the input ends before the batch does. `bytes` must contain a full header, or all of the input.
     ///
     /// An invalid size or magic byte is reported as soon as that field is present.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn parse_first(bytes: &[u8], available: usize) -> Result<Option<&Self>, Malformed> {
         let Some(size_field) = bytes.get(8..).and_then(|rest| rest.first_chunk()) else { return Ok(None) };
         let size_field = i32::from_be_bytes(*size_field);
@@ -89,25 +89,26 @@ impl BatchHeader {
         Ok(Some(header))
     }
 
-    /// Returns the size and the next offset of the batch at the start of `bytes`, for callers that only skip it.
+    /// Returns the size and the next offset of the batch at the start of `bytes`.
     /// Returns `None`, without a reason, if its base offset is not `expected` or [`parse_first`](BatchHeader::parse_first) would
     /// reject the header.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn size_and_next_offset(bytes: &[u8], expected: Offset) -> Option<(usize, Offset)> {
         let header = BatchHeader::from_prefix_unchecked(bytes)?;
-        let (size, delta) = (header.size.get(), header.last_offset_delta());
+        let size = header.size.get();
+        let next_offset = expected.wrapping_add(i64::from(header.last_offset_delta()) + 1);
         let is_valid = header.magic == MAGIC
             && SIZE_FIELD_MIN <= size
             && header.base_offset() == expected
             && 0 <= expected
-            && 0 <= delta
+            && expected < next_offset // false for a negative delta, and after an overflow
             && 0 <= header.record_count();
-        let next_offset = expected.checked_add(i64::from(delta))?.checked_add(1)?;
         // Add `LOG_OVERHEAD` to the size only if the header is valid, because a corrupt size can be negative.
         is_valid.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
     /// Reinterprets the start of `bytes` as a header without validating it. [`parse_first`](BatchHeader::parse_first) validates.
+    #[inline]
     pub(crate) fn from_prefix_unchecked(bytes: &[u8]) -> Option<&Self> {
         BatchHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header)
     }
@@ -141,6 +142,11 @@ impl BatchHeader {
         let stored = self.crc();
         let computed = crc32c(bytes.get(ATTRIBUTES_OFFSET..).unwrap_or_default());
         if stored == computed { Ok(()) } else { Err(Malformed::BadCrc { stored, computed }) }
+    }
+
+    /// Returns the CRC of the header fields that the batch's CRC covers. Appending the records gives the batch's CRC.
+    pub(crate) fn crc_of_header(&self) -> u32 {
+        crc32c(self.as_bytes().split_at(ATTRIBUTES_OFFSET).1)
     }
 
     #[inline]
@@ -277,6 +283,7 @@ impl BatchHeader {
     }
 
     /// Returns the stored CRC without verifying it.
+    #[inline]
     pub(crate) fn crc(&self) -> u32 {
         self.crc.get()
     }
@@ -303,6 +310,7 @@ impl Attributes {
     /// The bits that a client may set.
     pub(crate) const CLIENT_BITS: i16 = Self::CODEC | Self::LOG_APPEND_TIME | Self::TRANSACTIONAL;
 
+    #[inline]
     pub(crate) fn from_bits(bits: i16) -> Self {
         Attributes(bits)
     }
@@ -316,11 +324,13 @@ impl Attributes {
         Compression::from_id(id).ok_or(Malformed::BadCodec(id))
     }
 
+    #[inline]
     pub(crate) fn timestamp_type(self) -> TimestampType {
         if self.has(Self::LOG_APPEND_TIME) { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
 
     /// Returns whether the batch is uncompressed, not transactional, and not a control batch.
+    #[inline]
     pub(crate) fn is_plain(self) -> bool {
         !self.has(Self::CODEC | Self::TRANSACTIONAL | Self::CONTROL)
     }
@@ -358,6 +368,7 @@ impl Attributes {
         self.with(Self::DELETE_HORIZON, delete_horizon)
     }
 
+    #[inline]
     fn has(self, bit: i16) -> bool {
         self.0 & bit != 0
     }

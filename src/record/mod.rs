@@ -89,7 +89,7 @@ pub(crate) use builder::{
 };
 pub(crate) use compress::{DecompressBuffer, Decompressor};
 pub(crate) use control::{ControlType, EndTransaction, ProducerIdAndEpoch};
-pub(crate) use crc::crc32c;
+pub(crate) use crc::{crc32c, crc32c_append};
 pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;

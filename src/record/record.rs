@@ -224,11 +224,13 @@ pub(crate) struct RecordIter<'a> {
 
 impl<'a> RecordIter<'a> {
     /// Iterates over all records of `batch`. `record_bytes` must start with its uncompressed records.
+    #[inline]
     pub(crate) fn new(batch: Batch<'_>, record_bytes: &'a [u8]) -> Self {
         Self::resume(batch, record_bytes, 0, usize::try_from(batch.record_count()).unwrap_or(0))
     }
 
     /// Creates an empty iterator.
+    #[inline]
     pub(crate) fn empty() -> Self {
         RecordIter {
             record_bytes: &[],
@@ -250,6 +252,7 @@ impl<'a> RecordIter<'a> {
     }
 
     /// Resumes iteration at byte `position` of `record_bytes`, where `remaining` records are left.
+    #[inline]
     pub(crate) fn resume(batch: Batch<'_>, record_bytes: &'a [u8], position: usize, remaining: usize) -> Self {
         let (base_timestamp, timestamp_delta_mask) = match batch.timestamp_type() {
             TimestampType::CreateTime => (batch.base_timestamp(), -1),
@@ -278,16 +281,39 @@ impl<'a> RecordIter<'a> {
         self.remaining == 0 && self.rest.is_empty()
     }
 
-    /// Returns the bytes of all records.
-    pub(crate) fn record_bytes(&self) -> &'a [u8] {
-        self.record_bytes
-    }
-
     /// Returns the number of remaining records.
     #[inline]
     pub(crate) fn remaining(&self) -> usize {
         self.remaining
     }
+
+    /// Returns the bytes that have not been decoded yet.
+    #[inline]
+    pub(crate) fn remaining_bytes(&self) -> &'a [u8] {
+        self.rest
+    }
+
+    /// Skips up to `count` records by their length prefix, without decoding them. Returns `None` at an invalid length.
+    #[inline]
+    pub(crate) fn skip_by_length(&mut self, count: usize) -> Option<()> {
+        for _ in 0..count.min(self.remaining) {
+            self.rest = match FastVarintReader::new(self.rest, 0)
+                .and_then(|mut reader| Some(reader.read_length()? + reader.position))
+            {
+                Some(size) => self.rest.get(size..)?,
+                None => skip_long_record(self.rest)?,
+            };
+            self.remaining -= 1;
+        }
+        Some(())
+    }
+}
+
+/// Returns the bytes after the first record of `bytes`, whatever the size of its length prefix.
+#[inline(never)]
+fn skip_long_record(mut bytes: &[u8]) -> Option<&[u8]> {
+    let length = usize::try_from(read_varint(&mut bytes).ok()?).ok()?;
+    bytes.get(length..)
 }
 
 impl<'a> Iterator for RecordIter<'a> {
@@ -317,13 +343,7 @@ impl<'a> Iterator for RecordIter<'a> {
 
     /// Skips records by their length prefix, without decoding them.
     fn nth(&mut self, count: usize) -> Option<Record<'a>> {
-        let skipped = count.min(self.remaining);
-        for _ in 0..skipped {
-            let mut body = self.rest;
-            let length = usize::try_from(read_varint(&mut body).ok()?).ok()?;
-            self.rest = body.get(length..)?;
-            self.remaining -= 1;
-        }
+        self.skip_by_length(count)?;
         self.next()
     }
 
@@ -401,12 +421,12 @@ impl<'a> RawRecord<'a> {
     /// Checks that the headers fill exactly the rest of the record. `index` is only used in errors.
     #[inline(always)]
     pub(super) fn check_headers(&self, index: i32) -> Result<(), Malformed> {
-        if self.headers == [0] { Ok(()) } else { self.check_nonempty_headers(index) }
+        if self.headers == [0] { Ok(()) } else { Self::check_nonempty_headers(self.headers, index) }
     }
 
     #[inline(never)]
-    fn check_nonempty_headers(&self, index: i32) -> Result<(), Malformed> {
-        let mut headers = Headers::parse(self.headers).ok_or(Malformed::BadHeader { index })?;
+    fn check_nonempty_headers(bytes: &[u8], index: i32) -> Result<(), Malformed> {
+        let mut headers = Headers::parse(bytes).ok_or(Malformed::BadHeader { index })?;
         headers.by_ref().for_each(drop);
         match (headers.remaining_count, headers.rest) {
             (0, []) => Ok(()),

@@ -19,6 +19,7 @@ pub(super) struct AppendOnlyEntryList {
 }
 
 impl AppendOnlyEntryList {
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }
@@ -26,12 +27,14 @@ impl AppendOnlyEntryList {
     /// Returns the entry at `index`.
     #[inline]
     pub(super) fn get(&self, index: usize) -> Option<u64> {
-        if index >= self.len() {
-            return None;
-        }
+        if index < self.len() { self.slot(index) } else { None }
+    }
+
+    /// Returns the content of a slot, which is an entry only if `index` is below a length that the caller has loaded.
+    #[inline(always)]
+    pub(super) fn slot(&self, index: usize) -> Option<u64> {
         let (chunk, slot) = chunk_and_index_of(index);
-        let chunk = self.chunks.get(chunk)?.get()?;
-        Some(chunk.get(slot)?.load(Ordering::Relaxed))
+        Some(self.chunks.get(chunk)?.get()?.get(slot)?.load(Ordering::Relaxed))
     }
 
     /// Appends an entry. Only one thread may call this at a time. If the list is full, the entry is dropped. That is
@@ -86,8 +89,9 @@ impl AppendOnlyEntryList {
 /// starts at entry `FIRST_CHUNK_LEN * (2^k - 1)`.
 #[inline]
 fn chunk_and_index_of(index: usize) -> (usize, usize) {
-    let chunk = (index / FIRST_CHUNK_LEN + 1).ilog2() as usize;
-    (chunk, index - FIRST_CHUNK_LEN * ((1 << chunk) - 1))
+    let shifted = index + FIRST_CHUNK_LEN;
+    let bit = (shifted | FIRST_CHUNK_LEN).ilog2();
+    ((bit - FIRST_CHUNK_LEN.ilog2()) as usize, shifted & !(1 << bit))
 }
 
 fn chunk_len(index: usize) -> usize {

@@ -96,19 +96,11 @@ impl<'a> HeaderReader<'a> {
     /// Quickly skips the batches from `boundary` on that end before `offset`. Stops early at an offset gap or an
     /// invalid header. Returns the start of the first batch that was not skipped, and the file position of the last one
     /// that was. Skips nothing if the file is not memory-mapped.
-    pub(super) fn skip_to(&self, mut boundary: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
-        let mut last_skipped = None;
-        let HeaderSource::Mapped(bytes) = &self.source else { return (boundary, last_skipped) };
-        let mut rest = bytes.get(boundary.file_pos as usize..).unwrap_or_default();
-        while let Some((size, next_offset)) = BatchHeader::size_and_next_offset(rest, boundary.offset)
-            && next_offset <= offset
-            && let Some(after) = rest.get(size..)
-        {
-            last_skipped = Some(boundary.file_pos);
-            (boundary, rest) =
-                (SegmentEnd { offset: next_offset, file_pos: boundary.file_pos + size as FilePos }, after);
+    pub(super) fn skip_to(&self, boundary: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
+        match &self.source {
+            HeaderSource::Mapped(bytes) => skip_batches(bytes, boundary, offset),
+            HeaderSource::Read(_) => (boundary, None),
         }
-        (boundary, last_skipped)
     }
 
     /// Returns the header of the batch at `file_pos`, or `None` at the end. Does not verify the CRC.
@@ -128,6 +120,21 @@ impl<'a> HeaderReader<'a> {
             Err(malformed) => Err(LocatedCorruption { file_pos, malformed }.into()),
         }
     }
+}
+
+/// Implements [`HeaderReader::skip_to`] for the mapped `bytes` of a segment.
+#[inline(never)] // so that the loop has all registers available
+pub(super) fn skip_batches(bytes: &[u8], start: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
+    let Some(mut rest) = bytes.get(start.file_pos as usize..) else { return (start, None) };
+    let (mut expected, mut last_size) = (start.offset, 0);
+    while let Some((size, next_offset)) = BatchHeader::size_and_next_offset(rest, expected)
+        && next_offset <= offset
+        && let Some(after) = rest.get(size..)
+    {
+        (rest, expected, last_size) = (after, next_offset, size);
+    }
+    let file_pos = (bytes.len() - rest.len()) as FilePos;
+    (SegmentEnd { offset: expected, file_pos }, (0 < last_size).then(|| file_pos - last_size as FilePos))
 }
 
 impl HeaderBuffer<'_> {

@@ -15,6 +15,13 @@ pub(super) struct IndexEntry {
     pub(super) file_pos: FilePos,
 }
 
+impl IndexEntry {
+    #[inline]
+    fn unpack(entry: u64) -> Self {
+        IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) }
+    }
+}
+
 /// A sparse index of (relative last offset, file position) pairs, one per indexed batch. Both fields strictly increase.
 ///
 /// In memory, an entry is one word with the offset in the high half, so that it is read and written atomically.
@@ -34,17 +41,32 @@ impl OffsetIndex {
     }
 
     /// Returns the largest entry at or below `relative_offset`, from which a scan can start, and the entry after it.
+    #[inline(always)]
     pub(super) fn lookup(&self, relative_offset: u32) -> (Option<IndexEntry>, Option<IndexEntry>) {
-        let guess = self.interpolate_entry_index(relative_offset).unwrap_or(0);
+        let len = self.entries.len(); // read once: the writer may add entries concurrently
+        let guess = self.interpolate_entry_index(relative_offset, len).unwrap_or(0);
+        if (1..len).contains(&guess)
+            && let (Some(below), Some(above)) = (self.entries.slot(guess - 1), self.entries.slot(guess))
+            && (offset_of(below)..offset_of(above)).contains(&relative_offset)
+        {
+            return (Some(IndexEntry::unpack(below)), Some(IndexEntry::unpack(above)));
+        }
+        self.search_from(guess, relative_offset)
+    }
+
+    /// Like [`lookup`](OffsetIndex::lookup), with a search that starts at the entry `guess`.
+    #[inline(never)]
+    fn search_from(&self, guess: usize, relative_offset: u32) -> (Option<IndexEntry>, Option<IndexEntry>) {
         let found = self.entries.partition_point_near(guess, |entry| offset_of(entry) <= relative_offset);
         (self.entry_before_index(found), self.entry_before_index(found + 1))
     }
 
-    /// Estimates the number of entries at or below an offset by linear interpolation. If records are of similar size, a
-    /// search from this estimate touches few entries regardless of the index size.
-    fn interpolate_entry_index(&self, relative_offset: u32) -> Option<usize> {
-        let last_index = self.entries.len().checked_sub(1)?; // read once: the writer may add the first entry concurrently
-        let (first, last) = (offset_of(self.entries.get(0)?), offset_of(self.entries.get(last_index)?));
+    /// Estimates how many of the first `len` entries are at or below an offset, by linear interpolation. If records are
+    /// of similar size, a search from this estimate touches few entries regardless of the index size.
+    #[inline(always)]
+    fn interpolate_entry_index(&self, relative_offset: u32, len: usize) -> Option<usize> {
+        let last_index = len.checked_sub(1)?;
+        let (first, last) = (offset_of(self.entries.slot(0)?), offset_of(self.entries.slot(last_index)?));
         let above_first = u64::from(relative_offset.checked_sub(first)?);
         Some((above_first * last_index as u64 / u64::from(last - first).max(1)) as usize + 1)
     }
@@ -59,8 +81,7 @@ impl OffsetIndex {
     /// Returns the first entry whose batch starts at or after `file_pos`.
     pub(super) fn entry_at_or_after(&self, file_pos: FilePos) -> Option<IndexEntry> {
         let before = self.entries.partition_point(0, self.entries.len(), |entry| file_pos_of(entry) < file_pos);
-        let entry = self.entries.get(before)?;
-        Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
+        self.entries.get(before).map(IndexEntry::unpack)
     }
 
     /// Returns the last entry.
@@ -69,8 +90,7 @@ impl OffsetIndex {
     }
 
     fn entry_before_index(&self, index: usize) -> Option<IndexEntry> {
-        let entry = self.entries.get(index.checked_sub(1)?)?;
-        Some(IndexEntry { relative_offset: offset_of(entry), file_pos: file_pos_of(entry) })
+        self.entries.get(index.checked_sub(1)?).map(IndexEntry::unpack)
     }
 
     /// Serializes the index in its file format.

@@ -1,5 +1,7 @@
 //! Read access to a segment: offset and timestamp lookups, and loading of its indexes.
 
+mod point_lookup;
+
 use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
@@ -14,7 +16,7 @@ use super::time_check;
 use super::time_index::TimeIndex;
 use crate::record::{Batch, BatchHeader, HEADER_LEN, Malformed};
 use crate::sync::{Arc, Mutex, OnceLock};
-use crate::sys::{FileBytes, OpenMode, prefetch};
+use crate::sys::{FileBytes, OpenMode};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// The bytes and indexes of a segment that is open for reading. It is created on the first read, and the segment drops
@@ -78,6 +80,7 @@ impl SegmentReader {
     }
 
     /// Returns the segment's base offset.
+    #[inline]
     pub(crate) fn base(&self) -> Offset {
         self.context.base
     }
@@ -138,32 +141,15 @@ impl SegmentReader {
     ) -> Result<Option<(FilePos, BatchHeader, bool)>, ReadFailure> {
         let index = &self.indexes()?.offsets;
         let (below, above) = index.lookup(self.to_relative_offset(offset));
-        self.prefetch_headers(below, above, offset);
+        if let (Some(below), Some(above), Some(bytes)) = (below, above, self.mapped(0..end.file_pos)) {
+            point_lookup::prefetch_headers(bytes, below, above, self.to_relative_offset(offset));
+        }
         if let Some((file_pos, batch)) =
             self.find_batch_at_next_index_entry(below, above, offset, &mut self.headers(end))?
         {
             return Ok(Some((file_pos, batch, true)));
         }
         Ok(self.find_batch_from_entry(index, below, offset, end)?.map(|(file_pos, batch)| (file_pos, batch, false)))
-    }
-
-    /// Prefetches into the CPU cache the batch headers that a lookup of `offset` will scan, starting at the index entry
-    /// `below`. Their cache misses then overlap instead of occurring one by one. Does nothing if the index entries
-    /// `below` and `above` are far apart, because the batches are then large and few.
-    #[inline]
-    fn prefetch_headers(&self, below: Option<IndexEntry>, above: Option<IndexEntry>, offset: Offset) {
-        const PREFETCH_BYTES_MAX: FilePos = 8192;
-        let (Some(below), Some(above)) = (below, above) else { return };
-        let bytes = above.file_pos - below.file_pos;
-        if bytes <= PREFETCH_BYTES_MAX {
-            // Estimate the distance to the end of the target batch, assuming that all batches between the entries have
-            // the same size.
-            let offsets = u64::from((above.relative_offset - below.relative_offset).max(1));
-            let offsets_to_target = u64::from(self.to_relative_offset(offset) - below.relative_offset) + 1;
-            let distance = (u64::from(bytes) * offsets_to_target / offsets) as FilePos;
-            let range = below.file_pos..below.file_pos + distance.min(bytes);
-            prefetch(self.mapped(range).unwrap_or_default());
-        }
     }
 
     /// Returns the position and header of the first batch before `end` that contains `offset` or a larger offset.
@@ -264,14 +250,20 @@ impl SegmentReader {
         headers: &mut HeaderReader<'_>,
     ) -> io::Result<Option<(FilePos, BatchHeader)>> {
         let Some(above) = above else { return Ok(None) };
-        let between = above.file_pos - below.map_or(0, |below| below.file_pos);
-        if between / 2 < self.context.index_interval {
+        if !self.has_large_batches_between(below, above) {
             return Ok(None);
         }
         let indexed_offset = self.base().saturating_add(Offset::from(above.relative_offset));
         let batch = treat_corruption_as_none(headers.header_at(above.file_pos))?;
         let batch = batch.filter(|batch| batch.last_offset() == indexed_offset && batch.base_offset() <= offset);
         Ok(batch.filter(|_| offset <= indexed_offset).map(|batch| (above.file_pos, *batch)))
+    }
+
+    /// Returns whether two consecutive index entries are so far apart that the batches are larger than the index
+    /// interval. Every batch then has an entry.
+    #[inline]
+    fn has_large_batches_between(&self, below: Option<IndexEntry>, above: IndexEntry) -> bool {
+        self.context.index_interval <= (above.file_pos - below.map_or(0, |below| below.file_pos)) / 2
     }
 
     /// Finds where a fetch of at most `limit` bytes must end, if it starts with the batch `first` at `file_pos`.

@@ -53,7 +53,7 @@ pub(crate) use file::replace::{
     write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
-pub(crate) use prefetch::prefetch;
+pub(crate) use prefetch::{prefetch, prefetch_lines};
 pub(crate) use running_mark::{RUNNING_MARKER_FILE, RunningMarker};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};

@@ -7,7 +7,7 @@ use crate::log::fetch::read::Fetched;
 use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
 use crate::record::{Batch, Compression, Malformed};
 use crate::segment::{bad_offsets_error, has_expected_base_offset};
-use crate::sys::prefetch;
+use crate::sys::prefetch_lines;
 use crate::types::Offset;
 
 /// Validates the batches of a fetch in order.
@@ -70,6 +70,7 @@ impl From<Malformed> for DecodeFailure {
 
 /// Returns whether the transaction of `batch` was committed. If `transactions` is `None`, every batch counts as
 /// committed.
+#[inline]
 pub(in crate::log) fn transaction_outcome(
     transactions: Option<&UncommittedTransactions>,
     batch: &Batch<'_>,
@@ -82,30 +83,40 @@ pub(in crate::log) fn transaction_outcome(
 
 /// Prefetches the bytes after a batch into the CPU cache while the records of that batch are processed. It prefetches
 /// only 128 bytes per record, because one large prefetch would delay the memory reads for the current batch.
-#[derive(Clone, Debug)]
-pub(in crate::log) struct Prefetcher<'a>(std::slice::Iter<'a, [u8; 128]>);
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct Prefetcher {
+    /// How many bytes ahead of the current record to prefetch.
+    distance: usize,
+}
 
-impl<'a> Prefetcher<'a> {
-    pub(in crate::log) fn new(following: &'a [u8]) -> Self {
-        Prefetcher(following.as_chunks().0.iter())
+impl Prefetcher {
+    /// Prefetches only the next record. This is for decompressed records, which are already in the CPU cache.
+    pub(in crate::log) const NEXT_RECORD: Prefetcher = Prefetcher { distance: 0 };
+
+    /// Creates a prefetcher for the records of `batch`, which are read in place and followed by `following`.
+    #[inline(always)]
+    pub(in crate::log) fn new(batch: &Batch<'_>, following: &[u8]) -> Self {
+        /// Enough to hide the latency of main memory if the batches are small.
+        const LEAD_BYTES: usize = 2048;
+        Prefetcher { distance: (batch.size() + LEAD_BYTES).min(following.len()) }
     }
 
-    /// Prefetches the next 128 bytes.
+    /// Prefetches 128 bytes. `rest` holds the bytes of the batch after the current record.
     #[inline(always)]
-    pub(in crate::log) fn prefetch_next(&mut self) {
-        if let Some(bytes) = self.0.next() {
-            prefetch(bytes);
-        }
+    pub(in crate::log) fn on_record(self, rest: &[u8]) {
+        prefetch_lines::<2>(rest.as_ptr().wrapping_add(self.distance));
     }
 }
 
 impl<'a> BatchValidator<'a> {
+    #[inline]
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
         BatchValidator { fetched, check_crcs, expected: None }
     }
 
     /// Returns the fetched batch at `cursor`, and the bytes that follow it in the same segment slice. Returns `None`
     /// after the last batch. If `cursor` is at the end of a slice, first moves it to the start of the next slice.
+    #[inline(always)]
     pub(in crate::log) fn batch_and_rest_at(
         &self,
         cursor: &mut BatchCursor,
@@ -123,27 +134,19 @@ impl<'a> BatchValidator<'a> {
     }
 
     /// Tries to verify only the part of `batch` that contains the fetch offset, using the checksums in `crc_cache`.
-    /// Returns that part, or `None` if the whole batch must be verified.
-    pub(in crate::log) fn verify_chunk_from_crc_cache(&self, batch: &Batch<'_>) -> Option<VerifiedChunk> {
-        let may_be_known = self.fetch_starts_mid_batch(batch);
-        may_be_known.then(|| crc_cache::find_verified_chunk(batch, self.fetched.offset())).flatten()
-    }
-
-    /// Reports `batch` to `crc_cache` if the fetch starts in the middle of the batch, so that later fetches can verify
-    /// just a part of it. The batch's own checksum must have been verified.
-    pub(in crate::log) fn add_to_crc_cache(&self, batch: &Batch<'_>) {
-        if self.fetch_starts_mid_batch(batch) {
-            crc_cache::on_mid_batch_fetch(batch);
+    /// Returns that part, or `None` if the whole batch must be verified. `rest` holds the bytes after the batch.
+    ///
+    /// This applies only to a plain first batch, and only if the fetch looks like a point read: it starts in the middle
+    /// of the batch, or ends with it.
+    #[inline]
+    pub(in crate::log) fn verify_chunk(&self, batch: &Batch<'a>, rest: &[u8]) -> Option<VerifiedChunk> {
+        let offset = self.fetched.offset();
+        let is_point_read = self.is_first_batch() && (batch.base_offset() < offset || rest.is_empty());
+        if is_point_read && self.check_crcs && batch.attributes().is_plain() {
+            crc_cache::verify_chunk(batch, offset)
+        } else {
+            None
         }
-    }
-
-    /// Returns whether the fetch offset lies in the middle of `batch`, checksums are enabled, and the batch is a plain
-    /// uncompressed one. Only such batches use the partial checksums in `crc_cache`.
-    fn fetch_starts_mid_batch(&self, batch: &Batch<'_>) -> bool {
-        self.is_first_batch()
-            && self.check_crcs
-            && batch.base_offset() < self.fetched.offset()
-            && batch.attributes().is_plain()
     }
 
     /// Validates the offsets, checksum and transaction outcome of `batch`, but not its individual records.
@@ -151,6 +154,7 @@ impl<'a> BatchValidator<'a> {
     /// `rest` holds the bytes after the batch in the same segment slice, and `next_slice_index` is the index of the
     /// next slice. If `is_chunk_verified` is set, the batch checksum is not checked, because `crc_cache` has already
     /// verified the records that will be read.
+    #[inline]
     pub(in crate::log) fn validate_batch(
         &self,
         batch: &Batch<'_>,
@@ -168,7 +172,7 @@ impl<'a> BatchValidator<'a> {
             return Err(bad_offsets_error(batch).into());
         }
         if self.check_crcs && !is_chunk_verified {
-            batch.verify_crc()?;
+            batch.verify_crc_prefetching(rest)?;
         }
         match transaction_outcome(self.fetched.transactions.as_deref(), batch) {
             TransactionOutcome::Committed => {}
@@ -182,15 +186,28 @@ impl<'a> BatchValidator<'a> {
         }
     }
 
-    /// Returns whether a batch takes the fast path: it starts at `expected`, is valid, and all its records can be read
-    /// in place. Otherwise the caller uses [`validate_batch`](BatchValidator::validate_batch).
+    /// Returns `rest`, the bytes that follow offset `expected`, if their batches may take the fast path. That is not the
+    /// case where compaction may have left offset gaps, and the result is then empty.
     #[inline]
-    pub(in crate::log) fn is_fast_path(&self, batch: &Batch<'_>, expected: Offset) -> bool {
-        batch.base_offset() == expected
-            && self.fetched.offset_gaps_allowed_below() <= expected
-            && batch.next_offset() <= self.fetched.high_watermark()
+    pub(in crate::log) fn fast_path_bytes(&self, rest: &'a [u8], expected: Offset) -> &'a [u8] {
+        if self.fetched.offset_gaps_allowed_below() <= expected { rest } else { &[] }
+    }
+
+    /// Returns the first batch of some [`fast_path_bytes`](BatchValidator::fast_path_bytes), the bytes after it and the
+    /// offset after it, if it starts at `expected`, is valid, and all its records can be read in place. Otherwise the
+    /// caller uses [`validate_batch`](BatchValidator::validate_batch).
+    #[inline(always)]
+    pub(in crate::log) fn validate_fast(
+        &self,
+        bytes: &'a [u8],
+        expected: Offset,
+    ) -> Option<(Batch<'a>, &'a [u8], Offset)> {
+        let (batch, rest) = Batch::parse_expected(bytes, expected)?;
+        let next_offset = expected + Offset::from(batch.last_offset_delta()) + 1;
+        let is_valid = next_offset <= self.fetched.high_watermark()
             && batch.attributes().is_plain()
-            && (!self.check_crcs || batch.verify_crc().is_ok())
+            && (!self.check_crcs || batch.verify_crc_prefetching(rest).is_ok());
+        is_valid.then_some((batch, rest, next_offset))
     }
 
     /// Returns whether the header of `batch` claims an impossible last offset. That is the case if the batch ends after
@@ -199,6 +216,7 @@ impl<'a> BatchValidator<'a> {
     /// The batch checksum does not cover the base offset. Without this test, a corrupt base offset would look like an
     /// offset gap left by compaction, and the reader would skip records. Outside the compacted part, such corruption is
     /// detected because each batch must start where the previous one ends.
+    #[inline]
     fn has_implausible_last_offset(&self, batch: &Batch<'_>, rest: &[u8], next_slice_index: usize) -> bool {
         let end = batch.next_offset();
         if self.fetched.high_watermark() < end {
@@ -224,6 +242,7 @@ impl<'a> BatchValidator<'a> {
     }
 
     /// Advances past the current batch. The next one must start at `next_offset`.
+    #[inline]
     pub(in crate::log) fn advance_to(&mut self, next_offset: Offset) {
         self.expected = Some(next_offset);
     }

@@ -1,205 +1,221 @@
 //! A cache of chunk checksums for large batches, so that random reads do not verify a whole batch for each record.
 //!
-//! A batch has one checksum for all its records. When a fetch starts in the middle of a batch for the second time,
-//! checksums of its chunks are computed from the bytes that were just verified. Later fetches verify only the chunk
-//! that contains their record, so corrupt data is still never returned.
+//! A batch has one checksum for all its records. When a fetch starts in the middle of a batch, the pass that verifies
+//! this checksum also records its intermediate value after each chunk of records. A later fetch verifies only the chunk
+//! that contains its record: the chunk must turn the previous intermediate value into the next. So corrupt data is
+//! still never returned.
 //!
 //! The cache is process-wide, uses at most 18 MiB, and is keyed by the entire batch header. It needs no invalidation
 //! when a file is deleted: a chunk that does not match only causes the whole batch to be verified.
 
-use crate::record::{Batch, BatchHeader, RecordIter, crc32c};
+use crate::record::{Batch, BatchHeader, RecordIter, crc32c_append};
 use crate::sync::Mutex;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
 /// A batch is cached only if its records have at least this many bytes. Verifying a smaller batch in full is as fast as
 /// a cache lookup.
-const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
+pub(super) const CACHED_BATCH_BYTES_MIN: usize = 8 << 10;
 
-/// Maximum number of chunks, each with its own checksum, into which the records of a batch are split.
+/// Maximum number of chunks into which the records of a batch are split.
 const CHUNKS_PER_BATCH_MAX: usize = 64;
 
 /// Minimum size of a chunk in bytes.
-const CHUNK_BYTES_MIN: usize = 1 << 10;
+const CHUNK_BYTES_MIN: usize = 256;
 
-/// The cache is set-associative, with this many entries in each of `CACHE_SET_COUNT` sets.
-const CACHE_ENTRIES_PER_SET: usize = 4;
-const CACHE_SET_COUNT: usize = 4096;
+/// How many bytes ahead of the current record the pass over a whole batch prefetches.
+const PREFETCH_DISTANCE: usize = 4096;
+
+/// The cache is set-associative, with this many entries in each of `CACHE_SET_COUNT` sets. A miss costs ten times as
+/// much as a hit, so the sets are large enough that they rarely overflow before the cache is full.
+const CACHE_ENTRIES_PER_SET: usize = 16;
+const CACHE_SET_COUNT: usize = 1024;
 
 static CRC_CACHE: [Mutex<CrcCacheSet>; CACHE_SET_COUNT] = [const { Mutex::new(CrcCacheSet::new()) }; CACHE_SET_COUNT];
 
-/// One set of the set-associative checksum cache. It holds entries for the most recent batches whose CRC selects this
-/// set.
+/// One set of the cache. It holds the most recent batches whose hash selects this set.
 struct CrcCacheSet {
-    entries: [CrcCacheEntry; CACHE_ENTRIES_PER_SET],
+    /// The hash of each entry's batch, so that a search reads only the entry that matches.
+    hashes: [u32; CACHE_ENTRIES_PER_SET],
+    entries: [Option<BatchChunks>; CACHE_ENTRIES_PER_SET],
     /// Index of the entry to evict next.
     oldest_entry_index: usize,
 }
 
-/// A cache entry for a large batch. It is created when a fetch starts in the middle of that batch.
-struct CrcCacheEntry {
-    base_offset: Offset,
-    crc: u32,
-    /// The checksums of the batch's chunks. They are computed when a fetch starts in the middle of the batch for the
-    /// second time.
-    checksums: Option<Box<ChunkChecksums>>,
-}
-
-impl CrcCacheEntry {
-    fn matches(&self, batch: &Batch<'_>) -> bool {
-        self.crc == batch.crc() && self.base_offset == batch.base_offset()
-    }
-}
-
 impl CrcCacheSet {
     const fn new() -> Self {
-        CrcCacheSet {
-            entries: [const { CrcCacheEntry { base_offset: 0, crc: 0, checksums: None } }; CACHE_ENTRIES_PER_SET],
-            oldest_entry_index: 0,
+        let entries = [const { None }; CACHE_ENTRIES_PER_SET];
+        CrcCacheSet { hashes: [0; CACHE_ENTRIES_PER_SET], entries, oldest_entry_index: 0 }
+    }
+
+    /// Returns the set to which a batch maps, and the hash of the batch.
+    #[inline]
+    fn of(batch: &BatchHeader) -> Option<(&'static Mutex<CrcCacheSet>, u32)> {
+        // The CRC does not cover the base offset, and a log can have many batches with the same content.
+        let hash = batch.crc() ^ ((batch.base_offset() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+        Some((CRC_CACHE.get(hash as usize % CACHE_SET_COUNT)?, hash))
+    }
+
+    #[inline]
+    fn index_of(&self, hash: u32) -> Option<usize> {
+        self.hashes.iter().position(|known| *known == hash)
+    }
+
+    #[inline]
+    fn get(&self, hash: u32, batch: &BatchHeader) -> Option<&BatchChunks> {
+        self.entries.get(self.index_of(hash)?)?.as_ref().filter(|entry| entry.header == *batch)
+    }
+
+    fn insert(&mut self, hash: u32, entry: BatchChunks) {
+        let index = self.index_of(hash).unwrap_or_else(|| {
+            let oldest = self.oldest_entry_index;
+            self.oldest_entry_index = (oldest + 1) % CACHE_ENTRIES_PER_SET;
+            oldest
+        });
+        if let (Some(known), Some(slot)) = (self.hashes.get_mut(index), self.entries.get_mut(index)) {
+            (*known, *slot) = (hash, Some(entry));
         }
     }
 }
 
-struct ChunkChecksums {
+/// The chunks of a batch whose checksum and records were valid.
+struct BatchChunks {
     header: BatchHeader,
-    /// The checksummed chunks of the batch's records, in order. Empty if the batch could not be split into chunks, and
-    /// must always be verified as a whole.
-    chunks: Vec<ChunkChecksum>,
+    /// The start of each chunk, followed by the end of the last one.
+    boundaries: Box<[ChunkBoundary]>,
 }
 
-impl ChunkChecksums {
-    /// Returns the chunk of records that contains the offset delta `delta`, and the next chunk if there is one.
-    /// `offset_count` is the number of offsets that the whole batch spans.
-    fn containing_and_next_chunk(
-        &self,
-        delta: usize,
-        offset_count: usize,
-    ) -> Option<(ChunkChecksum, Option<ChunkChecksum>)> {
-        let mut at = delta * self.chunks.len() / offset_count; // an estimate that is always close
-        while delta < self.chunks.get(at)?.first_offset_delta as usize {
-            at = at.checked_sub(1)?;
-        }
-        while self.chunks.get(at + 1).is_some_and(|next| next.first_offset_delta as usize <= delta) {
-            at += 1;
-        }
-        Some((*self.chunks.get(at)?, self.chunks.get(at + 1).copied()))
-    }
-}
-
+/// A position between two records of a batch.
 #[derive(Clone, Copy)]
-struct ChunkChecksum {
-    /// Offset delta of the chunk's first record.
-    first_offset_delta: u32,
-    /// Index of the chunk's first record among the records of the batch.
-    first_record_index: u32,
-    byte_position: u32,
+struct ChunkBoundary {
+    /// The offset delta after that of the preceding record, or 0 at the start of the batch.
+    offset_delta: u32,
+    /// Number of preceding records.
+    record_index: u32,
+    /// Byte position within the batch's records.
+    position: u32,
+    /// The CRC of the batch up to this position.
     crc: u32,
 }
 
-/// A chunk of a batch's records whose checksum has been verified.
+impl BatchChunks {
+    /// Verifies the checksum and the records of `batch` in one pass, and splits the records into chunks. Returns `None`
+    /// if the batch is invalid.
+    #[cold]
+    fn verify_and_split(batch: &Batch<'_>) -> Option<Self> {
+        let (header, bytes) = (**batch, batch.records_bytes());
+        let chunk_bytes = (bytes.len() / CHUNKS_PER_BATCH_MAX + 1).max(CHUNK_BYTES_MIN);
+        let mut boundaries = Vec::with_capacity(bytes.len() / chunk_bytes + 2);
+        let mut start = ChunkBoundary { offset_delta: 0, record_index: 0, position: 0, crc: header.crc_of_header() };
+        let mut records = RecordIter::new(*batch, bytes);
+        let (count, mut previous, last) = (records.remaining(), header.base_offset() - 1, header.last_offset());
+        prefetch(bytes.get(..PREFETCH_DISTANCE).unwrap_or(bytes));
+        boundaries.push(start);
+        while 0 < records.remaining() {
+            let from = start.position as usize;
+            while records.position() < from + chunk_bytes && 0 < records.remaining() {
+                let record = records.next()?;
+                if record.offset() <= previous || last < record.offset() || !record.has_valid_headers() {
+                    return None;
+                }
+                previous = record.offset();
+            }
+            let chunk = bytes.get(from..records.position())?;
+            let ahead = bytes.get(from + PREFETCH_DISTANCE..).unwrap_or_default();
+            prefetch(ahead.get(..chunk.len().min(PREFETCH_DISTANCE)).unwrap_or(ahead));
+            // The casts are lossless, because the size, the record count and the offset delta of a batch are `i32`.
+            start = ChunkBoundary {
+                offset_delta: (previous + 1 - header.base_offset()) as u32,
+                record_index: (count - records.remaining()) as u32,
+                position: records.position() as u32,
+                crc: crc32c_append(start.crc, chunk),
+            };
+            boundaries.push(start);
+        }
+        (records.is_at_end() && start.crc == header.crc())
+            .then(|| BatchChunks { header, boundaries: boundaries.into() })
+    }
+
+    /// Returns the start and the end of the chunk with the first record whose offset delta is at least `delta`.
+    #[inline]
+    fn chunk_around(&self, delta: u32) -> Option<[ChunkBoundary; 2]> {
+        let offset_count = u64::try_from(self.header.last_offset_delta()).ok()? + 1;
+        let chunk_count = self.boundaries.len().checked_sub(1)?;
+        let mut at = (u64::from(delta) * chunk_count as u64 / offset_count) as usize; // close if records are of similar size
+        loop {
+            match *self.boundaries.get(at..)?.first_chunk()? {
+                [start, _] if delta < start.offset_delta => at = at.checked_sub(1)?,
+                [_, end] if end.offset_delta <= delta => at += 1,
+                chunk => return Some(chunk),
+            }
+        }
+    }
+}
+
+/// Consecutive records of a batch whose checksum has been verified.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::log) struct VerifiedChunk {
-    /// Byte position of the chunk within the batch's records.
-    pub(in crate::log) position: usize,
-    /// Offset of the chunk's first record.
-    pub(in crate::log) offset: Offset,
-    /// Number of records in the chunk.
-    pub(in crate::log) count: usize,
+    /// The verified records. If the chunk has offset gaps, some at the start may precede the requested offset.
+    pub(in crate::log) records: RecordRun,
+    /// The byte position at which the chunk ends, within the batch's records.
+    pub(in crate::log) end_position: usize,
     /// Number of records in the batch after the chunk.
     pub(in crate::log) records_after: usize,
 }
 
-/// Returns the chunk of `batch` that contains `offset`, if it is cached and its checksum matches.
-pub(in crate::log) fn find_verified_chunk(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
-    let delta = usize::try_from(offset - batch.base_offset()).ok()?;
-    let deltas = usize::try_from(batch.last_offset_delta()).ok()? + 1;
-    let (bytes, records) = (batch.records_bytes(), usize::try_from(batch.record_count()).ok()?);
-    if bytes.len() < CACHED_BATCH_BYTES_MIN || deltas <= delta {
-        return None;
-    }
-    // Prefetch the bytes where the requested record probably is, assuming that all records have the same size. The
-    // memory access then overlaps with the cache lookup below.
-    let likely = (bytes.len() as u64 * delta as u64 / deltas as u64) as usize;
-    let around = bytes.get(likely.saturating_sub(CHUNK_BYTES_MIN)..).unwrap_or_default();
-    prefetch(around.get(..2 * CHUNK_BYTES_MIN).unwrap_or(around));
-    let set = cache_set(batch)?.lock();
-    let checksums = set.entries.iter().find(|entry| entry.matches(batch))?.checksums.as_ref()?;
-    if checksums.header != **batch {
-        return None;
-    }
-    let (chunk, next) = checksums.containing_and_next_chunk(delta, deltas)?;
-    drop(set);
-    let from = chunk.byte_position as usize;
-    let to = next.map_or(bytes.len(), |next| next.byte_position as usize);
-    let end = next.map_or(records, |next| next.first_record_index as usize);
-    let is_valid = crc32c(bytes.get(from..to)?) == chunk.crc;
-    is_valid.then_some(VerifiedChunk {
-        position: from,
-        offset: batch.base_offset() + Offset::from(chunk.first_offset_delta),
-        count: end.checked_sub(chunk.first_record_index as usize)?,
-        records_after: records.checked_sub(end)?,
-    })
+/// Consecutive records of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct RecordRun {
+    /// Byte position of the first record, within the uncompressed records.
+    pub(in crate::log) position: usize,
+    pub(in crate::log) count: usize,
+    /// An offset below that of the first record, and not below that of the preceding record.
+    pub(in crate::log) previous_offset: Offset,
 }
 
-/// Updates the checksum cache after a fetch has started in the middle of `batch`. The first such fetch only creates a
-/// cache entry, and the second computes the checksums of the batch's chunks. The batch must be uncompressed, and its
-/// own checksum must have just been verified.
-#[cold]
-pub(in crate::log) fn on_mid_batch_fetch(batch: &Batch<'_>) {
-    let Some(set) = cache_set(batch).filter(|_| CACHED_BATCH_BYTES_MIN <= batch.records_bytes().len()) else { return };
-    let mut set = set.lock();
-    let CrcCacheSet { entries: entered, oldest_entry_index: oldest } = &mut *set;
-    match entered.iter_mut().find(|entered| entered.matches(batch)) {
-        Some(existing) if existing.checksums.as_ref().is_some_and(|checksums| checksums.header == **batch) => {}
-        Some(existing) => {
-            // Verify the batch's own checksum again after computing the chunk checksums. The bytes are memory-mapped,
-            // so the kernel may have evicted a page and read different content from disk since the last verification.
-            let chunks = compute_chunk_checksums(batch).filter(|_| batch.verify_crc().is_ok()).unwrap_or_default();
-            existing.checksums = Some(Box::new(ChunkChecksums { header: **batch, chunks }));
-        }
-        None => {
-            if let Some(replaced) = entered.get_mut(*oldest) {
-                *replaced = CrcCacheEntry { base_offset: batch.base_offset(), crc: batch.crc(), checksums: None };
-            }
-            *oldest = (*oldest + 1) % CACHE_ENTRIES_PER_SET;
-        }
+impl VerifiedChunk {
+    /// Describes the records between two boundaries, from the offset delta `delta` on if they have no offset gaps.
+    #[inline(always)]
+    fn new(batch: &Batch<'_>, [start, end]: [ChunkBoundary; 2], delta: u32) -> Option<Self> {
+        let count = end.record_index - start.record_index;
+        let skipped = if end.offset_delta - start.offset_delta == count { delta - start.offset_delta } else { 0 };
+        let mut records = RecordIter::resume(*batch, batch.records_bytes(), start.position as usize, count as usize);
+        records.skip_by_length(skipped as usize)?; // `verify_and_split` has validated them
+        let previous_offset = batch.base_offset() + Offset::from(start.offset_delta + skipped) - 1;
+        Some(VerifiedChunk {
+            records: RecordRun { position: records.position(), count: records.remaining(), previous_offset },
+            end_position: end.position as usize,
+            records_after: usize::try_from(batch.record_count()).ok()?.checked_sub(end.record_index as usize)?,
+        })
     }
 }
 
-/// Splits the records of a batch into chunks and computes their checksums. Returns `None` if the records are malformed.
-fn compute_chunk_checksums(batch: &Batch<'_>) -> Option<Vec<ChunkChecksum>> {
+/// Verifies the chunk of the uncompressed `batch` that contains `offset`, and returns its records. If the batch is not
+/// cached and `offset` is in its middle, verifies the whole batch and caches it. Returns `None` if the caller must
+/// verify the batch itself, which is also the case if it is corrupt.
+#[inline]
+pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
     let bytes = batch.records_bytes();
-    let chunk_bytes = (bytes.len() / CHUNKS_PER_BATCH_MAX + 1).max(CHUNK_BYTES_MIN);
-    let mut records = RecordIter::new(*batch, bytes);
-    let (mut chunks, mut begin, mut index) = (Vec::with_capacity(CHUNKS_PER_BATCH_MAX), (0, 0), 0);
-    let (mut delta, mut previous) = (None, -1);
-    while let Some(record) = records.next() {
-        let found = record.offset() - batch.base_offset();
-        if found <= previous || Offset::from(batch.last_offset_delta()) < found || !record.has_valid_headers() {
-            return None;
-        }
-        previous = found;
-        let first = *delta.get_or_insert(found);
-        index += 1;
-        let (end, is_last) = (records.position(), records.remaining() == 0);
-        if is_last || begin.1 + chunk_bytes <= end {
-            let crc = crc32c(bytes.get(begin.1..end)?);
-            let (first, position) = (u32::try_from(first).ok()?, u32::try_from(begin.1).ok()?);
-            chunks.push(ChunkChecksum {
-                first_offset_delta: first,
-                first_record_index: begin.0,
-                byte_position: position,
-                crc,
-            });
-            (begin, delta) = ((index, end), None);
-        }
+    if bytes.len() < CACHED_BATCH_BYTES_MIN || batch.last_offset() < offset {
+        return None;
     }
-    records.is_at_end().then_some(chunks)
-}
-
-/// Returns the cache set to which a batch maps.
-fn cache_set(batch: &Batch<'_>) -> Option<&'static Mutex<CrcCacheSet>> {
-    CRC_CACHE.get(batch.crc() as usize % CACHE_SET_COUNT)
+    let delta = u32::try_from(offset - batch.base_offset()).ok()?;
+    let (set, hash) = CrcCacheSet::of(batch)?;
+    let cached = set.lock().get(hash, batch).map(|entry| entry.chunk_around(delta));
+    let chunk = match cached {
+        Some(chunk) => chunk.filter(|[start, end]| {
+            let chunk = bytes.get(start.position as usize..end.position as usize);
+            chunk.is_some_and(|chunk| crc32c_append(start.crc, chunk) == end.crc)
+        }),
+        None if delta == 0 => None,
+        None => {
+            let entry = BatchChunks::verify_and_split(batch)?;
+            let chunk = entry.chunk_around(delta).zip(entry.boundaries.last().copied());
+            set.lock().insert(hash, entry);
+            chunk.map(|([start, _], end)| [start, end]) // the rest of the batch has just been verified too
+        }
+    };
+    VerifiedChunk::new(batch, chunk?, delta)
 }
 
 #[cfg(test)]
@@ -217,43 +233,58 @@ mod tests {
         Batch::parse_first(bytes).unwrap().unwrap()
     }
 
+    /// Returns the offsets of the records that one call verifies, and the number of records after them.
+    fn verified(bytes: &[u8], offset: Offset) -> Option<(Vec<Offset>, usize)> {
+        let chunk = verify_chunk(&first(bytes), offset)?;
+        let RecordRun { position, count, previous_offset } = chunk.records;
+        let mut records = RecordIter::resume(first(bytes), first(bytes).records_bytes(), position, count);
+        let offsets: Vec<_> = records.by_ref().map(|record| record.offset()).collect();
+        assert_eq!((previous_offset + 1, records.position()), (offsets[0], chunk.end_position));
+        Some((offsets, chunk.records_after))
+    }
+
     #[test]
-    fn chunk_checksums_are_cached_after_second_read_of_a_batch() {
+    fn first_read_verifies_whole_batch_and_later_reads_one_chunk() {
         let bytes = batch_of(200, 500);
-        let batch = first(&bytes);
-        for is_known in [false, false, true] {
-            assert_eq!(find_verified_chunk(&batch, 150).is_some(), is_known);
-            on_mid_batch_fetch(&batch);
-        }
+        assert_eq!(verified(&bytes, 0), None, "a read from the start caches nothing");
+        assert_eq!(verified(&bytes, 150), Some(((150..200).collect(), 0)));
         for offset in 0..200 {
-            let chunk = find_verified_chunk(&batch, offset).unwrap();
-            assert!((chunk.offset..chunk.offset + chunk.count as Offset).contains(&offset));
-            assert_eq!(chunk.offset + (chunk.count + chunk.records_after) as Offset, 200);
-            let mut records = RecordIter::resume(batch, batch.records_bytes(), chunk.position, chunk.count);
-            assert_eq!(records.next().unwrap().offset(), chunk.offset);
-            assert!(chunk.count < 20, "{}", chunk.count);
+            let (offsets, records_after) = verified(&bytes, offset).unwrap();
+            assert!(offsets.len() < 20, "{offsets:?}");
+            assert!(offsets.into_iter().eq(offset..200 - records_after as Offset));
         }
-        assert!(find_verified_chunk(&batch, 200).is_none_or(|chunk| chunk.offset < 200));
+        assert_eq!(verified(&bytes, 200), None);
     }
 
     #[test]
     fn checksum_cache_does_not_accept_modified_bytes() {
         let bytes = batch_of(150, 600);
-        (0..2).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
-        assert!(find_verified_chunk(&first(&bytes), 100).is_some());
         let mut changed = bytes.clone();
         changed[61 + 100 * 608] ^= 1;
-        assert!(find_verified_chunk(&first(&changed), 100).is_none());
-        assert!(find_verified_chunk(&first(&changed), 10).is_some());
+        assert!(verified(&changed, 10).is_none(), "a corrupt batch is not cached");
+        assert!(verified(&bytes, 100).is_some());
+        assert!(verified(&changed, 100).is_none());
+        assert!(verified(&changed, 10).is_some());
         let mut moved = bytes.clone();
         moved[30] ^= 1; // in the base timestamp
-        assert!(find_verified_chunk(&first(&moved), 10).is_none());
+        assert!(verified(&moved, 10).is_none());
+    }
+
+    #[test]
+    fn every_modified_byte_is_detected_by_the_read_of_its_record() {
+        let mut bytes = batch_of(90, 91);
+        let sizes: Vec<_> = RecordIter::new(first(&bytes), &bytes[61..]).map(|record| record.size()).collect();
+        assert!(verified(&bytes, 1).is_some());
+        let offsets = (0..).zip(sizes).flat_map(|(offset, size)| std::iter::repeat_n(offset, size));
+        for (position, offset) in (61..).zip(offsets) {
+            bytes[position] ^= 4;
+            assert_eq!(verified(&bytes, offset), None, "byte {position}");
+            bytes[position] ^= 4;
+        }
     }
 
     #[test]
     fn checksum_cache_ignores_small_batches() {
-        let bytes = batch_of(10, 100);
-        (0..3).for_each(|_| on_mid_batch_fetch(&first(&bytes)));
-        assert!(find_verified_chunk(&first(&bytes), 5).is_none());
+        assert!(verified(&batch_of(10, 100), 5).is_none());
     }
 }

@@ -72,7 +72,8 @@ impl<'a> FetchDecoder<'a> {
     /// Validates the next batch and appends its records. Returns whether decoding can continue.
     fn decode_next_batch(&mut self, records: &mut Records) -> std::result::Result<bool, DecodeFailure> {
         let Some((batch, following)) = self.check.batch_and_rest_at(&mut self.cursor)? else { return Ok(false) };
-        let record_bytes = match self.check.validate_batch(&batch, following, self.cursor.slice + 1, false)? {
+        let content = self.check.validate_batch(&batch, following, self.cursor.slice + 1, false)?;
+        let record_bytes = match content {
             BatchContent::Skipped => None,
             BatchContent::Plain => Some(batch.records_bytes()),
             BatchContent::Compressed(_) if records.has_decompressed() => return Err(DecodeFailure::DecompressionLimit),
@@ -86,7 +87,9 @@ impl<'a> FetchDecoder<'a> {
         };
         let mut count = 0;
         if let Some(record_bytes) = record_bytes {
-            check_records(&batch, record_bytes, following)?;
+            let is_in_place = content == BatchContent::Plain;
+            let prefetcher = if is_in_place { Prefetcher::new(&batch, following) } else { Prefetcher::NEXT_RECORD };
+            check_records(&batch, record_bytes, prefetcher)?;
             count = usize::try_from(batch.record_count()).unwrap_or(0);
             if self.check.is_first_batch() {
                 self.skip_count =
@@ -128,9 +131,8 @@ impl<'a> FetchDecoder<'a> {
 /// Validates the records of a batch while prefetching the bytes that follow it. Not inlined, so that the loop has all
 /// registers available.
 #[inline(never)]
-fn check_records(batch: &Batch<'_>, record_bytes: &[u8], following: &[u8]) -> std::result::Result<(), Malformed> {
-    let mut prefetcher = Prefetcher::new(following);
-    batch.check_records_with(record_bytes, || prefetcher.prefetch_next())
+fn check_records(batch: &Batch<'_>, record_bytes: &[u8], prefetcher: Prefetcher) -> std::result::Result<(), Malformed> {
+    batch.check_records_with(record_bytes, |rest| prefetcher.on_record(rest))
 }
 
 /// Decompresses a batch onto the end of the decompression buffer, and returns its record bytes.

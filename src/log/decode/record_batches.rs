@@ -4,11 +4,13 @@ use std::cell::Cell;
 
 use super::batch_check::{BatchContent, BatchCursor, BatchValidator, DecodeFailure, Prefetcher};
 use super::buffer_pool::{release_decompressor, take_decompressor};
-use super::crc_cache::VerifiedChunk;
+use super::crc_cache::{CACHED_BATCH_BYTES_MIN, RecordRun, VerifiedChunk};
 use crate::error::{Error, Result};
 use crate::log::fetch::read::Fetched;
 use crate::log::fetch::slice::SegmentSlice;
-use crate::record::{Batch, DECOMPRESS_CHUNK_LEN, Decompressor, Malformed, Record, RecordIter, RecordStream};
+use crate::record::{
+    Batch, Compression, DECOMPRESS_CHUNK_LEN, Decompressor, Malformed, Record, RecordIter, RecordStream,
+};
 use crate::types::Offset;
 
 /// The batches of a fetch, each validated when it is [requested](RecordBatches::next_batch). This is the fastest way to
@@ -21,8 +23,9 @@ use crate::types::Offset;
 /// - A batch with a wrong checksum returns an error before any of its records. A batch with a valid checksum but
 ///   malformed records, which only a faulty writer produces, ends before the first malformed record, and the next call
 ///   returns the error.
-/// - If single records of a large batch are fetched repeatedly, only the chunk around each record is verified at first.
-///   The whole batch is verified when iteration leaves that chunk, and the batch ends there if it is corrupt.
+/// - Once a fetch has started in the middle of a large batch, later fetches of that batch may verify only the chunk
+///   around their first record. The whole batch is verified when iteration leaves that chunk, and the batch ends there
+///   if it is corrupt.
 ///
 /// ```
 /// # use thalweg::{Broker, FetchOptions, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
@@ -53,11 +56,11 @@ pub struct RecordBatches<'a> {
     /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
     /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
     current_size_and_next_offset: (usize, Offset),
-    /// The bytes that follow the current batch in the same segment slice. Before the first batch, this is the whole
-    /// first slice of the fetch.
-    bytes_after_batch: &'a [u8],
-    /// The range of records in the current batch that a cached checksum has verified. Set only if the checksum of the
-    /// whole batch has not been verified.
+    /// The bytes that follow the current batch in the same segment slice, or none if the next batch must take the slow
+    /// path.
+    fast_path_bytes: &'a [u8],
+    /// The part of the first batch that a cached checksum has verified. The batch after it takes the slow path,
+    /// which clears this.
     verified_chunk: Option<VerifiedChunk>,
     /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
@@ -71,55 +74,35 @@ pub struct BatchRecords<'a> {
     previous_offset: Offset,
     /// The last offset of the batch.
     last_offset: Offset,
-    batch: Batch<'a>,
-    /// Number of records at the end of the batch that no checksum has verified yet. It is nonzero if only an earlier
-    /// part of the batch was verified, using the partial checksums in `crc_cache`.
-    unverified_record_count: usize,
-    prefetcher: Prefetcher<'a>,
-    malformed: &'a Cell<Option<Malformed>>,
+    prefetcher: Prefetcher,
+    /// The owner of the batch. It holds everything that only rare cases need, so that the other fields fit into
+    /// registers.
+    batches: &'a RecordBatches<'a>,
 }
 
-/// The current batch, and the position of the first record to return from it.
+/// The current batch, and the records to return from it.
 struct CurrentBatch<'a> {
     batch: Batch<'a>,
     is_compressed: bool,
-    /// Byte position of the first record to return, within the decompressed records.
-    record_byte_position: usize,
-    remaining_records: usize,
-    /// Number of records at the end of the batch that no checksum has verified yet. It is nonzero if only an earlier
-    /// part of the batch was verified, using the partial checksums in `crc_cache`.
-    unverified_record_count: usize,
-    /// Offset of the preceding record, or the batch's base offset minus one.
-    previous_offset: Offset,
-}
-
-impl<'a> CurrentBatch<'a> {
-    #[inline(always)]
-    fn new(batch: Batch<'a>, is_compressed: bool, count: i32) -> Self {
-        let left = usize::try_from(count).unwrap_or(0);
-        CurrentBatch {
-            batch,
-            is_compressed,
-            record_byte_position: 0,
-            remaining_records: left,
-            unverified_record_count: 0,
-            previous_offset: batch.base_offset() - 1,
-        }
-    }
+    records: RecordRun,
+    prefetcher: Prefetcher,
 }
 
 impl<'a> RecordBatches<'a> {
+    #[inline]
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
         let next_offset = if fetched.is_empty() { fetched.next_offset() } else { fetched.offset() };
-        let check = BatchValidator::new(fetched, check_crcs);
+        let validator = BatchValidator::new(fetched, check_crcs);
+        // If the first batch may be large, it takes the slow path, which can verify just a part of it.
+        let first = fetched.segment_slices().get(0).filter(|slice| slice.len() < CACHED_BATCH_BYTES_MIN);
         RecordBatches {
-            validator: check,
+            fast_path_bytes: validator.fast_path_bytes(first.map_or(&[], SegmentSlice::bytes), next_offset),
+            validator,
             cursor: BatchCursor::default(),
             decompressor: None,
             stream: None,
             next_offset,
             current_size_and_next_offset: (0, next_offset),
-            bytes_after_batch: fetched.segment_slices().get(0).map_or(&[], SegmentSlice::bytes),
             verified_chunk: None,
             malformed: Cell::new(None),
         }
@@ -135,29 +118,40 @@ impl<'a> RecordBatches<'a> {
     /// again returns the same error.
     #[inline(always)] // so that the returned iterator can stay in registers
     pub fn next_batch(&mut self) -> Result<Option<BatchRecords<'_>>> {
-        let batch_state = match self.advance_fast() {
-            Some(batch) => Some(CurrentBatch::new(batch, false, batch.record_count())),
-            None => self.advance_slow()?,
-        };
-        Ok(batch_state.map(|batch_state| self.records_of(&batch_state)))
+        if let Some(batch) = self.advance_fast() {
+            return Ok(Some(BatchRecords {
+                records: RecordIter::new(batch, batch.records_bytes()),
+                previous_offset: self.next_offset - 1,
+                last_offset: self.current_size_and_next_offset.1 - 1,
+                prefetcher: Prefetcher::new(&batch, self.fast_path_bytes),
+                batches: self,
+            }));
+        }
+        let Some(current) = self.advance_slow()? else { return Ok(None) };
+        Ok(Some(BatchRecords {
+            records: self.records_of(&current),
+            previous_offset: current.records.previous_offset,
+            last_offset: current.batch.last_offset(),
+            prefetcher: current.prefetcher,
+            batches: self,
+        }))
     }
 
     /// Advances to the next batch in the common case that it is valid, uncompressed and directly follows the current
-    /// one. Otherwise changes nothing and returns `None`, and [`validate_next_batch`](Self::validate_next_batch) must
-    /// handle the batch.
+    /// one. Otherwise changes nothing and returns `None`, and [`advance_slow`](Self::advance_slow) must handle the
+    /// batch.
     #[inline(always)]
     fn advance_fast(&mut self) -> Option<Batch<'a>> {
-        let (size, next_offset) = self.current_size_and_next_offset;
-        let batch = Batch::parse_first(self.bytes_after_batch).ok()??;
-        if self.stream.is_some() || self.malformed.get().is_some() || !self.validator.is_fast_path(&batch, next_offset)
-        {
+        if self.malformed.get().is_some() {
             return None;
         }
+        let (size, next_offset) = self.current_size_and_next_offset;
+        let (batch, following, after) = self.validator.validate_fast(self.fast_path_bytes, next_offset)?;
         self.validator.advance_to(next_offset);
         self.cursor.position += size;
         self.next_offset = next_offset;
-        self.current_size_and_next_offset = (batch.size(), batch.next_offset());
-        self.bytes_after_batch = self.bytes_after_batch.get(batch.size()..).unwrap_or_default();
+        self.current_size_and_next_offset = (batch.size(), after);
+        self.fast_path_bytes = following;
         Some(batch)
     }
 
@@ -165,62 +159,96 @@ impl<'a> RecordBatches<'a> {
     /// current batch is too large to decompress at once, advances to its next chunk of records instead.
     #[inline(never)]
     fn advance_slow(&mut self) -> Result<Option<CurrentBatch<'a>>> {
-        let (batch, is_compressed) = loop {
+        let (batch, content, following) = loop {
             self.finish_batch()?;
             match self.validate_next_batch()? {
                 None => return Ok(None),
-                Some((_, BatchContent::Skipped)) => {}
-                Some((batch, content)) => break (batch, content != BatchContent::Plain),
+                Some((batch, BatchContent::Skipped, following)) => self.set_current_batch(&batch, following),
+                Some(found) => break found,
             }
         };
-        let count = self.decompress_next_chunk(&batch)?.unwrap_or(batch.record_count());
-        let mut batch_state = CurrentBatch::new(batch, is_compressed, count);
-        if self.validator.is_first_batch() {
-            match self.verified_chunk {
-                Some(VerifiedChunk { position, offset, count, records_after: following }) => {
-                    (
-                        batch_state.record_byte_position,
-                        batch_state.remaining_records,
-                        batch_state.unverified_record_count,
-                        batch_state.previous_offset,
-                    ) = (position, count, following, offset - 1);
-                }
-                None => self.validator.add_to_crc_cache(&batch),
-            }
-            let mut records = self.records_of(&batch_state);
-            records.skip_below(self.validator.fetched.offset());
-            let (position, left, previous) =
-                (records.records.position(), records.records.remaining(), records.previous_offset);
-            (batch_state.record_byte_position, batch_state.remaining_records, batch_state.previous_offset) =
-                (position, left, previous);
+        let count = usize::try_from(batch.record_count()).unwrap_or(0);
+        let mut current = CurrentBatch {
+            batch,
+            is_compressed: content != BatchContent::Plain,
+            records: RecordRun { position: 0, count, previous_offset: batch.base_offset() - 1 },
+            prefetcher: Prefetcher::new(&batch, following),
+        };
+        if let BatchContent::Compressed(compression) = content {
+            current.records.count = self.decompress(batch, compression, following)?;
+            current.prefetcher = Prefetcher::NEXT_RECORD;
+        } else if let Some(chunk) = &self.verified_chunk {
+            current.records = chunk.records;
+            self.set_current_batch(&batch, &[]);
+        } else {
+            self.set_current_batch(&batch, following);
         }
-        Ok(Some(batch_state))
+        let offset = self.validator.fetched.offset();
+        if self.validator.is_first_batch() && current.records.previous_offset + 1 < offset {
+            current.records = skip_below(self.records_of(&current), current.records.previous_offset, offset);
+        }
+        Ok(Some(current))
     }
 
     #[inline(always)]
-    fn records_of(&self, batch_state: &CurrentBatch<'a>) -> BatchRecords<'_> {
-        let batch = batch_state.batch;
-        let (record_bytes, following) = match &self.decompressor {
-            Some(decompressor) if batch_state.is_compressed => (decompressor.out.as_slice(), &[][..]),
-            _ => (batch.records_bytes(), self.bytes_after_batch),
-        };
-        BatchRecords {
-            records: RecordIter::resume(
-                batch,
-                record_bytes,
-                batch_state.record_byte_position,
-                batch_state.remaining_records,
-            ),
-            previous_offset: batch_state.previous_offset,
-            last_offset: batch.last_offset(),
-            batch,
-            unverified_record_count: batch_state.unverified_record_count,
-            prefetcher: Prefetcher::new(following),
-            malformed: &self.malformed,
+    fn records_of(&self, current: &CurrentBatch<'a>) -> RecordIter<'_> {
+        let bytes = self.record_bytes(&current.batch, current.is_compressed);
+        RecordIter::resume(current.batch, bytes, current.records.position, current.records.count)
+    }
+
+    /// Returns the uncompressed records of the current batch, or of its current chunk.
+    #[inline(always)]
+    fn record_bytes(&self, batch: &Batch<'a>, is_compressed: bool) -> &[u8] {
+        match &self.decompressor {
+            Some(decompressor) if is_compressed => decompressor.out.as_slice(),
+            _ => batch.records_bytes(),
         }
     }
 
+    /// Returns the current batch.
+    fn current_batch(&self) -> std::result::Result<Batch<'a>, Malformed> {
+        let found = self.validator.batch_and_rest_at(&mut { self.cursor })?;
+        Ok(found.ok_or(Malformed::SizeBeyondEnd)?.0)
+    }
+
+    /// Called when an iterator has returned all its records, but `unread_len` bytes of the batch remain. If only a chunk
+    /// of the batch was verified, this verifies the whole batch and returns the records after that chunk.
+    /// Otherwise, or if the checksum is wrong, it stores the defect in `malformed`.
+    #[cold]
+    #[inline(never)]
+    fn records_after_verified_chunk(&self, unread_len: usize) -> Option<RecordIter<'a>> {
+        let chunk = self.verified_chunk.filter(|chunk| 0 < chunk.records_after);
+        let Some((chunk, batch)) = chunk
+            .zip(self.current_batch().ok())
+            .filter(|(chunk, batch)| chunk.end_position + unread_len == batch.records_bytes().len())
+        else {
+            self.diagnose_malformed_batch();
+            return None;
+        };
+        batch.verify_crc().inspect_err(|damage| self.malformed.set(Some(*damage))).ok()?;
+        Some(RecordIter::resume(batch, batch.records_bytes(), chunk.end_position, chunk.records_after))
+    }
+
+    /// Determines what is wrong with the records of the current batch, and stores the error in `malformed`. Called when
+    /// iteration finds an invalid record, or when the records do not end where the batch ends.
+    #[cold]
+    #[inline(never)]
+    fn diagnose_malformed_batch(&self) {
+        let checked = self.current_batch().and_then(|batch| {
+            batch.check_records(self.record_bytes(&batch, batch.compression()? != Compression::None))
+        });
+        self.malformed.set(checked.err().or(Some(Malformed::BadRecord { index: 0 })));
+    }
+
+    /// Makes `batch` the current batch, so that the next call moves past it.
+    #[inline]
+    fn set_current_batch(&mut self, batch: &Batch<'a>, following: &'a [u8]) {
+        self.current_size_and_next_offset = (batch.size(), batch.next_offset());
+        self.fast_path_bytes = self.validator.fast_path_bytes(following, batch.next_offset());
+    }
+
     /// Moves past the current batch, or returns the defect that was found in its records.
+    #[inline]
     fn finish_batch(&mut self) -> Result<()> {
         if let Some(malformed) = self.malformed.get() {
             return Err(self.error(malformed.into()));
@@ -232,40 +260,43 @@ impl<'a> RecordBatches<'a> {
         self.cursor.position += size;
         self.next_offset = next_offset;
         self.current_size_and_next_offset.0 = 0;
+        self.fast_path_bytes = &[];
         Ok(())
     }
 
-    /// Validates the next batch and decompresses it if necessary. Its records are validated later, during iteration.
-    fn validate_next_batch(&mut self) -> Result<Option<(Batch<'a>, BatchContent)>> {
+    /// Validates the next batch, and also returns the bytes after it. Its records are validated later, during iteration.
+    #[inline(always)]
+    fn validate_next_batch(&mut self) -> Result<Option<(Batch<'a>, BatchContent, &'a [u8])>> {
         let found =
             self.validator.batch_and_rest_at(&mut self.cursor).map_err(|malformed| self.error(malformed.into()))?;
         let Some((batch, following)) = found else { return Ok(None) };
-        self.verified_chunk = self.validator.verify_chunk_from_crc_cache(&batch);
+        self.verified_chunk = self.validator.verify_chunk(&batch, following);
         let checked =
             self.validator.validate_batch(&batch, following, self.cursor.slice + 1, self.verified_chunk.is_some());
         let content = checked.map_err(|failure| self.error(failure))?;
-        if let BatchContent::Compressed(compression) = content {
-            let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
-            decompressor.out.clear();
-            if self.stream.is_none() {
-                let decompressed =
-                    match decompressor.decompress(compression, batch.records_bytes(), DECOMPRESS_CHUNK_LEN) {
-                        Err(Malformed::TooLarge { .. }) => {
-                            RecordStream::new(batch).map(|stream| self.stream = Some(stream))
-                        }
-                        decompressed => decompressed,
-                    };
-                decompressed.map_err(|malformed| self.error(malformed.into()))?;
-            }
-        }
-        (self.current_size_and_next_offset, self.bytes_after_batch) = ((batch.size(), batch.next_offset()), following);
-        Ok(Some((batch, content)))
+        Ok(Some((batch, content, following)))
     }
 
-    /// If `batch` is too large to decompress at once, decompresses its next chunk and returns the number of records in
-    /// that chunk. Returns `None` for any other batch.
-    fn decompress_next_chunk(&mut self, batch: &Batch<'a>) -> Result<Option<i32>> {
-        let (Some(stream), Some(decompressor)) = (&mut self.stream, &mut self.decompressor) else { return Ok(None) };
+    /// Decompresses `batch`, or its next chunk of records if it is too large to decompress at once. Returns the number
+    /// of decompressed records.
+    #[inline(never)]
+    fn decompress(&mut self, batch: Batch<'a>, compression: Compression, following: &'a [u8]) -> Result<usize> {
+        let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
+        decompressor.out.clear();
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            None => match decompressor.decompress(compression, batch.records_bytes(), DECOMPRESS_CHUNK_LEN) {
+                Ok(()) => {
+                    self.set_current_batch(&batch, following);
+                    return Ok(usize::try_from(batch.record_count()).unwrap_or(0));
+                }
+                Err(Malformed::TooLarge { .. }) => match RecordStream::new(batch) {
+                    Ok(stream) => self.stream.insert(stream),
+                    Err(malformed) => return Err(self.error(malformed.into())),
+                },
+                Err(malformed) => return Err(self.error(malformed.into())),
+            },
+        };
         let count = stream.next_chunk(&mut decompressor.out);
         let (is_last, next_offset) = (stream.is_at_end(), stream.next_offset());
         if is_last || count.is_err() {
@@ -276,7 +307,7 @@ impl<'a> RecordBatches<'a> {
             self.error(malformed.into())
         })?;
         self.current_size_and_next_offset = (if is_last { batch.size() } else { 0 }, next_offset);
-        Ok(Some(count as i32)) // at most the batch's record count
+        Ok(count)
     }
 
     /// Returns the offset at which to continue: after all batches that precede the current one, including skipped
@@ -293,6 +324,7 @@ impl<'a> RecordBatches<'a> {
 }
 
 impl Drop for RecordBatches<'_> {
+    #[inline]
     fn drop(&mut self) {
         if let Some(decompressor) = self.decompressor.take() {
             release_decompressor(decompressor);
@@ -306,52 +338,22 @@ impl std::fmt::Debug for RecordBatches<'_> {
     }
 }
 
-impl BatchRecords<'_> {
-    /// Skips the records below `offset`, which are present because batches are fetched whole.
-    fn skip_below(&mut self, offset: Offset) {
-        let (mut records, mut previous) = (self.records.clone(), self.previous_offset);
-        while previous + 1 < offset {
-            let mut following = records.clone();
-            match following.next() {
-                Some(record)
-                    if previous < record.offset() && record.offset() < offset && record.has_valid_headers() =>
-                {
-                    (records, previous) = (following, record.offset());
-                }
-                _ => break, // iteration returns this record or reports its defect
+/// Skips the `records` below `offset`, which are present because batches are fetched whole. `previous_offset` precedes
+/// the first of them.
+#[inline(never)]
+fn skip_below(mut records: RecordIter<'_>, mut previous_offset: Offset, offset: Offset) -> RecordRun {
+    while previous_offset + 1 < offset {
+        let mut following = records.clone();
+        match following.next() {
+            Some(record)
+                if previous_offset < record.offset() && record.offset() < offset && record.has_valid_headers() =>
+            {
+                (records, previous_offset) = (following, record.offset());
             }
-        }
-        (self.records, self.previous_offset) = (records, previous);
-    }
-}
-
-/// Verifies the checksum of the whole batch, and returns an iterator over the `remaining_records` records from byte
-/// `position` on. Called when iteration leaves the part of the batch that `crc_cache` had verified. If the checksum is
-/// wrong, stores the error in `malformed` and returns no records.
-#[cold]
-#[inline(never)]
-fn records_after_verified_chunk<'a>(
-    batch: Batch<'a>,
-    position: usize,
-    remaining_records: usize,
-    malformed: &Cell<Option<Malformed>>,
-) -> RecordIter<'a> {
-    match batch.verify_crc() {
-        Ok(()) => RecordIter::resume(batch, batch.records_bytes(), position, remaining_records),
-        Err(damage) => {
-            malformed.set(Some(damage));
-            RecordIter::empty()
+            _ => break, // iteration returns this record or reports its defect
         }
     }
-}
-
-/// Determines what is wrong with the records of `batch`, and stores the error in `malformed`. Called when iteration
-/// finds an invalid record, or when the records do not end where the batch ends.
-#[cold]
-#[inline(never)]
-fn diagnose_malformed_batch(batch: Batch<'_>, record_bytes: &[u8], malformed: &Cell<Option<Malformed>>) {
-    let checked = batch.check_records(record_bytes);
-    malformed.set(checked.err().or(Some(Malformed::BadRecord { index: 0 })));
+    RecordRun { position: records.position(), count: records.remaining(), previous_offset }
 }
 
 impl<'a> Iterator for BatchRecords<'a> {
@@ -369,17 +371,16 @@ impl<'a> Iterator for BatchRecords<'a> {
                         && record.has_valid_headers() =>
                 {
                     self.previous_offset = record.offset();
-                    self.prefetcher.prefetch_next();
+                    self.prefetcher.on_record(self.records.remaining_bytes());
                     return Some(record);
                 }
                 None if self.records.is_at_end() => return None,
-                None if 0 < self.unverified_record_count && self.records.remaining() == 0 => {
-                    let left = std::mem::take(&mut self.unverified_record_count);
-                    self.records =
-                        records_after_verified_chunk(self.batch, self.records.position(), left, self.malformed);
+                None if self.records.remaining() == 0 => {
+                    let after = self.batches.records_after_verified_chunk(self.records.remaining_bytes().len());
+                    self.records = after.unwrap_or_else(RecordIter::empty);
                 }
                 _ => {
-                    diagnose_malformed_batch(self.batch, self.records.record_bytes(), self.malformed);
+                    self.batches.diagnose_malformed_batch();
                     self.records = RecordIter::empty();
                     return None;
                 }
@@ -388,13 +389,15 @@ impl<'a> Iterator for BatchRecords<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.records.remaining() + self.unverified_record_count))
+        let unverified = self.batches.verified_chunk.filter(|_| !self.records.is_at_end());
+        (0, Some(self.records.remaining() + unverified.map_or(0, |chunk| chunk.records_after)))
     }
 }
 
 impl Fetched {
     /// Returns the records from [`offset`](Fetched::offset) on, batch by batch. With `check_crcs`, the checksum of each
     /// batch is verified (Kafka's `check.crcs`). Its framing is always validated.
+    #[inline]
     pub fn batches(&self, check_crcs: bool) -> RecordBatches<'_> {
         RecordBatches::new(self, check_crcs)
     }

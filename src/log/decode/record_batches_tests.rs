@@ -165,3 +165,51 @@ fn malformed_record_in_large_batch_is_detected_on_every_read() {
         assert_eq!(fetched.batches(true).next_batch().unwrap().unwrap().count(), 0);
     }
 }
+
+/// Returns the offsets that `batches` yields for a fetch of one batch at `offset`.
+fn offsets_of_batch_at(log: &Log, offset: i64) -> Vec<i64> {
+    let fetched = log.fetch(offset, FetchBudget::new(0)).unwrap();
+    let mut batches = fetched.batches(true);
+    let records = batches.next_batch().unwrap().unwrap();
+    let count_max = records.size_hint().1.unwrap();
+    let offsets: Vec<_> = records.map(|record| record.offset()).collect();
+    assert!(offsets.len() <= count_max && batches.next_batch().unwrap().is_none());
+    offsets
+}
+
+#[test]
+fn cached_batch_with_offset_gaps_and_mixed_sizes_returns_records_from_each_offset() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log(dir.path());
+    let deltas: Vec<i32> = (0..300).filter(|delta| delta % 7 != 0 && !(100..140).contains(delta)).collect();
+    let mut builder = BatchBuilder::new();
+    for delta in &deltas {
+        let value = vec![7; if delta % 50 == 1 { 9000 } else { *delta as usize % 90 }];
+        builder.push_at(*delta, 1000, None, Some(&value), std::iter::empty());
+    }
+    log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
+    for offset in (0..300).rev() {
+        let expected: Vec<_> = deltas.iter().map(|delta| i64::from(*delta)).filter(|delta| offset <= *delta).collect();
+        assert_eq!(offsets_of_batch_at(&log, offset), expected, "from {offset}");
+    }
+}
+
+#[test]
+fn scan_continues_after_a_batch_that_was_verified_in_chunks() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_of_a_large_batch(dir.path());
+    let mut builder = BatchBuilder::new();
+    for _ in 0..3 {
+        builder.push(1000, None, Some(b"v"), std::iter::empty());
+        log.append(builder.finish(Compression::None, None).unwrap(), 1000).unwrap();
+        builder.clear();
+    }
+    for from in [150, 150, 199, 1] {
+        let fetched = log.fetch(from, FetchBudget::new(1 << 20)).unwrap();
+        let (mut batches, mut offsets) = (fetched.batches(true), Vec::new());
+        while let Some(records) = batches.next_batch().unwrap() {
+            offsets.extend(records.map(|record| record.offset()));
+        }
+        assert!(offsets.into_iter().eq(from..203) && batches.next_offset() == 203, "from {from}");
+    }
+}

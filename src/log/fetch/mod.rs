@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`read`] | [`Log::fetch`](super::Log::fetch), its size limits and its result |
+//! | [`read`] | [`Log::fetch`](super::Log::fetch), its size limits and its result, and the shorter path for a single batch |
 //! | [`slice`](mod@slice) | a run of batches from one segment, mapped or copied |
 //! | [`list_offsets`] | offsets by timestamp, as in Kafka's `ListOffsets` |
 //! | [`visible_end`] | the high watermark as a byte position, for fetches that wait for a minimum size |

@@ -1,5 +1,7 @@
 //! Fetching whole batches, as slices of the memory-mapped segments or as copies from unmapped ones.
 
+mod single_batch;
+
 use std::io;
 use std::ops::Range;
 
@@ -63,6 +65,11 @@ impl FetchBudget {
     }
 }
 
+impl FetchBudget {
+    /// A fetch that is limited to this many bytes returns at most one batch, because no batch is smaller.
+    pub(crate) const SINGLE_BATCH_BYTES_MAX: usize = HEADER_LEN;
+}
+
 /// The reason why a fetch returned no more batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FetchStopReason {
@@ -95,6 +102,7 @@ impl Fetched {
     }
 
     /// Returns whether the fetch found no batch.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.slices.is_empty()
     }
@@ -111,16 +119,19 @@ impl Fetched {
     }
 
     /// Returns the offset that was requested.
+    #[inline]
     pub fn offset(&self) -> Offset {
         self.fetch_offset
     }
 
     /// Returns the offset to fetch next, which follows all batches in the slices.
+    #[inline]
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
     /// Returns the high watermark at the time of the fetch: the end (exclusive) of the visible records.
+    #[inline]
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
@@ -197,6 +208,7 @@ impl Fetched {
         self
     }
 
+    #[inline]
     pub(in crate::log) fn segment_slices(&self) -> &InlineList<SegmentSlice> {
         &self.slices
     }
@@ -207,6 +219,7 @@ impl Fetched {
     }
 
     /// Returns the offset below which the log may have offset gaps.
+    #[inline]
     pub(in crate::log) fn offset_gaps_allowed_below(&self) -> Offset {
         self.offset_gaps_allowed_below
     }

@@ -37,6 +37,14 @@ pub(in crate::log) struct CopiedRange {
     bytes: Vec<u8>,
 }
 
+impl CopiedRange {
+    #[inline(never)]
+    fn read(segment: &SegmentReader, range: Range<FilePos>) -> io::Result<Arc<Self>> {
+        let (context, from) = (Arc::clone(segment.context()), range.start);
+        Ok(Arc::new(CopiedRange { context, from, bytes: segment.bytes(range)?.into_owned() }))
+    }
+}
+
 impl SliceSource {
     /// Returns the path of the segment file, for error messages.
     #[cold]
@@ -52,17 +60,11 @@ impl SliceSource {
 impl SegmentSlice {
     /// Creates a slice of `range`, which must consist of whole batches. Copies the bytes only if the segment is not
     /// mapped.
+    #[inline]
     pub(in crate::log) fn new(segment: Arc<SegmentReader>, range: Range<FilePos>) -> io::Result<Self> {
         let segment = match segment.is_mapped() {
             true => SliceSource::Mapped(segment),
-            false => {
-                let bytes = segment.bytes(range.clone())?.into_owned();
-                SliceSource::CopiedRange(Arc::new(CopiedRange {
-                    context: Arc::clone(segment.context()),
-                    from: range.start,
-                    bytes,
-                }))
-            }
+            false => SliceSource::CopiedRange(CopiedRange::read(&segment, range.clone())?),
         };
         Ok(SegmentSlice { segment, range })
     }
@@ -73,6 +75,7 @@ impl SegmentSlice {
         Some(SegmentSlice { segment: SliceSource::InMemory(Arc::new(bytes)), range })
     }
 
+    #[inline]
     pub(in crate::log) fn bytes(&self) -> &[u8] {
         let range = self.range.clone();
         let bytes = match &self.segment {
@@ -86,6 +89,7 @@ impl SegmentSlice {
         bytes.unwrap_or_default() // a fetch uses only ranges of published bytes
     }
 
+    #[inline]
     pub(in crate::log) fn len(&self) -> usize {
         self.range.len()
     }
@@ -114,6 +118,12 @@ impl<T> InlineList<T> {
         InlineList { first: [None, None], more: Vec::new() }
     }
 
+    #[inline]
+    pub(in crate::log) const fn of(item: T) -> Self {
+        InlineList { first: [Some(item), None], more: Vec::new() }
+    }
+
+    #[inline]
     pub(in crate::log) fn push(&mut self, item: T) {
         match self.first.iter_mut().find(|slot| slot.is_none()) {
             Some(slot) => *slot = Some(item),
@@ -121,6 +131,7 @@ impl<T> InlineList<T> {
         }
     }
 
+    #[inline]
     pub(in crate::log) fn is_empty(&self) -> bool {
         self.first[0].is_none()
     }
@@ -129,6 +140,7 @@ impl<T> InlineList<T> {
         self.more.last().or(self.first[1].as_ref()).or(self.first[0].as_ref())
     }
 
+    #[inline]
     pub(in crate::log) fn get(&self, index: usize) -> Option<&T> {
         match self.first.get(index) {
             Some(slot) => slot.as_ref(),

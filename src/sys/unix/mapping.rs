@@ -93,6 +93,7 @@ impl Mapping {
     }
 
     /// Returns the number of readable bytes.
+    #[inline]
     pub(crate) fn published(&self) -> FilePos {
         self.published.load(Ordering::Acquire)
     }

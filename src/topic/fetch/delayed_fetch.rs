@@ -220,6 +220,9 @@ impl Partition {
     /// If enough data is available, the call takes no lock. It makes a system call only to open a segment, and allocates only if
     /// the result spans more than two segments.
     ///
+    /// To read one record by its offset, set [`max_bytes`](FetchOptions::max_bytes) to 0. The fetch then returns only the batch
+    /// with that record, and takes a shorter path.
+    ///
     /// Pages that are not in memory are read from disk when you access the records. [`is_cached`](Partition::is_cached) checks
     /// whether they are in memory, and [`warm_up`](Partition::warm_up) loads them.
     ///
@@ -233,6 +236,17 @@ impl Partition {
     /// If nothing is left to read and no more records can arrive, the call fails instead of waiting. It returns
     /// [`Closed`](crate::ErrorKind::Closed) if the broker is closed, or the error that prevents appends to the log.
     pub fn fetch(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
+        if options.is_point_read()
+            && let Some(fetched) = self.log()?.fetch_single_batch(offset)
+        {
+            self.check_exists()?; // after a deletion, the batch may belong to a new topic with the same name
+            return Ok(fetched);
+        }
+        self.fetch_within_limits(offset, options)
+    }
+
+    #[inline(never)]
+    fn fetch_within_limits(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
         let mut pass = FetchAttempt::new(options, self.fetch_limits());
         let fetched = pass.read(self, offset, options)?;
         match pass.bytes_short_of_min() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::config::IsolationLevel;
+use crate::log::FetchBudget;
 
 /// The size limits and the wait time of a fetch. They correspond to Kafka's settings of the same names.
 ///
@@ -80,6 +81,14 @@ impl FetchOptions {
     pub fn isolation_level(mut self, level: IsolationLevel) -> Self {
         self.isolation_level = level;
         self
+    }
+
+    /// Returns whether a fetch returns at most one batch, does not wait, and ignores transactions.
+    #[inline]
+    pub(in crate::topic) fn is_point_read(&self) -> bool {
+        self.max_bytes.min(self.max_partition_bytes) <= FetchBudget::SINGLE_BATCH_BYTES_MAX
+            && self.max_wait.is_zero()
+            && self.isolation_level == IsolationLevel::ReadUncommitted
     }
 }
 
