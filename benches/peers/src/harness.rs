@@ -15,15 +15,18 @@ use rustix::process::{Signal, getpid, kill_process};
 use crate::Result;
 use crate::engines::{Engine, Log, LogOptions};
 use crate::jobs::push_and_work;
+use crate::partitioned::{append_to_partitions, commit_transactions};
 use crate::report::Unit;
 
 type Workload = fn(&mut WorkloadRun<'_>) -> Result<()>;
 
 /// The workloads by name.
-pub(crate) const WORKLOADS: [(&str, Workload); 5] = [
+pub(crate) const WORKLOADS: [(&str, Workload); 7] = [
     ("append", append_and_read),
     ("batch", append_batches),
     ("durable", append_durably),
+    ("partitions", append_to_partitions),
+    ("transactions", commit_transactions),
     ("open", reopen),
     ("jobs", push_and_work),
 ];
@@ -32,7 +35,7 @@ pub(crate) const WORKLOADS: [(&str, Workload); 5] = [
 #[derive(Clone, Copy)]
 pub(crate) struct Scale {
     pub(crate) name: &'static str,
-    bytes: usize,
+    pub(crate) bytes: usize,
     pub(crate) time: Duration,
     opened_bytes: usize,
     point_reads: u64,
@@ -256,13 +259,13 @@ fn warm_memory(bytes: usize) -> Result<()> {
 }
 
 /// A small set of random records of one size, which is used cyclically.
-struct Records(Vec<Vec<u8>>);
+pub(crate) struct Records(Vec<Vec<u8>>);
 
 impl Records {
     /// The number of distinct records. It is a multiple of [`BATCH`].
     const COUNT: usize = 5 * BATCH;
 
-    fn new(size: usize) -> Self {
+    pub(crate) fn new(size: usize) -> Self {
         let mut state: u64 = 1;
         let mut byte = || {
             state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
@@ -283,7 +286,7 @@ impl Records {
         self.0.iter().cycle().map(Vec::as_slice)
     }
 
-    fn get(&self, number: u64) -> &[u8] {
+    pub(crate) fn get(&self, number: u64) -> &[u8] {
         &self.0[number as usize % Self::COUNT]
     }
 }

@@ -3,12 +3,14 @@
 //! ```text
 //! cargo run --release --manifest-path benches/peers/Cargo.toml
 //! cargo run --release --manifest-path benches/peers/Cargo.toml -- --only lmdb,redb --reps 5 append open
+//! cargo run --release --manifest-path benches/peers/raft/Cargo.toml -- partitions transactions
 //! ```
 //!
 //! `--only` selects engines by parts of their names. thalweg and the bare loop always run. The workloads are `append`
-//! (which includes the reads), `batch`, `durable`, `open` and `jobs`. `--quick` runs a small version of everything as a
-//! smoke test. The data, up to 3 GiB, is written next to the executable or in `THALWEG_BENCH_DIR`, which should be on
-//! the disk to be measured. It is removed afterwards.
+//! (which includes the reads), `batch`, `durable`, `partitions`, `transactions`, `open` and `jobs`. raft-engine runs
+//! only with the manifest in `raft`. `--quick` runs a small version of everything as a smoke test. The data, up to
+//! 3 GiB, is written next to the executable or in `THALWEG_BENCH_DIR`, which should be on the disk to be measured. It
+//! is removed afterwards.
 //!
 //! Each repetition (`--reps`, 3 by default) runs all engines in sequence, so that noise affects them alike. A table
 //! shows the median, minimum and maximum, and each engine's ratio to the bare loop of the same repetition, where higher
@@ -22,6 +24,8 @@
 //! | `scan` | reopens that log, reads all of it in order and sums every byte |
 //! | `point read` | reads records by number, in a scattered order |
 //! | `durable` | like `append`, but acknowledged after a sync, with the given number of threads appending to one log |
+//! | `16 partitions` | each thread sends keyed records of 300 bytes to the partitions in turn, and waits for a sync after each call |
+//! | `transactions` | each thread durably commits nine such records in three partitions, together with its position in an input |
 //! | `open` | the time until a log of 1 GiB (or what 2 seconds write) accepts appends, after a close and after its process was killed |
 //! | records that `kill -9` has left | the share of acknowledged records that survived |
 //! | `jobs` | threads push jobs of 100 bytes, and 8 workers take and acknowledge one at a time; both wait for a sync |
@@ -38,6 +42,10 @@
 //! | fjall | survives a process crash | of every block and of the journal | key |
 //! | yaque | survives a process crash; never durable | of lengths only | sequential reads only |
 //! | SQLite | survives a process crash | of the write-ahead log, verified after a crash | key, or any indexed column |
+//! | raft-engine | survives a process crash | of every write, verified by every read | index |
+//!
+//! The `partitions` and `transactions` workloads compare thalweg with SQLite, fjall and raft-engine. The bare loop writes
+//! all partitions to one file.
 //!
 //! The `jobs` workload compares a thalweg queue, an SQLite table with `synchronous = FULL`, and an in-memory list with
 //! two bare logs.
@@ -47,6 +55,7 @@
 mod engines;
 mod harness;
 mod jobs;
+mod partitioned;
 mod report;
 
 use std::error::Error;

@@ -1,20 +1,23 @@
 //! The baseline without an engine: length-prefixed records in one file, without checksums, indexes or groups.
 //!
 //! Non-durable appends are copied into a memory map, which the page cache keeps if the process dies. Durable appends
-//! accumulate while a sync runs, and are then written over prefilled zeros and synced together.
+//! accumulate while a sync runs, and are then written over prefilled zeros and synced together. The partitioned log
+//! is one such file for all partitions.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use memmap2::{Advice, MmapMut};
 use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{Engine, Log, LogOptions, Visitor, Writer};
+use super::{Engine, Log, LogOptions, PartitionedLog, PartitionedOptions, PartitionedWriter, Visitor, Writer};
 use crate::Result;
 
-pub(super) const BARE: Engine = Engine { name: "bare loop", waits: true, syncs: true, open };
+pub(super) const BARE: Engine =
+    Engine { name: "bare loop", waits: true, syncs: true, open, create_partitioned: Some(create_partitioned) };
 
 /// The size of the length prefix in bytes.
 const HEADER: usize = 4;
@@ -156,5 +159,43 @@ impl Log for Synced {
 
     fn close(self: Box<Self>) -> Result<()> {
         Ok(())
+    }
+}
+
+struct Partitioned {
+    log: Box<dyn Log>,
+    is_transactional: bool,
+    count: AtomicU64,
+}
+
+fn create_partitioned(dir: &Path, options: PartitionedOptions) -> Result<Box<dyn PartitionedLog>> {
+    let log = open(dir, LogOptions { durable: true, expected_bytes: options.expected_bytes })?;
+    Ok(Box::new(Partitioned { log, is_transactional: options.is_transactional, count: AtomicU64::new(0) }))
+}
+
+impl PartitionedLog for Partitioned {
+    fn writer(&self, thread: u8) -> Result<PartitionedWriter<'_>> {
+        let (mut write, mut entry, mut position) = (self.log.writer()?, Vec::new(), 0_u64);
+        Ok(Box::new(move |records| {
+            entry.clear();
+            for record in records {
+                entry.push(record.partition);
+                entry.extend_from_slice(&record.key);
+                entry.extend_from_slice(record.value);
+            }
+            if self.is_transactional {
+                position += 1;
+                entry.push(thread);
+                entry.extend_from_slice(&position.to_le_bytes());
+            }
+            write(std::slice::from_ref(&entry))?;
+            self.count.fetch_add(records.len() as u64, Ordering::Relaxed);
+            Ok(())
+        }))
+    }
+
+    fn count_and_close(self: Box<Self>) -> Result<u64> {
+        self.log.close()?;
+        Ok(self.count.into_inner())
     }
 }

@@ -12,7 +12,7 @@ use heed::{Database, Env, EnvFlags, EnvOpenOptions, PutFlags};
 use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
-pub(super) const LMDB: Engine = Engine { name: "LMDB", waits: true, syncs: true, open };
+pub(super) const LMDB: Engine = Engine { name: "LMDB", waits: true, syncs: true, open, create_partitioned: None };
 
 /// The size of the map in address space. The file grows as it is filled.
 const MAP: usize = 8 << 30;

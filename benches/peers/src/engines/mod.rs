@@ -3,6 +3,8 @@
 mod bare;
 mod fjall;
 mod lmdb;
+#[cfg(feature = "with-raft-engine")]
+mod raft_engine;
 mod redb;
 mod sqlite;
 mod thalweg;
@@ -13,7 +15,7 @@ use std::path::Path;
 use crate::Result;
 
 /// All engines. The first is the baseline for the others.
-pub(crate) const ENGINES: [Engine; 8] = [
+pub(crate) const ENGINES: &[Engine] = &[
     bare::BARE,
     thalweg::WAITING,
     thalweg::STREAMED,
@@ -22,6 +24,8 @@ pub(crate) const ENGINES: [Engine; 8] = [
     fjall::FJALL,
     yaque::YAQUE,
     sqlite::SQLITE,
+    #[cfg(feature = "with-raft-engine")]
+    raft_engine::RAFT_ENGINE,
 ];
 
 /// An engine in one configuration.
@@ -33,6 +37,9 @@ pub(crate) struct Engine {
     pub(crate) syncs: bool,
     /// Opens the log in an existing directory, and creates the log if it does not exist.
     pub(crate) open: fn(&Path, LogOptions) -> Result<Box<dyn Log>>,
+    /// Creates a durable log with several partitions in an empty directory. `None` if the engine is not compared in
+    /// these workloads.
+    pub(crate) create_partitioned: Option<CreatePartitioned>,
 }
 
 /// The options with which a log is opened.
@@ -72,4 +79,38 @@ pub(crate) trait Log: Sync {
 
     /// Closes the log as an application would on a clean shutdown.
     fn close(self: Box<Self>) -> Result<()>;
+}
+
+type CreatePartitioned = fn(&Path, PartitionedOptions) -> Result<Box<dyn PartitionedLog>>;
+
+/// The options with which a partitioned log is created.
+#[derive(Clone, Copy)]
+pub(crate) struct PartitionedOptions {
+    pub(crate) partitions: u8,
+    /// The number of threads that write.
+    pub(crate) threads: u8,
+    /// Whether each call of a writer is a transaction. It then also stores the writer's position in its input, which is
+    /// the number of its calls, and either all of this survives a crash or none of it.
+    pub(crate) is_transactional: bool,
+    /// The approximate number of record bytes that will be appended.
+    pub(crate) expected_bytes: usize,
+}
+
+/// A record for a partitioned log.
+pub(crate) struct KeyedRecord<'a> {
+    pub(crate) partition: u8,
+    pub(crate) key: [u8; 8],
+    pub(crate) value: &'a [u8],
+}
+
+/// A function that appends records to their partitions, and returns once all of them are durable.
+pub(crate) type PartitionedWriter<'a> = Box<dyn FnMut(&[KeyedRecord<'_>]) -> Result<()> + 'a>;
+
+/// An open, durable log with several partitions.
+pub(crate) trait PartitionedLog: Sync {
+    /// Returns the writer of the thread with the given zero-based number.
+    fn writer(&self, thread: u8) -> Result<PartitionedWriter<'_>>;
+
+    /// Returns the number of records in all partitions, and closes the log.
+    fn count_and_close(self: Box<Self>) -> Result<u64>;
 }

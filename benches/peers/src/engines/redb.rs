@@ -9,7 +9,7 @@ use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinitio
 use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
-pub(super) const REDB: Engine = Engine { name: "redb", waits: true, syncs: true, open };
+pub(super) const REDB: Engine = Engine { name: "redb", waits: true, syncs: true, open, create_partitioned: None };
 
 const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 

@@ -1,26 +1,35 @@
 //! SQLite with a write-ahead log: numbered records in a table, with one transaction per call.
 //!
 //! Without `synchronous = FULL`, a committed transaction is in the page cache but not synced.
+//!
+//! The partitioned log is one table with a column for the partition. It has no index on that column, which would slow
+//! down appends, although a reader of one partition would need it.
 
 use std::path::Path;
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, TransactionBehavior};
 
-use super::{Engine, Log, LogOptions, Visitor, Writer};
+use super::{Engine, Log, LogOptions, PartitionedLog, PartitionedOptions, PartitionedWriter, Visitor, Writer};
 use crate::Result;
 
-pub(super) const SQLITE: Engine = Engine { name: "SQLite", waits: true, syncs: true, open };
+pub(super) const SQLITE: Engine =
+    Engine { name: "SQLite", waits: true, syncs: true, open, create_partitioned: Some(create_partitioned) };
 
 const INSERT: &str = "INSERT INTO log (record) VALUES (?1)";
 
 struct Sqlite(Mutex<Connection>);
 
-fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
+fn connect(dir: &Path, durable: bool) -> Result<Connection> {
     let connection = Connection::open(dir.join("log.sqlite"))?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
-    connection.pragma_update(None, "synchronous", if usage.durable { "FULL" } else { "NORMAL" })?;
+    connection.pragma_update(None, "synchronous", if durable { "FULL" } else { "NORMAL" })?;
     connection.pragma_update(None, "mmap_size", 1 << 30)?;
+    Ok(connection)
+}
+
+fn open(dir: &Path, usage: LogOptions) -> Result<Box<dyn Log>> {
+    let connection = connect(dir, usage.durable)?;
     connection.execute_batch("CREATE TABLE IF NOT EXISTS log (id INTEGER PRIMARY KEY, record BLOB NOT NULL)")?;
     Ok(Box::new(Sqlite(Mutex::new(connection))))
 }
@@ -64,5 +73,50 @@ impl Log for Sqlite {
 
     fn close(self: Box<Self>) -> Result<()> {
         self.0.into_inner().close().map_err(|(_, error)| error.into())
+    }
+}
+
+const PARTITIONED_TABLES: &str = "
+    CREATE TABLE log (id INTEGER PRIMARY KEY, part INTEGER NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL);
+    CREATE TABLE positions (thread INTEGER PRIMARY KEY, position INTEGER NOT NULL);
+";
+
+struct Partitioned {
+    connection: Mutex<Connection>,
+    is_transactional: bool,
+}
+
+fn create_partitioned(dir: &Path, options: PartitionedOptions) -> Result<Box<dyn PartitionedLog>> {
+    let connection = connect(dir, true)?;
+    connection.execute_batch(PARTITIONED_TABLES)?;
+    Ok(Box::new(Partitioned { connection: Mutex::new(connection), is_transactional: options.is_transactional }))
+}
+
+impl PartitionedLog for Partitioned {
+    fn writer(&self, thread: u8) -> Result<PartitionedWriter<'_>> {
+        let mut position = 0_i64;
+        Ok(Box::new(move |records| {
+            let mut connection = self.connection.lock();
+            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+            {
+                let mut insert =
+                    transaction.prepare_cached("INSERT INTO log (part, key, value) VALUES (?1, ?2, ?3)")?;
+                for record in records {
+                    insert.execute((record.partition, &record.key[..], record.value))?;
+                }
+            }
+            if self.is_transactional {
+                position += 1;
+                transaction.prepare_cached("REPLACE INTO positions VALUES (?1, ?2)")?.execute((thread, position))?;
+            }
+            Ok(transaction.commit()?)
+        }))
+    }
+
+    fn count_and_close(self: Box<Self>) -> Result<u64> {
+        let connection = self.connection.into_inner();
+        let count: i64 = connection.query_row("SELECT count(*) FROM log", [], |row| row.get(0))?;
+        connection.close().map_err(|(_, error)| error)?;
+        Ok(count as u64)
     }
 }

@@ -1,25 +1,37 @@
 //! thalweg in two configurations: one waits for each call's acknowledgement, and one streams records without waiting.
 //!
 //! There is one topic with one partition, with durability `os` or `fsync`. Every batch has a checksum, which readers
-//! verify.
+//! verify. The partitioned log is one topic with the default settings, and its producers have the default settings too.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use thalweg::{
-    Broker, Durability, FetchOptions, Offset, Partition, Producer, ProducerConfig, ProducerRecord, TopicConfig,
-    TopicPartition,
+    Broker, ConsumerConfig, Durability, FetchOptions, IsolationLevel, Offset, Partition, Producer, ProducerConfig,
+    ProducerRecord, TopicConfig, TopicPartition,
 };
 
-use super::{Engine, Log, LogOptions, Visitor, Writer};
+use super::{
+    Engine, KeyedRecord, Log, LogOptions, PartitionedLog, PartitionedOptions, PartitionedWriter, Visitor, Writer,
+};
 use crate::Result;
 
-pub(super) const WAITING: Engine =
-    Engine { name: "thalweg", waits: true, syncs: true, open: |dir, usage| open(dir, usage, true) };
+pub(super) const WAITING: Engine = Engine {
+    name: "thalweg",
+    waits: true,
+    syncs: true,
+    open: |dir, usage| open(dir, usage, true),
+    create_partitioned: Some(create_partitioned),
+};
 
 /// The streaming configuration. Records in an unfilled batch are lost if the process crashes.
-pub(super) const STREAMED: Engine =
-    Engine { name: "thalweg, streamed", waits: false, syncs: false, open: |dir, usage| open(dir, usage, false) };
+pub(super) const STREAMED: Engine = Engine {
+    name: "thalweg, streamed",
+    waits: false,
+    syncs: false,
+    open: |dir, usage| open(dir, usage, false),
+    create_partitioned: None,
+};
 
 const TOPIC: &str = "log";
 
@@ -93,5 +105,82 @@ impl Log for Thalweg {
     fn close(self: Box<Self>) -> Result<()> {
         self.producer.close()?;
         Ok(self.broker.close()?)
+    }
+}
+
+/// The topic whose offsets the transactions commit. It has one partition for each thread.
+const INPUT_TOPIC: &str = "input";
+
+struct Partitioned {
+    broker: Broker,
+    /// The producer that all threads share, unless they write transactions.
+    producer: Producer,
+    options: PartitionedOptions,
+}
+
+fn create_partitioned(dir: &Path, options: PartitionedOptions) -> Result<Box<dyn PartitionedLog>> {
+    let broker = Broker::open(dir)?;
+    broker.create_topic(TOPIC, options.partitions.into(), TopicConfig::new())?;
+    if options.is_transactional {
+        broker.create_topic(INPUT_TOPIC, options.threads.into(), TopicConfig::new())?;
+    }
+    let producer = broker.producer(ProducerConfig::new())?;
+    Ok(Box::new(Partitioned { broker, producer, options }))
+}
+
+fn to_producer_record<'a>(record: &'a KeyedRecord<'_>) -> ProducerRecord<'a> {
+    ProducerRecord::new(TOPIC, record.value).key(&record.key).partition(record.partition.into())
+}
+
+impl Partitioned {
+    fn transactional_writer(&self, thread: u8) -> Result<PartitionedWriter<'_>> {
+        let producer = self.broker.producer(ProducerConfig::new().transactional_id(format!("producer-{thread}")))?;
+        producer.init_transactions()?;
+        let input = TopicPartition::new(INPUT_TOPIC, thread.into());
+        let config = ConsumerConfig::new().group_id(format!("group-{thread}")).enable_auto_commit(false);
+        let mut consumer = self.broker.consumer(config)?;
+        consumer.assign(std::slice::from_ref(&input))?;
+        let group = consumer.group_metadata()?;
+        let mut position: Offset = 0;
+        Ok(Box::new(move |records| {
+            producer.begin_transaction()?;
+            for record in records {
+                producer.send(to_producer_record(record))?.detach();
+            }
+            position += 1;
+            producer.send_offsets_to_transaction(&[(input.clone(), position.into())], &group)?;
+            Ok(producer.commit_transaction()?)
+        }))
+    }
+}
+
+impl PartitionedLog for Partitioned {
+    fn writer(&self, thread: u8) -> Result<PartitionedWriter<'_>> {
+        if self.options.is_transactional {
+            return self.transactional_writer(thread);
+        }
+        let mut acks = Vec::new();
+        Ok(Box::new(move |records| {
+            for record in records {
+                acks.push(self.producer.send(to_producer_record(record))?);
+            }
+            Ok(acks.drain(..).try_for_each(|ack| ack.wait().map(drop))?)
+        }))
+    }
+
+    fn count_and_close(self: Box<Self>) -> Result<u64> {
+        let options = FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted);
+        let mut count = 0;
+        for number in 0..self.options.partitions {
+            let partition = self.broker.partition(&TopicPartition::new(TOPIC, number.into()))?;
+            let (mut offset, end) = (0, partition.high_watermark()?);
+            while offset < end {
+                let records = partition.fetch(offset, &options)?.decode(true)?;
+                (count, offset) = (count + records.len() as u64, records.next_offset());
+            }
+        }
+        self.producer.close()?;
+        self.broker.close()?;
+        Ok(count)
     }
 }

@@ -12,7 +12,7 @@ use yaque::{Sender, recovery};
 use super::{Engine, Log, LogOptions, Visitor, Writer};
 use crate::Result;
 
-pub(super) const YAQUE: Engine = Engine { name: "yaque", waits: true, syncs: false, open };
+pub(super) const YAQUE: Engine = Engine { name: "yaque", waits: true, syncs: false, open, create_partitioned: None };
 
 struct Yaque {
     dir: PathBuf,
