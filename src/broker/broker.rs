@@ -348,7 +348,8 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let holds = (self.engine.share_groups.retain_records_during_backup(), self.engine.transactions.block_commits());
+        let holds =
+            (self.engine.share_groups.retain_records_during_backup(), self.engine.transactions.block_commits()?);
         copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 

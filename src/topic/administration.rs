@@ -104,6 +104,16 @@ impl Topics {
 
     /// Replaces the settings of a topic. They are durable and in effect when this returns.
     pub(crate) fn alter(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
+        let topic = self.alter_without_waking(name, config)?;
+        self.topic_change_waiters().wake_all();
+        for partition in &topic.partitions {
+            partition.wake_waiters();
+        }
+        Ok(topic)
+    }
+
+    /// Like [`alter`](Topics::alter), for a caller that holds a lock and changes a setting on which no waiter depends.
+    pub(crate) fn alter_without_waking(&self, name: &str, config: TopicConfig) -> Result<Arc<Topic>> {
         config.check()?;
         config.check_codec()?;
         let admin = self.lock_admin()?;
@@ -120,10 +130,6 @@ impl Topics {
         }
         self.update_topic_map(&topic.name, Some(&topic));
         drop((materialization, admin));
-        self.topic_change_waiters().wake_all();
-        for partition in &topic.partitions {
-            partition.wake_waiters();
-        }
         Ok(topic)
     }
 

@@ -185,15 +185,20 @@ impl TransactionCoordinator {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
-        drop(self.block_commits());
+        drop(self.block_commits()); // after an error, the next open completes the commit
     }
 
     /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
     /// partitions. Also finishes the staged commits, so that readers of the files need not know about them.
-    pub(crate) fn block_commits(&self) -> impl Sized + '_ {
+    ///
+    /// # Errors
+    ///
+    /// Fails if a commit marker cannot be made durable, because a backup would then have only some of them.
+    pub(crate) fn block_commits(&self) -> Result<impl Sized + '_> {
         let guard = self.commit_backup_exclusion_lock.write();
         self.finish_all_staged_commits();
-        guard
+        self.all_entries().iter().try_for_each(|entry| self.sync_commit_markers(entry))?;
+        Ok(guard)
     }
 
     pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {

@@ -99,7 +99,8 @@ impl RecordEnds {
 
     /// Decides a staged commit after a restart: returns whether all listed records have survived. They are then durable.
     ///
-    /// Appends by other producers do not change the result, so it is the same after another crash.
+    /// Appends by other producers do not change the result, so it is the same after another crash. Retention and compaction
+    /// can, because lost records then look like deleted ones. The caller must therefore record an abort promptly.
     ///
     /// # Errors
     ///

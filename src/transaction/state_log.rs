@@ -43,7 +43,7 @@ pub(super) fn lock_out_older_releases(topics: &Topics, partition: &Partition) ->
         return Ok(());
     }
     let config = topics.get(TRANSACTION_STATE_TOPIC)?.config().clone();
-    topics.alter(TRANSACTION_STATE_TOPIC, config.max_message_bytes(0)).map(drop)
+    topics.alter_without_waking(TRANSACTION_STATE_TOPIC, config.max_message_bytes(0)).map(drop)
 }
 
 /// Undoes [`lock_out_older_releases`]. The markers of all staged commits must be durable.
@@ -53,7 +53,7 @@ pub(super) fn admit_older_releases(topics: &Topics) -> Result<()> {
         return Ok(());
     }
     let default = TopicConfig::new().get_max_message_bytes();
-    topics.alter(TRANSACTION_STATE_TOPIC, config.max_message_bytes(default)).map(drop)
+    topics.alter_without_waking(TRANSACTION_STATE_TOPIC, config.max_message_bytes(default)).map(drop)
 }
 
 /// Appends the state record of `id`, or a tombstone if `metadata` is `None`. Returns the offset after the record. The
