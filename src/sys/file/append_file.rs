@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::file_bytes::{FileBytes, PreadFile};
 use super::handle::EvictableFile;
+use super::journal_tail::{JournalTail, StartedSync};
 use super::open_files::OpenFiles;
 use crate::sync::{Arc, AtomicBool, AtomicU32, Mutex, MutexGuard, Ordering};
 use crate::sys::WriteMap;
@@ -43,10 +44,7 @@ pub(crate) struct AppendFile {
     /// Whether appends also write zeros after the end of the data. Later appends then overwrite existing blocks, which
     /// makes their syncs faster.
     writes_zeros_ahead: bool,
-    /// Number of appends that failed and were truncated.
-    undone_appends: AtomicU32,
-    /// The value of `undone_appends` when the last successful sync started.
-    durably_undone_appends: AtomicU32,
+    journal_tail: JournalTail,
 }
 
 /// State of the preallocated tail: the part of the file after the appended bytes.
@@ -186,8 +184,7 @@ impl AppendFile {
             len_at_last_sync: AtomicU32::new(len),
             bytes_in_last_sync: AtomicU32::new(0),
             writes_zeros_ahead: requires_sync,
-            undone_appends: AtomicU32::new(0),
-            durably_undone_appends: AtomicU32::new(0),
+            journal_tail: JournalTail::default(),
         })
     }
 
@@ -310,7 +307,7 @@ impl AppendFile {
             }
             match file.set_len(u64::from(end)) {
                 Ok(()) => {
-                    self.undone_appends.fetch_add(1, Ordering::AcqRel);
+                    self.journal_tail.on_append_undone();
                     tail.on_truncated(u64::from(end));
                     WriteFailure::RolledBack(error)
                 }
@@ -321,6 +318,9 @@ impl AppendFile {
             return written;
         }
         self.handle.dirty.store(true, Ordering::Release); // again: a sync may have cleared the flag meanwhile
+        if written.is_ok() {
+            self.journal_tail.on_appended(start, parts);
+        }
         self.published_len.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended_bytes += u64::from(end - start);
@@ -341,7 +341,9 @@ impl AppendFile {
         let from = u64::from(end);
         tail.zeroed_end = from;
         let unsynced = end.saturating_sub(self.len_at_last_sync.load(Ordering::Relaxed));
-        if unsynced.max(self.bytes_in_last_sync.load(Ordering::Relaxed)) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL {
+        let is_sync_large =
+            unsynced.max(self.bytes_in_last_sync.load(Ordering::Relaxed)) > UNSYNCED_BYTES_MAX_FOR_ZERO_FILL;
+        if is_sync_large || self.journal_tail.is_journaled() {
             return;
         }
         let to = (from + tail.appended_bytes.min(ZERO_FILL_AHEAD_BYTES_MAX))
@@ -394,14 +396,16 @@ impl AppendFile {
         self.handle.syncs_before_close.store(true, Ordering::Release);
     }
 
-    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if the file is not open or the read fails, or
-    /// if the file itself must be synced: to report an earlier sync failure, or to make the truncation of a failed
-    /// append durable. Otherwise a power cut could restore that append after the journaled bytes.
+    /// Copies appended bytes into `buffer`, so that a journal can make them durable. Returns false if they cannot be
+    /// read, or if the file itself must be synced: to report an earlier sync failure, or to make the truncation of a
+    /// failed append durable.
     pub(crate) fn try_copy_for_journal(&self, position: FilePos, buffer: &mut [u8]) -> bool {
-        let undone = self.undone_appends.load(Ordering::Acquire);
         let has_failed = self.handle.sync_failed.try_lock().is_some_and(|failed| *failed);
-        if has_failed || undone != self.durably_undone_appends.load(Ordering::Acquire) {
+        if has_failed || self.journal_tail.has_unsynced_truncation() {
             return false;
+        }
+        if self.journal_tail.take(position, buffer) {
+            return true;
         }
         // Do not reopen the file. That could evict and sync another one, while the caller blocks other commits.
         let file = self.handle.file.lock().clone();
@@ -416,16 +420,16 @@ impl AppendFile {
             return Err(earlier_sync_error());
         }
         let file = self.handle.get()?; // failing to reopen does not count as a failed sync
-        let undone_appends = self.on_sync_started();
+        let started = self.on_sync_started(point);
         let synced = self.handle.open_files.sync_times.measure(|| file.sync(point));
-        self.on_sync_finished(synced, undone_appends, &mut failed)
+        self.on_sync_finished(synced, started, &mut failed)
     }
 
     /// Records and returns the result of a sync. After a failure, the page cache may hold data that is not on the device,
     /// so this removes the `RunningMarker` file, which would let the next broker trust the page cache.
-    fn on_sync_finished(&self, synced: io::Result<()>, undone_appends: u32, failed: &mut bool) -> io::Result<()> {
+    fn on_sync_finished(&self, synced: io::Result<()>, started: StartedSync, failed: &mut bool) -> io::Result<()> {
         if synced.is_ok() {
-            self.durably_undone_appends.store(undone_appends, Ordering::Release);
+            self.journal_tail.on_sync_succeeded(started);
         } else {
             self.handle.open_files.running_marker.remove();
             *failed = true;
@@ -440,7 +444,7 @@ impl AppendFile {
         files: &[&AppendFile],
         point: SyncPoint,
     ) -> Vec<Option<io::Result<()>>> {
-        let begin = |file: &AppendFile| file.handle.get().map(|handle| (handle, file.on_sync_started()));
+        let begin = |file: &AppendFile| file.handle.get().map(|handle| (handle, file.on_sync_started(point)));
         let begun: Vec<_> = files
             .iter()
             .map(|file| {
@@ -458,22 +462,21 @@ impl AppendFile {
         };
         let mut synced = synced.into_iter();
         let mut end = |file: &AppendFile, (mut failed, handle): (MutexGuard<'_, bool>, io::Result<_>)| {
-            let (_, undone_appends) = handle?;
+            let (_, started) = handle?;
             let outcome = synced
                 .next()
                 .unwrap_or_else(|| Err(io::Error::other("the disk returned no result for the sync of this file")));
-            file.on_sync_finished(outcome, undone_appends, &mut failed)
+            file.on_sync_finished(outcome, started, &mut failed)
         };
         files.iter().zip(begun).map(|(file, begun)| begun.map(|begun| end(file, begun))).collect()
     }
 
-    /// Records that a sync is about to start, and returns the number of undone appends that it covers.
-    fn on_sync_started(&self) -> u32 {
+    fn on_sync_started(&self, point: SyncPoint) -> StartedSync {
         self.handle.dirty.store(false, Ordering::Release);
         let len = self.published_len();
         let synced_before = self.len_at_last_sync.swap(len, Ordering::Relaxed);
         self.bytes_in_last_sync.store(len.saturating_sub(synced_before), Ordering::Relaxed);
-        self.undone_appends.load(Ordering::Acquire)
+        self.journal_tail.on_sync_started(point == SyncPoint::Commit)
     }
 }
 

@@ -3,6 +3,7 @@
 //! - `append_file` is the writer's side of a log file, and `followed_file` is the view of a read-only process.
 //! - `file_bytes` gives readers the published prefix of either, through a memory map or `pread`.
 //! - `open_files` limits the open descriptors and maps. A `handle` reopens its file after an eviction.
+//! - `journal_tail` keeps the newest appends to a file until the journal has copied them.
 //! - `replace` replaces a small file so that a power loss leaves either the old or the new content.
 //! - `deferred_drop` postpones slow drops, and `full_io` retries short reads and writes.
 
@@ -12,6 +13,7 @@ pub(super) mod file_bytes;
 pub(super) mod followed_file;
 pub(super) mod full_io;
 mod handle;
+mod journal_tail;
 pub(super) mod open_files;
 #[cfg(test)]
 pub(super) mod positional_io;
