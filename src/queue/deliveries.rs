@@ -61,7 +61,7 @@ pub struct Deliveries {
 /// The state that all workers of a [`Deliveries`] share.
 #[derive(Debug)]
 pub(super) struct WorkerPool {
-    engine: Arc<Engine>,
+    pub(super) engine: Arc<Engine>,
     share_member: Arc<ShareMember>,
     /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
     lock_duration: Option<Duration>,

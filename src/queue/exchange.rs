@@ -46,7 +46,9 @@ impl JobExchanger {
             exchange.end = Some(end);
         }
         let mut wakeups = DeferredWakeups::default(); // dropped after the round
-        if let Some(mut round) = self.0.get(index).and_then(|combiner| combiner.submit(slot)) {
+        // In a forked child, the leader of a round may not exist.
+        let combiner = self.0.get(index).filter(|_| pool.engine.check_not_forked().is_ok());
+        if let Some(mut round) = combiner.and_then(|combiner| combiner.submit(slot)) {
             while let Some(mut exchange) = round.next_request() {
                 exchange.stage(pool, &mut wakeups);
             }

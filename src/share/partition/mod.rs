@@ -210,9 +210,12 @@ impl SharePartition {
             }
             let now = shared.clock.now();
             // This thread holds `writer`, so no other append is in progress. Since `round` has no result yet, it must
-            // be `state.next_write`, and its changes are in `unwritten_changes`.
+            // be `state.next_write`, and its changes are in `unwritten_changes`, unless its write has panicked.
             let (changes, update, ended) = {
                 let mut state = self.state.lock();
+                if !std::ptr::eq::<BatchedStateWrite>(round, &*state.next_write) {
+                    return Err(Error::storage("a write of the share group's state panicked; reopen the broker"));
+                }
                 state.next_write = Arc::default();
                 let changes = std::mem::take(&mut state.unwritten_changes);
                 let start = state.in_flight.start_offset_after_pending_writes();
