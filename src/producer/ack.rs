@@ -224,7 +224,8 @@ impl Ack {
         self.metadata()
     }
 
-    /// Blocks like [`wait`](Ack::wait), but for at most `timeout`. The calling thread does not perform the sync.
+    /// Blocks like [`wait`](Ack::wait), but for at most `timeout`. The calling thread writes the producer's pending batches
+    /// to the page cache, but does not perform the sync.
     ///
     /// A timeout does not cancel the write, and you can wait again.
     ///
@@ -232,6 +233,7 @@ impl Ack {
     ///
     /// The errors of [`wait`](Ack::wait), and [`Timeout`](crate::ErrorKind::Timeout) without a cause if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<RecordMetadata> {
+        let deadline = self.deadline(timeout);
         self.write_batch_now();
         if let Some(found) = self.try_metadata()? {
             return Ok(found);
@@ -239,7 +241,7 @@ impl Ack {
         if is_in_callback() {
             return Err(callback_deadlock_error());
         }
-        let result = self.wait_until(self.deadline(timeout));
+        let result = self.wait_until(deadline);
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the record", timeout)))
     }
 

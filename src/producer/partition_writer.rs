@@ -119,8 +119,8 @@ impl PartitionWriter {
     /// their [own durability](ProducerRecord::durability) require. Either all records are appended, or none.
     ///
     /// This is the fastest way to append: the call locks the log and reads the clock once for all records. Batches of
-    /// 64 KiB or more give the highest rate. Before compression, a batch can have at most 1 MiB, and less if the topic's
-    /// `max.message.bytes` is lower. Without records, the call returns an empty range at the end of the log.
+    /// 64 KiB or more give the highest rate. A batch can have at most 1 MiB before compression, and at most the topic's
+    /// `max.message.bytes` as it is stored. Without records, the call returns an empty range at the end of the log.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -151,7 +151,11 @@ impl PartitionWriter {
     ///
     /// The records may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
     pub fn append_batch<'a>(&mut self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<Range<Offset>> {
+        if !self.is_healthy {
+            self.producer.flush()?; // a record of a failed call may still be queued, and must not be overtaken
+        }
         let now = self.begin_batch()?;
+        self.is_healthy = true;
         let mut requested = Durability::Os;
         for record in records {
             self.add_to_batch(&record, now)?;

@@ -9,6 +9,11 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::types::Durability;
 
 impl TopicConfig {
+    /// Returns whether the topic keeps its records until share groups have finished them, and then deletes them.
+    pub(crate) fn is_job_queue(&self) -> bool {
+        self.get_retention_share_hold() && self.get_cleanup_policy().deletes()
+    }
+
     /// Creates a configuration with Kafka's defaults, with three exceptions that suit an engine without replicas:
     /// `durability` is `fsync`, `flush.ms` is one second (it matters for `durability=interval` only), and
     /// `segment.bytes` is 128 MiB.

@@ -27,8 +27,7 @@ const DISK_WORKSPACE_CHECK_INTERVAL_BYTES: u64 = 64 << 10;
 impl Log {
     /// Returns whether this log is a queue, whose space is freed as share groups finish its records.
     pub(crate) fn is_job_queue(&self) -> bool {
-        let config = self.config();
-        config.get_retention_share_hold() && config.get_cleanup_policy().deletes()
+        self.config().is_job_queue()
     }
 
     /// Returns whether this log is a job queue whose active segment, of `len` bytes, should be rolled before it reaches

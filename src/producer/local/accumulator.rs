@@ -54,13 +54,15 @@ pub(in crate::producer) struct BatchLimits {
     pub(in crate::producer) acks: Acks,
     /// The topic's durability.
     pub(in crate::producer) durability: Durability,
+    /// Whether the topic is a job queue, whose log appends one batch at a time.
+    pub(super) is_job_queue: bool,
 }
 
 impl BatchLimits {
     /// Returns whether consecutive batches can share a system call. That would gain little next to compression, and
     /// each batch of a transaction passes through the coordinator.
     fn can_write_batches_together(&self, core: &ProducerCore) -> bool {
-        self.compression == Compression::None && core.transactional.is_none()
+        self.compression == Compression::None && core.transactional.is_none() && !self.is_job_queue
     }
 }
 
@@ -202,7 +204,7 @@ impl PartitionQueue {
     }
 
     /// Writes the closed batches on the calling thread, unless another thread is already writing.
-    fn write_closed_batches(self: &Arc<Self>, core: &ProducerCore) {
+    pub(super) fn write_closed_batches(self: &Arc<Self>, core: &ProducerCore) {
         self.write_ready_batches(core, false);
     }
 

@@ -170,7 +170,12 @@ impl LocalProducer {
         let deadline = timeout.and_then(|timeout| core.engine.clock.instant().checked_add(timeout));
         // Leave the partition queues in `core.queues` during the flush, so that the timer tasks and a concurrent broker
         // shutdown can still find them.
-        let flushed = if is_in_callback() { Ok(true) } else { core.flush(&core.queues.all(), deadline) };
+        let flushed = if is_in_callback() {
+            core.write_deferred_batches();
+            Ok(true)
+        } else {
+            core.flush(&core.queues.all(), deadline)
+        };
         core.close_all_partition_queues();
         match flushed {
             Ok(true) => Ok(()),

@@ -245,6 +245,13 @@ impl ProducerCore {
         }
     }
 
+    /// Writes the full batches that were left for a combined write, without waiting for another writer.
+    pub(super) fn write_deferred_batches(&self) {
+        for queue in self.queues.all().iter().filter(|queue| queue.has_deferred_batches()) {
+            queue.write_closed_batches(self);
+        }
+    }
+
     /// Sends a record, failing instead of blocking.
     pub(in crate::producer) fn try_send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
         let (timestamp, txn) = self.check_record(record)?;
@@ -257,6 +264,10 @@ impl ProducerCore {
                 Ok(()) => placed = self.enqueue(&mut attempt),
                 Err(error) => return self.finish_send(txn, Err(error)),
             }
+        }
+        if placed.as_ref().is_err_and(|failure| matches!(**failure, SendFailure::Blocked(NeededResource::Memory(_)))) {
+            self.write_deferred_batches();
+            placed = self.enqueue(&mut attempt);
         }
         let failure = match placed {
             Ok(batch) => return Ok(attempt.ack(batch)),

@@ -347,6 +347,7 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
         level,
         acks: config.get_acks(),
         durability: topic.get_durability(),
+        is_job_queue: topic.is_job_queue(),
     }
 }
 

@@ -47,6 +47,12 @@ impl WriteDeferral {
 }
 
 impl PartitionQueue {
+    /// Returns whether full batches are waiting, although no thread is writing.
+    pub(in crate::producer::local) fn has_deferred_batches(&self) -> bool {
+        let state = self.state.lock();
+        state.in_flight.is_empty() && !state.closed_batches.is_empty()
+    }
+
     /// Closes the open batch, which is full. Returns whether its write may be left to a later sender or the timer.
     pub(super) fn close_full_batch_and_defer_write(
         self: &Arc<Self>,

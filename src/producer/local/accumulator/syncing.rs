@@ -56,19 +56,32 @@ impl PartitionQueue {
         }
         let write = |queue: &Arc<PartitionQueue>| {
             queue.is_listed_as_unsynced.store(false, Ordering::Release);
-            queue.write_for_sync(core)
+            queue.write_all_batches(core)
         };
-        (was_listed, others.iter().filter_map(write).collect())
+        let partitions: Vec<_> = others.iter().map(write).collect();
+        // Read the ends only now, so that they include the batches that the linger timer has written meanwhile. Each
+        // batch that is missed costs its waiter another sync.
+        let targets = others.iter().zip(partitions).filter_map(|(queue, partition)| queue.sync_target(partition?));
+        (was_listed, targets.collect())
     }
 
     /// Closes the open batch and writes all batches, unless another thread is already writing. Returns what the caller
     /// must sync, because no background sync is scheduled for these batches.
     fn write_for_sync(self: &Arc<Self>, core: &ProducerCore) -> Option<SyncTarget> {
+        self.sync_target(self.write_all_batches(core)?)
+    }
+
+    /// Like [`write_for_sync`](PartitionQueue::write_for_sync), but returns the partition, unless the queue is retired.
+    fn write_all_batches(self: &Arc<Self>, core: &ProducerCore) -> Option<Arc<Partition>> {
         let mut state = self.state.lock();
         let partition = state.partition.clone()?;
         self.close_open_batch(&mut state);
         drop(state);
         self.write_ready_batches(core, true);
+        Some(partition)
+    }
+
+    fn sync_target(&self, partition: Arc<Partition>) -> Option<SyncTarget> {
         let end = self.last_append_end_offset.load(Ordering::Acquire);
         (partition.durable_end_offset() < end).then_some((partition, end))
     }

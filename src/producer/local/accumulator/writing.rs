@@ -144,7 +144,8 @@ impl PartitionQueue {
         let mut state = self.state.lock();
         let limits = state.limits;
         let is_sequenced = writer.sequence_state.is_some() || !core.config.get_enable_idempotence();
-        let may_join = attempts == 0 && is_sequenced && limits.can_write_batches_together(core);
+        let is_first_attempt = attempts == 0 && pending.write_error.is_none();
+        let may_join = is_first_attempt && is_sequenced && limits.can_write_batches_together(core);
         let mut following = if may_join { state.take_batches_that_can_follow(&pending) } else { Vec::new() };
         drop(state);
         let attempted = match pending.write_error.take() {
@@ -376,7 +377,11 @@ impl QueueState {
 
     /// Puts the last batches in flight back at the front of the closed batches.
     fn return_unwritten(&mut self, batches: impl DoubleEndedIterator<Item = JoinedBatch>) {
-        for batch in batches.rev() {
+        for mut batch in batches.rev() {
+            if self.partition.is_none() {
+                // The queue was retired during the write, and has already failed the batches after these.
+                batch.pending.write_error.get_or_insert_with(|| Error::new(ErrorKind::Closed));
+            }
             self.in_flight.pop();
             self.closed_batches.push_front(batch.pending);
         }
