@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan};
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, OpenMode, SyncPoint};
-use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
+use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, is_partially_created_partition_dir, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The state of the repair of one partition.
@@ -55,6 +55,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     pub(super) fn run(mut self) -> Result<()> {
         let disk = self.disk();
+        if self.is_left_by_interrupted_creation() {
+            return Ok(()); // the next open removes it
+        }
         let entries = disk.list(&self.dir).map_err(|error| self.io_error("list", &self.dir, error))?;
         if let Some(entry) = entries.iter().find(|entry| is_segment_swap_or_delete_file(&entry.name)) {
             let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
@@ -141,11 +144,22 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         self.reset_log(offset, &reason)
     }
 
+    fn read_topic_file(&self) -> Option<TopicFile> {
+        let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
+        TopicFile::from_text(&read_text(self.disk(), &path).ok()?).ok()
+    }
+
     /// Returns whether the topic file says that the topic is live and that this partition's directory has been created.
     fn is_listed_in_topic_file(&self) -> bool {
-        let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
-        let file = read_text(self.disk(), &path).ok().and_then(|text| TopicFile::from_text(&text).ok());
+        let file = self.read_topic_file();
         file.is_some_and(|file| file.state == TopicState::Live && file.has_partition_directory(self.name.partition()))
+    }
+
+    /// Returns whether the directory has no records and was never part of its topic. Its files may then be incomplete.
+    fn is_left_by_interrupted_creation(&self) -> bool {
+        let has_topic_file = self.context.directory.contains(&format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
+        is_partially_created_partition_dir(self.disk(), &self.dir, None).unwrap_or(false)
+            && (!has_topic_file || self.read_topic_file().is_some() && !self.is_listed_in_topic_file())
     }
 
     /// Scans the segments in order, and removes invalid index files. The scan stops at the first segment that is
