@@ -50,6 +50,7 @@ const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("transactional.id.expiration.ms", "5000"),
     ("store.max.bytes", "1000000"),
     ("store.reserve.bytes", "7"),
+    ("journal.max.bytes", "65536"),
     ("store.full.policy", "drop-oldest"),
 ];
 
@@ -119,6 +120,7 @@ fn properties_and_setters_set_the_same_fields() {
         .transactional_id_expiration(Duration::from_secs(5))
         .store_max_bytes(Some(1_000_000))
         .store_reserve_bytes(7)
+        .journal_max_bytes(65_536)
         .store_full_policy(StoreFullPolicy::DropOldest);
     assert_eq!(BrokerConfig::from_properties(NON_DEFAULT_VALUES.iter().copied()).unwrap(), set);
     assert_eq!((set.get_max_mapped_segments(), set.get_max_open_files()), (7, Some(20)));

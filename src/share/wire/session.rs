@@ -271,7 +271,8 @@ impl Drop for ShareSession {
     }
 }
 
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(test)]
+#[cfg(feature = "simulation")]
 mod tests {
     use std::future::Future;
     use std::pin::pin;

@@ -27,7 +27,7 @@ fn crashed() -> Scenario {
         try_send(&broker, "t", 0, value).unwrap();
     }
     let scenario = cut_power(scenario, broker, None);
-    assert_eq!(fs::read(segment(&scenario)).unwrap_or_default(), []);
+    assert!(fs::read(segment(&scenario)).unwrap_or_default().is_empty());
     scenario
 }
 
@@ -252,7 +252,7 @@ fn replay_does_not_change_a_hard_linked_copy() {
     fs::write(segment(&scenario), []).unwrap();
     fs::hard_link(segment(&scenario), &link).unwrap();
     assert_eq!(values(&Broker::open(&scenario.data).unwrap(), "t", 0).len(), 3);
-    assert_eq!(fs::read(link).unwrap(), []);
+    assert!(fs::read(link).unwrap().is_empty());
 }
 
 #[test]
