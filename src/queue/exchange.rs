@@ -97,7 +97,8 @@ impl Exchange {
     }
 }
 
-#[cfg(all(test, feature = "simulation"))]
+#[cfg(feature = "simulation")]
+#[cfg(test)]
 mod tests {
     use std::sync::Barrier;
     use std::thread;

@@ -271,8 +271,8 @@ impl Drop for ShareSession {
     }
 }
 
-#[cfg(test)]
 #[cfg(feature = "simulation")]
+#[cfg(test)]
 mod tests {
     use std::future::Future;
     use std::pin::pin;

@@ -52,8 +52,8 @@ impl ScriptRun {
             return;
         }
         let offset = self.logs[number].send(record);
-        // If the caller waited for the previous record, the producer may write this one immediately.
-        if std::mem::take(&mut self.has_waited) && offset < self.partition(number).log_end().unwrap() {
+        // If the caller waited for the previous record of the partition, the producer may write this one immediately.
+        if std::mem::take(&mut self.has_waited[number]) && offset < self.partition(number).log_end().unwrap() {
             self.logs[number].write();
         }
         self.acks.push((ack, number, offset));
@@ -64,6 +64,17 @@ impl ScriptRun {
         let Some((ack, number, offset)) = self.acks.pop() else { return };
         self.logs[number].write();
         self.compare_ack(ack, number, offset);
+        if self.setup.durability != Durability::Fsync {
+            return;
+        }
+        // A wait that needs a sync also writes the open batches of the other partitions. It needs none if the flush
+        // thread has already synced its batch.
+        for other in 0..self.logs.len() {
+            let last = self.acks.iter().rfind(|(_, number, _)| *number == other).map(|(_, _, offset)| *offset);
+            if last.is_some_and(|offset| offset < self.partition(other).log_end().unwrap()) {
+                self.logs[other].write();
+            }
+        }
     }
 
     pub(super) fn flush(&mut self) {
@@ -83,7 +94,7 @@ impl ScriptRun {
 
     fn compare_ack(&mut self, ack: Ack, number: usize, offset: Offset) {
         let sent = ack.wait().unwrap();
-        self.has_waited = true;
+        self.has_waited[number] = true;
         assert_eq!((sent.partition, sent.offset), (name(number), offset));
         let record = self.logs[number].records.get(offset as usize);
         assert_eq!(Some(sent.timestamp), record.map(|record| record.timestamp));

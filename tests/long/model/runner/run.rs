@@ -70,8 +70,8 @@ pub(super) struct ScriptRun {
     pub(super) positions: [Option<Offset>; PARTITIONS],
     /// The outstanding acknowledgements, each with its expected partition and offset.
     pub(super) acks: Vec<(Ack, usize, Offset)>,
-    /// Whether the last producer call waited for a record.
-    pub(super) has_waited: bool,
+    /// For each partition, whether the producer has waited for a record since it last sent one.
+    pub(super) has_waited: [bool; PARTITIONS],
     /// Number of records sent.
     pub(super) sent: u64,
 }
@@ -94,7 +94,7 @@ impl ScriptRun {
             committed: Default::default(),
             positions: Default::default(),
             acks: Vec::new(),
-            has_waited: false,
+            has_waited: [false; PARTITIONS],
             sent: 0,
         }
     }
