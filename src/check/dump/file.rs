@@ -57,7 +57,7 @@ impl DumpOptions {
 /// # broker.create_topic("orders", 1, thalweg::TopicConfig::new())?;
 /// let mut text = Vec::new();
 /// thalweg::dump(dir.join("orders-0"), &thalweg::DumpOptions::new().records(true), &mut text)?;
-/// assert!(text.starts_with(b"Dumping 00000000000000000000.index\n"));
+/// assert!(text.starts_with(b"Dumping 00000000000000000000.log\n"));
 /// # broker.close()
 /// # }
 /// ```

@@ -1,6 +1,5 @@
 //! The `repair` entry point, with its options and its report.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -10,7 +9,7 @@ use super::partition::PartitionRepair;
 use super::topic_file::rebuild_topic_file;
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::JournalDirectory;
+use crate::log::{JournalContent, JournalDirectory};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskSpaceReserve, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
 use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, replay_journals, topic_name_from_file_name};
@@ -214,11 +213,8 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
             rebuild_topic_file(&mut context, topic, &partitions)?;
         }
     }
-    for name in partitions {
-        match deferred.get(&name) {
-            Some(error) => context.record_unrepaired(Some(&name), &path.join(name.to_string()), error.to_string()),
-            None => PartitionRepair::new(&mut context, name).run()?,
-        }
+    for name in partitions.into_iter().filter(|name| !deferred.contains(name)) {
+        PartitionRepair::new(&mut context, name).run()?;
     }
     Ok(context.report)
 }
@@ -283,21 +279,35 @@ impl RepairContext<'_> {
 
     /// Replays the journals, and returns the partitions for which that has failed. This must be the first step, because
     /// a later replay could undo a truncation.
-    fn replay_journals(&mut self) -> Result<HashMap<TopicPartition, Error>> {
+    fn replay_journals(&mut self) -> Result<Vec<TopicPartition>> {
         let LockedDirectory { path, disk, entries, .. } = self.directory;
         let what = "restore the records in the journal to their segments, and remove the journal; this can make other \
              steps unnecessary";
         let Some(journal) = entries.iter().find(|entry| JournalDirectory::is_journal_name(&entry.name)) else {
-            return Ok(HashMap::new());
+            return Ok(Vec::new());
         };
         if !self.begin_step(None, &path.join(&journal.name), what)? {
-            return Ok(HashMap::new());
+            for journal in JournalDirectory::find_all(disk, path)? {
+                if let Some(damage) = JournalContent::read(&journal)?.and_then(|content| content.damage()) {
+                    self.record_unrepaired(
+                        None,
+                        journal.path(),
+                        format!("{damage}, so acknowledged records may be lost"),
+                    );
+                }
+            }
+            return Ok(Vec::new());
         }
         let replay = replay_journals(disk, path, &DiskSpaceReserve::default())?;
         for damaged in replay.damaged {
             self.record_unrepaired(None, &damaged.file, damaged.what);
         }
-        Ok(replay.deferred)
+        let mut deferred: Vec<_> = replay.deferred.into_iter().collect();
+        deferred.sort_by(|(a, _), (b, _)| a.cmp(b));
+        for (name, error) in &deferred {
+            self.record_unrepaired(Some(name), &path.join(name.to_string()), error.to_string());
+        }
+        Ok(deferred.into_iter().map(|(name, _)| name).collect())
     }
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {

@@ -92,6 +92,12 @@ impl DirectoryCheck<'_> {
             if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_name_from_file_name(name).is_some() {
                 continue;
             }
+            if JournalDirectory::is_quarantined_name(name) {
+                let what = "this journal could not be replayed completely, so acknowledged records may have been lost; \
+                     delete it once you have dealt with that";
+                self.report(Severity::Warning, name, what);
+                continue;
+            }
             let what = match name.as_str() {
                 TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
                     "a temporary file left by an interrupted write"

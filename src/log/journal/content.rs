@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::directory::{JournalDirectory, LogId};
-use super::format::{Entry, Frame, Sequence, find_frames, parse_entries};
+use super::format::{Entry, Frame, Sequence, find_frames, parse_entries, starts_with_frame};
 use crate::error::{Error, Result};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{Offset, TopicPartition};
@@ -81,6 +81,12 @@ impl JournalContent {
             found.last_key_value().map_or((0, 0), |(newest, (_, frame))| (frame.oldest_needed, *newest));
         let durably_retired_below = found.values().nth_back(1).map_or(0, |(_, frame)| frame.oldest_needed);
         let (mut frames, mut damaged_frames) = (Vec::new(), newest.abs_diff(oldest));
+        // The newest frame is damaged, and not torn, if its file was truncated or if no header fits the journal's id.
+        let is_newest_damaged = match found.last_key_value() {
+            Some((_, (_, frame))) => frame.is_truncated,
+            None => files.iter().any(|(_, bytes)| starts_with_frame(bytes)),
+        };
+        damaged_frames = damaged_frames.saturating_add(u64::from(is_newest_damaged));
         for (sequence, (index, frame)) in found.split_off(&oldest) {
             let is_well_formed = |range: &Range<usize>| entries_at(&files, index, range).is_some();
             let Some(range) = frame.entries.filter(is_well_formed) else { continue };

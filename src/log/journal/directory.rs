@@ -62,6 +62,11 @@ impl JournalDirectory {
         name.strip_prefix(JOURNAL_DIRECTORY).is_some_and(|rest| rest.is_empty() || rest.ends_with(DEFERRED_SUFFIX))
     }
 
+    /// Returns whether an entry of the data directory with this name is a damaged journal that was set aside.
+    pub(crate) fn is_quarantined_name(name: &str) -> bool {
+        name.starts_with(JOURNAL_DIRECTORY) && name.ends_with(crate::log::QUARANTINE_SUFFIX)
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -82,22 +87,33 @@ impl JournalDirectory {
         }
     }
 
-    /// Returns the id and the files of the journal, or `None` if there is none.
+    /// Returns the id and the files of the journal, or `None` if the subdirectory has no marker.
     ///
     /// # Errors
     ///
-    /// `Storage` if the journal has another format version, or an I/O error.
+    /// `Storage` if the journal has another format version or several markers, or an I/O error.
     pub(super) fn find(&self) -> Result<Option<(u64, Vec<PathBuf>)>> {
-        let names = self.names().map_err(|error| Error::io("list", &self.path, error))?.unwrap_or_default();
-        let Some(marker) = names.iter().find_map(|name| name.strip_prefix(MARKER_PREFIX)) else { return Ok(None) };
+        let entries = self.disk.list(&self.path).map_err(|error| Error::io("list the journal", &self.path, error))?;
+        let markers: Vec<_> = entries.iter().filter_map(|entry| entry.name.strip_prefix(MARKER_PREFIX)).collect();
+        let marker = match markers[..] {
+            [] => return Ok(None),
+            [marker] => marker,
+            _ => {
+                let reason = "the journal has several files named version-*; remove those that were added to it";
+                return Err(Error::storage(reason).at_file(&self.path));
+            }
+        };
         let id = marker.split_once('.').filter(|(version, _)| *version == FORMAT_VERSION);
         let id = id.and_then(|(_, id)| u64::from_str_radix(id, 16).ok()).ok_or_else(|| {
-            let reason = "the journal has a format that this version of thalweg cannot replay; open and close the \
-                 directory with the version that wrote it";
+            let reason = format!(
+                "this version of thalweg cannot replay a journal of version {marker:?}; open and close the directory \
+                 with the version that wrote it"
+            );
             Error::storage(reason).at_file(&self.path)
         })?;
-        let files = names.iter().filter(|name| name.parse::<u32>().is_ok()).map(|name| self.path.join(name));
-        Ok(Some((id, files.collect())))
+        // A FIFO has the length 0, and opening it would block.
+        let files = entries.iter().filter(|entry| !entry.is_dir && entry.len > 0 && entry.name.parse::<u32>().is_ok());
+        Ok(Some((id, files.map(|entry| self.path.join(&entry.name)).collect())))
     }
 
     /// Returns whether the journal with this id still exists.

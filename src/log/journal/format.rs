@@ -164,6 +164,13 @@ pub(super) struct Frame {
     pub(super) oldest_needed: Sequence,
     /// The position of the entries in the file, or `None` if they are incomplete or fail their checksum.
     pub(super) entries: Option<Range<usize>>,
+    /// Whether the file ends within the frame. A crash cannot cause that, because a file gets its full length first.
+    pub(super) is_truncated: bool,
+}
+
+/// Returns whether a file starts like a frame, of any journal.
+pub(super) fn starts_with_frame(file: &[u8]) -> bool {
+    file.starts_with(&MAGIC)
 }
 
 /// Returns all frames in a file of the journal `journal_id`. The search continues past invalid bytes, because a later
@@ -184,6 +191,7 @@ pub(super) fn find_frames(file: &[u8], journal_id: u64) -> Vec<Frame> {
         frames.push(Frame {
             sequence: header.sequence.get(),
             oldest_needed: header.oldest_needed.get(),
+            is_truncated: file.len() < range.end,
             entries: is_intact.then_some(range),
         });
     }

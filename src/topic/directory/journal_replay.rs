@@ -17,6 +17,9 @@ use crate::sys::{Disk, DiskSpaceReserve, RunningMarker};
 use crate::topic::topic_name::check_topic_name;
 use crate::types::{Offset, TopicPartition};
 
+/// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
+const PROBLEMS_SHOWN_MAX: usize = 3;
+
 /// The result of [`replay_journals`].
 #[derive(Debug, Default)]
 pub(crate) struct JournalReplay {
@@ -86,7 +89,13 @@ impl JournalReplay {
             path = kept.map_err(|error| io_error("quarantine the journal", error))?;
         }
         if !problems.is_empty() {
-            let what = format!("{}; acknowledged records may be lost, so the journal was kept", problems.join("; "));
+            let more =
+                problems.len().checked_sub(PROBLEMS_SHOWN_MAX + 1).map(|count| format!("and {} more", count + 1));
+            let shown: Vec<_> = problems.into_iter().take(PROBLEMS_SHOWN_MAX).chain(more).collect();
+            let what = format!(
+                "{}; acknowledged records may be lost, so restore a backup or send them again, and then delete the journal",
+                shown.join("; ")
+            );
             let damaged = DamagedFile::new(path, what);
             tracing::error!("{damaged}");
             self.damaged.push(damaged);

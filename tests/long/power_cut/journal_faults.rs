@@ -291,3 +291,20 @@ fn backup_holds_journaled_records_and_no_journal() {
     assert!(!backup.join(JOURNAL).exists());
     assert_eq!(values(&Broker::open(backup).unwrap(), "t", 0), ["journaled"]);
 }
+
+#[test]
+fn journal_with_a_wrong_marker_or_a_truncated_file_is_not_dropped_silently() {
+    let marker = |scenario: &Scenario| scenario.data.join(JOURNAL).join("version-2.0000000000000000");
+    let scenario = crashed();
+    let own = fs::read_dir(scenario.data.join(JOURNAL)).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+    fs::write(marker(&scenario), []).unwrap();
+    assert!(Broker::open(&scenario.data).unwrap_err().to_string().contains("several files"));
+    fs::remove_file(own).unwrap();
+    assert_eq!(thalweg::repair(&scenario.data, &RepairOptions::new().dry_run(true)).unwrap().left.len(), 1);
+    assert!(journal_damage(&Broker::open(&scenario.data).unwrap()).is_some());
+    assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Warning));
+
+    let scenario = crashed();
+    fs::File::options().write(true).open(scenario.data.join(JOURNAL).join("0")).unwrap().set_len(220).unwrap();
+    assert!(journal_damage(&scenario.open()).is_some());
+}

@@ -52,8 +52,10 @@ impl ScriptRun {
             return;
         }
         let offset = self.logs[number].send(record);
-        // If the caller waited for the previous record of the partition, the producer may write this one immediately.
-        if std::mem::take(&mut self.has_waited[number]) && offset < self.partition(number).log_end().unwrap() {
+        // Each earlier wait in this partition lets the producer write one record immediately.
+        let is_written_early = self.logs[number].end() <= offset && offset < self.partition(number).log_end().unwrap();
+        if is_written_early && self.unused_waits[number] > 0 {
+            self.unused_waits[number] -= 1;
             self.logs[number].write();
         }
         self.acks.push((ack, number, offset));
@@ -94,7 +96,7 @@ impl ScriptRun {
 
     fn compare_ack(&mut self, ack: Ack, number: usize, offset: Offset) {
         let sent = ack.wait().unwrap();
-        self.has_waited[number] = true;
+        self.unused_waits[number] = (self.unused_waits[number] + 1).min(8);
         assert_eq!((sent.partition, sent.offset), (name(number), offset));
         let record = self.logs[number].records.get(offset as usize);
         assert_eq!(Some(sent.timestamp), record.map(|record| record.timestamp));

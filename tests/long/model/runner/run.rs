@@ -70,8 +70,8 @@ pub(super) struct ScriptRun {
     pub(super) positions: [Option<Offset>; PARTITIONS],
     /// The outstanding acknowledgements, each with its expected partition and offset.
     pub(super) acks: Vec<(Ack, usize, Offset)>,
-    /// For each partition, whether the producer has waited for a record since it last sent one.
-    pub(super) has_waited: [bool; PARTITIONS],
+    /// For each partition, the number of waits after which no record has been written immediately.
+    pub(super) unused_waits: [usize; PARTITIONS],
     /// Number of records sent.
     pub(super) sent: u64,
 }
@@ -94,7 +94,7 @@ impl ScriptRun {
             committed: Default::default(),
             positions: Default::default(),
             acks: Vec::new(),
-            has_waited: [false; PARTITIONS],
+            unused_waits: [0; PARTITIONS],
             sent: 0,
         }
     }
