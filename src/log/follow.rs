@@ -282,12 +282,16 @@ impl DirectoryScan<'_> {
                 return Ok(len); // durable, and without a preallocated tail
             }
             let file = disk.open(&path, OpenMode::Read)?;
+            // Start after the checkpointed batches, so that a corrupt one among them does not hide those after it.
+            let checkpoint = self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base);
+            let from = checkpoint.and_then(|checkpoint| checkpoint.recovery_point_position());
+            let from = from.filter(|from| from.file_pos <= len).unwrap_or(SegmentEnd { offset: base, file_pos: 0 });
             let offsets = ExpectedOffsets {
                 segment_base_offset: segment_context.base,
-                first_batch_offset: segment_context.base,
+                first_batch_offset: from.offset,
                 offset_gaps_allowed_below: segment_context.offset_gaps_allowed_below,
             };
-            let batches = scan_valid_prefix(&*file, 0..len, offsets, |_, _| {})?;
+            let batches = scan_valid_prefix(&*file, from.file_pos..len, offsets, |_, _| {})?;
             if exposes_only_durable_records(self.context) {
                 file.sync(SyncPoint::FollowedSegment)?;
                 disk.sync_dir(&self.context.dir, SyncPoint::FollowedSegmentName)?;
