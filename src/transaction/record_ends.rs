@@ -34,7 +34,7 @@ struct RecordEnd {
     marker_end: Option<Offset>,
 }
 
-/// What the log of one partition shows about a staged commit after a restart.
+/// The state of a staged commit's records in one partition after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Evidence {
     /// The records are followed by a marker, which is appended only after the commit is durable.

@@ -42,7 +42,7 @@ pub(crate) struct DirectoryLayout {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) fetch_limits: Arc<FetchLimits>,
-    /// What the journal holds, for a read-only broker. It is empty for a broker that has replayed the journal.
+    /// The end offsets of the journaled logs, for a read-only broker. It is empty after a replay of the journal.
     pub(crate) journaled_ends: Arc<JournaledEnds>,
     /// Whether new topic names must be valid on every supported operating system.
     pub(crate) require_portable_topic_names: bool,
