@@ -62,6 +62,11 @@ impl Indexer {
         self.bytes_since_last_entry += batch.size() as u64;
     }
 
+    /// Makes an entry due for the next batch, because no scan from an earlier entry can reach that batch.
+    pub(super) fn force_next_entry(&mut self) {
+        self.bytes_since_last_entry = u64::from(self.index_interval_bytes) + 1;
+    }
+
     /// Updates the largest timestamp with that of `batch`.
     pub(super) fn update_largest_timestamp(&mut self, base: Offset, batch: &BatchHeader) {
         if batch.max_timestamp() > self.max_timestamp_and_offset.0 {

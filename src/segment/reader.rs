@@ -3,6 +3,7 @@
 mod point_lookup;
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::io;
 use std::ops::Range;
 
@@ -556,26 +557,64 @@ impl SegmentReader {
 
     /// Parses the index files. Returns `None` if they are unreadable or malformed, so that the caller rebuilds them.
     fn read_indexes(&self) -> Option<Indexes> {
-        let offsets = OffsetIndex::from_bytes(&self.read_file(SegmentFile::OffsetIndex).ok()?, self.end.file_pos)?;
+        let offsets = self.read_offset_index()?;
         let times = TimeIndex::from_bytes(&self.read_file(SegmentFile::TimeIndex).ok()?)?;
         Some(Indexes { offsets, times })
     }
 
-    /// Rebuilds the indexes from the batch headers, up to the first invalid header. A later lookup of an offset beyond
-    /// that header scans forward from the last index entry, reaches the header, and reports the corruption.
+    fn read_offset_index(&self) -> Option<OffsetIndex> {
+        OffsetIndex::from_bytes(&self.read_file(SegmentFile::OffsetIndex).ok()?, self.end.file_pos)
+    }
+
+    /// Rebuilds the indexes from the batch headers.
+    ///
+    /// The scan cannot pass an invalid header, so it resumes at the next valid entry of the offset index file. A later
+    /// lookup of an offset in between scans forward from the previous entry, reaches the header, and reports the
+    /// corruption.
     fn rebuild_indexes(&self) -> io::Result<Indexes> {
         let (indexes, mut indexer) = (Indexes::default(), Indexer::new(self.context.index_interval));
-        let (mut file_pos, mut expected, mut headers) = (0, self.base(), self.headers(self.end));
-        while let Some(batch) = treat_corruption_as_none(headers.header_at(file_pos))? {
-            if !has_expected_base_offset(batch, expected, self.context.offset_gaps_allowed_below) {
-                break; // an entry for this batch would confirm a wrong offset
+        let (mut next, mut headers) = (SegmentEnd { offset: self.base(), file_pos: 0 }, self.headers(self.end));
+        let stored_index = LazyCell::new(|| self.read_offset_index().unwrap_or_default());
+        loop {
+            let mut last_start = next.file_pos;
+            while let Some(batch) = treat_corruption_as_none(headers.header_at(next.file_pos))? {
+                if !has_expected_base_offset(batch, next.offset, self.context.offset_gaps_allowed_below) {
+                    break; // an entry for this batch would confirm a wrong offset
+                }
+                indexer.index_batch(self.base(), next.file_pos, batch, &indexes);
+                last_start = next.file_pos;
+                next = SegmentEnd { offset: batch.next_offset(), file_pos: last_start + batch.size() as FilePos };
             }
-            indexer.index_batch(self.base(), file_pos, batch, &indexes);
-            file_pos += batch.size() as FilePos;
-            expected = batch.next_offset();
+            if self.end.file_pos <= next.file_pos {
+                break;
+            }
+            // The size of the last indexed batch may be what is corrupt, so search from its start.
+            match self.next_valid_entry(&stored_index, SegmentEnd { file_pos: last_start, ..next }, &mut headers)? {
+                Some(start) => next = start,
+                None => break,
+            }
+            indexer.force_next_entry();
         }
         indexer.add_time_entry(&indexes);
         Ok(indexes)
+    }
+
+    /// Returns the start of the first batch that has a valid entry in `index`, lies after `after.file_pos`, and has no
+    /// offset below `after.offset`.
+    fn next_valid_entry(
+        &self,
+        index: &OffsetIndex,
+        after: SegmentEnd,
+        headers: &mut HeaderReader<'_>,
+    ) -> io::Result<Option<SegmentEnd>> {
+        let mut file_pos = after.file_pos;
+        while let Some(entry) = index.entry_at_or_after(file_pos.saturating_add(1)) {
+            match self.verify_index_entry(Some(entry), headers)? {
+                Some(start) if after.offset <= start.offset => return Ok(Some(start)),
+                _ => file_pos = entry.file_pos,
+            }
+        }
+        Ok(None)
     }
 
     fn read_file(&self, file: SegmentFile) -> io::Result<Vec<u8>> {

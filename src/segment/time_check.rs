@@ -55,8 +55,8 @@ impl BatchSpan {
             }
             file_pos += batch.size() as FilePos;
         }
-        // A corrupt batch header ended the comparison early, so accept the time index. Rebuilding the indexes would
-        // stop at that header too, and would lose the entries that let readers find the batches after it.
+        // A corrupt batch header ended the comparison early, so accept the time index. A rebuild could not read
+        // the batches after that header either.
         Ok(true)
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use thalweg::simulation::SimulatedDisk;
 use thalweg::{
@@ -14,7 +14,7 @@ use thalweg::{
 
 use super::{COUNT, files, flip, logs, run, store, value};
 use crate::search_size::search_size;
-use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
+use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, producer, send_each, tp};
 
 fn drop_damaged() -> RepairOptions {
     RepairOptions::new().drop_damaged(true)
@@ -230,18 +230,27 @@ fn queue_delivers_remaining_jobs_after_repair_drops_corrupt_batches() {
     assert_eq!(queue.len().unwrap(), 0);
 }
 
+/// The timestamps decide which batches the check of the time index reads, so they rise at several chosen offsets.
 #[test]
 fn read_only_broker_reads_records_beyond_a_corrupt_batch() {
-    let values: Vec<_> = (0..200).map(value).collect();
-    for byte in [7, 10, 16, 26, 80] {
-        let store = store_of(&values);
+    let now = UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    for (byte, rise) in [7, 10, 16, 26, 80].into_iter().flat_map(|byte| [0, 4, 5, 20, 100].map(|rise| (byte, rise))) {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let producer = producer(&broker);
+        for offset in 0..200 {
+            let value = value(offset);
+            let record = ProducerRecord::new("t", &value).timestamp(now + i64::from(rise <= offset));
+            producer.send(record).unwrap().wait().unwrap();
+        }
+        broker.close().unwrap();
         let (log, bytes) = batches(&store).swap_remove(4);
         flip(&log, bytes.start + byte);
         let broker = store.open();
-        assert_eq!(send_each(&broker, ["new"]), [200]);
+        assert_eq!(send_each(&broker, ["new"]), [200], "{byte} {rise}");
         let partition = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
-        assert_eq!(partition.high_watermark().unwrap(), 201, "{byte}");
-        assert_eq!(read(&partition, 100, IsolationLevel::ReadUncommitted).len(), 101, "{byte}");
+        assert_eq!(partition.high_watermark().unwrap(), 201, "{byte} {rise}");
+        assert_eq!(read(&partition, 100, IsolationLevel::ReadUncommitted).len(), 101, "{byte} {rise}");
         let error = partition.fetch(4, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).unwrap_err();
         assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
     }
