@@ -77,4 +77,4 @@ use portable as file_system;
 #[cfg(all(unix, not(thalweg_portable)))]
 use unix as file_system;
 
-pub(crate) use file_system::{ForkGuard, PinnedDirectory, RealDisk, WriteMap};
+pub(crate) use file_system::{DirectoryScope, ForkGuard, PinnedDirectory, RealDisk, WriteMap};

@@ -23,7 +23,7 @@ use crate::log::log::Log;
 use crate::log::producer::manager::write_snapshot;
 use crate::segment::Segment;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, SyncPoint};
+use crate::sys::{DirectoryScope, Disk, DiskFile, SyncPoint};
 
 impl Log {
     /// Closes logs of the same data directory: rejects further appends, syncs everything, and writes the index files
@@ -91,6 +91,7 @@ fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<
                 closing.drop_out();
                 return None;
             }
+            let _scope = DirectoryScope::enter();
             let renamed = file_synced.and_then(|()| checkpoint.rename_into_place(disk, &log.context.dir));
             closing.continue_after(renamed)
         };
@@ -122,6 +123,7 @@ impl<'a> ClosingLog<'a> {
             return None;
         }
         log.writer.lock().release_file();
+        let _scope = DirectoryScope::enter();
         active.trim_preallocated_tail().ok()?;
         write_snapshot(log, SegmentSealScope::All); // the sync of the directory also covers this file's name
         let checkpoint = build_checkpoint(log, position.end.offset, log.log_start(), position.base, position.end);
@@ -149,6 +151,7 @@ impl<'a> ClosingLog<'a> {
     /// Performs the last step, after the checkpoint has become durable.
     fn finish(mut self) {
         let ClosingLog { log, position, .. } = self;
+        let _scope = DirectoryScope::enter();
         self.active.seal_after_sync();
         self.checkpoint.update_redundant_copy(&*log.context.disk, &log.context.dir);
         log.checkpointer.publish_checkpoint(&mut self.sealing, position.end.offset, Some(position));

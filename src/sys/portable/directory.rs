@@ -58,3 +58,13 @@ impl Drop for PinnedDirectory {
         self.release();
     }
 }
+
+/// A guard around several operations in one subdirectory. This implementation has no checks that they could share.
+#[derive(Debug)]
+pub(crate) struct DirectoryScope;
+
+impl DirectoryScope {
+    pub(crate) fn enter() -> Self {
+        DirectoryScope
+    }
+}

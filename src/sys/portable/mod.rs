@@ -9,7 +9,7 @@ mod disk;
 mod no_map;
 mod process;
 
-pub(crate) use directory::PinnedDirectory;
+pub(crate) use directory::{DirectoryScope, PinnedDirectory};
 pub(crate) use disk::RealDisk;
 pub(super) use no_map::Mapping;
 pub(crate) use no_map::WriteMap;

@@ -14,8 +14,9 @@ use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
 use super::directory_lock::DirectoryLock;
+use super::directory_scope::DirectoryScope;
 use super::process::ForkGuard;
-use crate::sync::{Mutex, OnceLock};
+use crate::sync::{Arc, Mutex, OnceLock};
 
 /// A data directory that is accessed through its descriptor instead of its path, and locked against other writers.
 ///
@@ -62,7 +63,7 @@ enum BaseDir<'a> {
     WorkingDir,
     DataDir(&'a File),
     /// A subdirectory of the data directory.
-    Subdir(File),
+    Subdir(Arc<File>),
 }
 
 impl PinnedDirectory {
@@ -189,7 +190,8 @@ impl PinnedDirectory {
         Ok(Some(match (parts.next(), parts.as_path()) {
             (None, _) => ResolvedPath { base: BaseDir::DataDir(&self.dir), name: Path::new(".") },
             (Some(Component::Normal(first)), rest) if !rest.as_os_str().is_empty() => {
-                ResolvedPath { base: BaseDir::Subdir(self.open_subdir(first)?), name: rest }
+                let dir = DirectoryScope::open_once(Path::new(first), || self.open_subdir(first))?;
+                ResolvedPath { base: BaseDir::Subdir(dir), name: rest }
             }
             _ => ResolvedPath { base: BaseDir::DataDir(&self.dir), name },
         }))

@@ -6,6 +6,7 @@ mod barrier;
 mod cache_identity;
 mod direct_read;
 mod directory_lock;
+mod directory_scope;
 mod file_system_sync;
 mod held_directory;
 mod map_count;
@@ -22,6 +23,7 @@ mod record_lock;
 #[allow(unsafe_code, reason = "a writable memory map; see the SAFETY comment")]
 mod write_map;
 
+pub(crate) use directory_scope::DirectoryScope;
 pub(crate) use held_directory::PinnedDirectory;
 pub(super) use map_count::max_map_count as maps_allowed;
 pub(super) use mapping::Mapping;

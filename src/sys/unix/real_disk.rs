@@ -19,6 +19,7 @@ use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::barrier::barrier_sync;
 use super::cache_identity::{mount_id, read_cache_identity};
 use super::direct_read::{DIRECT, DirectReader};
+use super::directory_scope::DirectoryScope;
 use super::file_system_sync::FileSystemSync;
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
 use super::write_map::{WriteMap, overwrites_in_place};
@@ -66,7 +67,7 @@ impl RealDisk {
     fn resolve_for_modification<'a>(&'a self, path: &'a Path) -> io::Result<ResolvedPath<'a>> {
         let resolved = self.resolve(path)?;
         if !resolved.is_outside_data_dir() {
-            self.check_ownership()?;
+            DirectoryScope::check_ownership_once(|| self.check_ownership())?;
         }
         Ok(resolved)
     }

@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_FILE, Checkpoint, LeaderEpochs, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{DiskFile, OpenMode, SyncPoint, is_out_of_handles};
+use crate::sys::{DirectoryScope, DiskFile, OpenMode, SyncPoint, is_out_of_handles};
 use crate::topic::partition::Partition;
 use crate::types::TopicPartition;
 
@@ -81,6 +81,7 @@ impl DirectoryLayout {
 
     /// Creates one directory with its files, and returns those that must be synced.
     fn write_files(&self, dir: &Path, topic: &TopicFile) -> io::Result<[Arc<dyn DiskFile>; FILES_TO_SYNC]> {
+        let _scope = DirectoryScope::enter();
         self.disk.create_dir(dir)?;
         self.disk.open(&segment_path(dir, 0, SegmentFile::Log), OpenMode::Create)?; // empty, so there is no data to sync
         let write = |name: &str, content: String| {
