@@ -28,8 +28,9 @@ const FILE_BYTES_MAX: usize = 8 << 20;
 /// A smaller limit disables the journal.
 const LIMIT_BYTES_MIN: u64 = 32 << 10;
 
-/// A retirement costs one fsync per segment, so it waits for this many bytes per segment if the limit allows.
-const UNRETIRED_BYTES_PER_SEGMENT: usize = 1 << 20;
+/// A retirement costs one fsync per segment, so it waits for this many bytes per segment if the limit allows. A larger
+/// one would block the journal's own syncs for longer.
+const UNRETIRED_BYTES_PER_SEGMENT: usize = 512 << 10;
 
 /// The location, the limit and the shared resources of a data directory's journal.
 #[derive(Debug)]
@@ -266,7 +267,8 @@ impl<O: LogOwner> SharedJournal<O> {
         let has_failed = writer.is_finished() || self.is_disk_full();
         let is_stalled = if has_failed || IDLE_TICKS <= self.demand.ticks_since_commit.load(Ordering::Relaxed) {
             self.demand.backoff_ticks.store(if has_failed { IDLE_TICKS } else { 0 }, Ordering::Relaxed);
-            self.remove(&mut lifecycle, &mut synced).is_err()
+            let removed = self.remove(&mut lifecycle, &mut synced);
+            removed.inspect_err(|error| tracing::debug!("the journal stays until a later attempt: {error}")).is_err()
         } else {
             !self.make_room(&writer, &mut synced)
         };
@@ -276,7 +278,8 @@ impl<O: LogOwner> SharedJournal<O> {
 
     /// Adds a file and retires frames, if that is due. Returns false if no progress can be expected from another call.
     fn make_room(&self, writer: &JournalWriter<O>, synced: &mut Vec<Arc<O>>) -> bool {
-        let has_grown = self.next_file_bytes(writer.usage()).is_none_or(|len| self.add_file(writer, len).is_ok());
+        let grown = self.next_file_bytes(writer.usage()).map_or(Ok(()), |len| self.add_file(writer, len));
+        let has_grown = grown.inspect_err(|error| tracing::debug!("cannot grow the journal: {error}")).is_ok();
         let usage = writer.usage();
         if !self.is_retirement_due(usage) && (has_grown || !usage.has_full_file) {
             return has_grown;
