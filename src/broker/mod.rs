@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `.lock` | locked while a broker has the directory open; contains its process id |
 //! | `meta.properties` | Kafka's file that identifies a data directory |
-//! | `.kafka_cleanshutdown` | the clean-shutdown marker; exists from a clean close until the next open |
+//! | `.kafka_cleanshutdown` | the clean-shutdown marker; exists from a clean close until the next open, and is a directory while there is a journal |
 //! | `thalweg.running` | exists while a broker is running, see [`RunningMarker`](crate::sys::RunningMarker) |
 //! | `thalweg.reserve`, `thalweg.reserve.0` and so on | reserved space and inodes, so that deletions work on a full disk |
 //! | topics and partitions | see [`crate::topic`] |

@@ -42,7 +42,12 @@ impl LockedDirectory {
 
     /// Returns whether the directory has the clean-shutdown marker.
     pub(super) fn is_clean(&self) -> bool {
-        self.contains(CLEAN_SHUTDOWN)
+        self.contains(CLEAN_SHUTDOWN) && !self.has_journal_guard()
+    }
+
+    /// Returns whether a directory takes the place of the clean-shutdown marker, which shows that a journal is needed.
+    pub(super) fn has_journal_guard(&self) -> bool {
+        self.entries.iter().any(|entry| entry.name == CLEAN_SHUTDOWN && entry.is_dir)
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {

@@ -90,7 +90,7 @@ pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkp
 pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA_FILE;
 pub(crate) use journal::{
-    JournalContent, JournalContext, JournalDirectory, JournaledLog, LogId, LogOwner, SharedJournal,
+    CLEAN_SHUTDOWN, JournalContent, JournalContext, JournalDirectory, JournaledLog, LogId, LogOwner, SharedJournal,
 };
 pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 pub(crate) use log::{Log, LogContext};

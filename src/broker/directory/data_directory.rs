@@ -48,7 +48,8 @@ impl DataDirectory {
             let _ = disk.remove_file(&path.join(METRICS)); // stale metrics of a killed process
         }
         let created = !names.iter().any(|name| identifies_data_directory(name));
-        let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN);
+        let is_journal_guard = || disk.entry(&path.join(CLEAN_SHUTDOWN)).is_ok_and(|entry| entry.is_dir);
+        let clean = created || names.iter().any(|name| name == CLEAN_SHUTDOWN) && !is_journal_guard();
         let was_running = names.iter().any(|name| name == RUNNING_MARKER_FILE)
             && RunningMarker::remove_and_check_page_cache_intact(&*disk, path);
         let previous_exit = match (clean, was_running) {

@@ -283,10 +283,11 @@ impl RepairContext<'_> {
         let LockedDirectory { path, disk, entries, .. } = self.directory;
         let what = "restore the records in the journal to their segments, and remove the journal; this can make other \
              steps unnecessary";
-        let Some(journal) = entries.iter().find(|entry| JournalDirectory::is_journal_name(&entry.name)) else {
+        let journal = entries.iter().map(|entry| &*entry.name).find(|name| JournalDirectory::is_journal_name(name));
+        let Some(name) = journal.or(self.directory.has_journal_guard().then_some(CLEAN_SHUTDOWN)) else {
             return Ok(Vec::new());
         };
-        if !self.begin_step(None, &path.join(&journal.name), what)? {
+        if !self.begin_step(None, &path.join(name), what)? {
             for journal in JournalDirectory::find_all(disk, path)? {
                 if let Some(damage) = JournalContent::read(&journal)?.and_then(|content| content.damage()) {
                     self.record_unrepaired(
@@ -312,7 +313,8 @@ impl RepairContext<'_> {
 
     fn remove_clean_shutdown_marker(&self) -> Result<()> {
         let LockedDirectory { path, disk, .. } = self.directory;
-        for mark in [RUNNING_MARKER_FILE, CLEAN_SHUTDOWN].map(|name| path.join(name)) {
+        let clean_marker = Some(CLEAN_SHUTDOWN).filter(|_| !self.directory.has_journal_guard());
+        for mark in [RUNNING_MARKER_FILE].into_iter().chain(clean_marker).map(|name| path.join(name)) {
             match disk.remove_file(&mark) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed

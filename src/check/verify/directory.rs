@@ -7,13 +7,13 @@ use super::partition::{PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::locked_directory::LockedDirectory;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
-    CLEAN_SHUTDOWN, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS,
-    PRODUCER_IDS_TEMP, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
     is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, parse_partition_dir, read_text,
     read_topic_file_copy, topic_name_from_file_name,
 };
@@ -82,6 +82,7 @@ impl DirectoryCheck<'_> {
             [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN, RUNNING_MARKER_FILE];
         for DiskEntry { name, is_dir, .. } in &self.directory.entries {
             if *is_dir
+                && name != CLEAN_SHUTDOWN // the guard of a journal
                 && (KNOWN_FILE_NAMES.contains(&name.as_str())
                     || is_disk_reserve_file(name)
                     || topic_name_from_file_name(name).is_some())
@@ -121,6 +122,10 @@ impl DirectoryCheck<'_> {
     }
 
     fn check_journals(&mut self) -> Result<()> {
+        let last = JournalDirectory::new(self.directory.disk.clone(), &self.directory.path);
+        if last.is_lost().map_err(|error| Error::io("look for a journal in", &self.directory.path, error))? {
+            self.verification.push(Finding::new(Severity::Error, last.path().to_owned(), LOST_JOURNAL_MESSAGE));
+        }
         for journal in JournalDirectory::find_all(&self.directory.disk, &self.directory.path)? {
             let (severity, what) = match JournalContent::read(&journal).map(|content| content?.damage()) {
                 Err(error) => (Severity::Error, error.to_string()),

@@ -6,6 +6,12 @@
 //!
 //! If the replay into some logs fails, the journal is *deferred*: it gets an empty file for each of those logs, and another
 //! name. Each later open tries these logs again, and ignores the entries of all others.
+//!
+//! # The guard
+//!
+//! While any journal is needed, an empty directory takes the place of the clean-shutdown marker. Releases that know no
+//! journal must unlink that marker before they open a log, so they fail instead of missing records. The guard is created
+//! after a journal and removed before the last one. A guard without a journal therefore shows that the journal was lost.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,6 +25,9 @@ use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
 const JOURNAL_DIRECTORY: &str = "thalweg.journal";
+
+/// The clean-shutdown marker, which exists from a clean close until the next open. A directory of this name is the guard.
+pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
 const DEFERRED_SUFFIX: &str = ".deferred";
 
@@ -121,15 +130,51 @@ impl JournalDirectory {
         self.disk.entry(&self.marker_path(id)).is_ok()
     }
 
-    /// Creates a journal without files, and returns its id. Its marker is durable after the first
-    /// [`add_file`](JournalDirectory::add_file).
+    /// Durably creates a journal without files, and returns its id.
     pub(super) fn create(&self) -> io::Result<u64> {
         self.remove()?; // an earlier attempt may have failed halfway
         let id = Uuid::new_v4().as_u64_pair().1;
         self.disk.create_dir(&self.path)?;
         self.disk.open(&self.marker_path(id), OpenMode::Create)?;
+        self.disk.sync_dir(&self.path, SyncPoint::JournalName)?;
+        self.disk.sync_dir(&self.data_dir, SyncPoint::JournalName)?;
+        self.disk.create_dir(&self.data_dir.join(CLEAN_SHUTDOWN))?;
         self.disk.sync_dir(&self.data_dir, SyncPoint::JournalName)?;
         Ok(id)
+    }
+
+    /// Returns whether the data directory has a guard, but no journal. No crash leaves that state.
+    pub(crate) fn is_lost(&self) -> io::Result<bool> {
+        Ok(self.has_guard()? && self.paths_of_journals_with_marker()?.is_empty())
+    }
+
+    fn has_guard(&self) -> io::Result<bool> {
+        match self.disk.entry(&self.data_dir.join(CLEAN_SHUTDOWN)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            entry => entry.map(|entry| entry.is_dir),
+        }
+    }
+
+    fn paths_of_journals_with_marker(&self) -> io::Result<Vec<PathBuf>> {
+        let mut paths = Vec::new();
+        for name in self.disk.names(&self.data_dir)?.iter().filter(|name| Self::is_journal_name(name)) {
+            let path = self.data_dir.join(name);
+            if self.disk.names(&path)?.iter().any(|name| name.starts_with(MARKER_PREFIX)) {
+                paths.push(path);
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Durably removes the guard, unless another journal needs it. No segment may need this journal any more.
+    fn release_guard(&self) -> io::Result<()> {
+        if self.paths_of_journals_with_marker()?.iter().any(|path| *path != self.path) {
+            return Ok(());
+        }
+        if self.has_guard()? {
+            self.disk.remove_dir(&self.data_dir.join(CLEAN_SHUTDOWN))?;
+        }
+        self.disk.sync_dir(&self.data_dir, SyncPoint::JournalRemoved) // also after a removal whose sync has failed
     }
 
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
@@ -150,6 +195,7 @@ impl JournalDirectory {
     /// Durably removes the journal, or what an interrupted creation or removal has left of it.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let Some(names) = self.names()? else { return Ok(()) };
+        self.release_guard()?;
         for marker in names.iter().filter(|name| name.starts_with(MARKER_PREFIX)) {
             self.disk.remove_file(&self.path.join(marker))?;
         }
@@ -196,8 +242,13 @@ impl JournalDirectory {
         Ok(())
     }
 
-    /// Durably renames the subdirectory, so that it is kept for inspection but never replayed. Returns the new path.
+    /// Durably renames the subdirectory, so that it is kept for inspection but never replayed. Returns the new path, or
+    /// the old one if the subdirectory does not exist.
     pub(crate) fn quarantine(&self) -> io::Result<PathBuf> {
+        self.release_guard()?;
+        if self.names()?.is_none() {
+            return Ok(self.path.clone());
+        }
         self.rename(crate::log::QUARANTINE_SUFFIX, SyncPoint::JournalRemoved)
     }
 

@@ -39,6 +39,6 @@ mod space;
 mod writer;
 
 pub(crate) use content::{JournalContent, JournaledLog};
-pub(crate) use directory::{JournalDirectory, LogId};
+pub(crate) use directory::{CLEAN_SHUTDOWN, JournalDirectory, LogId};
 pub(crate) use shared::{JournalContext, SharedJournal};
 pub(crate) use writer::LogOwner;

@@ -1,6 +1,6 @@
 //! The names of the files in a data directory and its partition directories.
 
-pub(crate) use crate::log::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
+pub(crate) use crate::log::{CLEAN_SHUTDOWN, LEADER_EPOCH_FILE, PARTITION_METADATA_FILE};
 pub(crate) use crate::sys::TEMP_FILE_NAME;
 use crate::topic::topic_name::check_topic_name;
 
@@ -27,8 +27,6 @@ pub(crate) const METRICS_TEMP: &str = "thalweg.prom.tmp";
 /// The file that marks a directory as a backup that may contain open transactions. The first broker that opens the
 /// backup aborts those transactions, and then removes this file.
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
-/// The clean-shutdown marker, which exists from a clean close until the next open.
-pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The extension of topic files, which store a topic's id, partition count and settings. The topic file decides whether
 /// a topic exists.
 pub(crate) const TOPIC_FILE_EXTENSION: &str = ".topic";

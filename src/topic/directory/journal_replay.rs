@@ -20,6 +20,10 @@ use crate::types::{Offset, TopicPartition};
 /// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
 const PROBLEMS_SHOWN_MAX: usize = 3;
 
+/// The report for a journal that [is lost](JournalDirectory::is_lost).
+pub(crate) const LOST_JOURNAL_MESSAGE: &str = "the journal or its file version-* was deleted before the journal was \
+    replayed; acknowledged records may be lost, so restore a backup or send them again";
+
 /// The result of [`replay_journals`].
 #[derive(Debug, Default)]
 pub(crate) struct JournalReplay {
@@ -39,6 +43,12 @@ pub(crate) struct JournalReplay {
 /// An I/O error of a journal itself, or `Storage` if it has an unknown format. The call can then be repeated.
 pub(crate) fn replay_journals(disk: &Arc<dyn Disk>, dir: &Path, reserve: &DiskSpaceReserve) -> Result<JournalReplay> {
     let mut replay = JournalReplay::default();
+    let last = JournalDirectory::new(Arc::clone(disk), dir);
+    if last.is_lost().map_err(|error| Error::io("look for a journal in", dir, error))? {
+        let kept = reserve.retry_io_releasing_space(|| last.quarantine());
+        let path = kept.map_err(|error| Error::io("quarantine the journal", last.path(), error))?;
+        replay.report_damage(DamagedFile::new(path, LOST_JOURNAL_MESSAGE));
+    }
     for journal in JournalDirectory::find_all(disk, dir)? {
         replay.replay(&journal, &**disk, dir, reserve)?;
     }
@@ -96,11 +106,14 @@ impl JournalReplay {
                 "{}; acknowledged records may be lost, so restore a backup or send them again, and then delete the journal",
                 shown.join("; ")
             );
-            let damaged = DamagedFile::new(path, what);
-            tracing::error!("{damaged}");
-            self.damaged.push(damaged);
+            self.report_damage(DamagedFile::new(path, what));
         }
         Ok(())
+    }
+
+    fn report_damage(&mut self, damaged: DamagedFile) {
+        tracing::error!("{damaged}");
+        self.damaged.push(damaged);
     }
 }
 

@@ -8,6 +8,7 @@ use thalweg::{Broker, BrokerConfig, FetchOptions, ProducerConfig, ProducerRecord
 use crate::scenario::{CrashedDirectory, Scenario};
 
 pub(crate) const JOURNAL: &str = "thalweg.journal";
+const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
 /// The smallest journal, whose files of 4 KiB are reused after a few records.
 pub(crate) fn small_journal() -> BrokerConfig {
@@ -60,9 +61,14 @@ impl Acknowledged {
 
     /// Checks that each partition holds a prefix of its records, including all that were acknowledged by operation `at`.
     fn check(&self, crashed: &CrashedDirectory, at: usize) -> Result<(), String> {
+        // Releases without a journal unlink the clean-shutdown marker first, and so cannot open a guarded directory.
+        let is_guarded = crashed.data.join(CLEAN_SHUTDOWN).is_dir();
         let broker = crashed.open()?;
         if let Some(damaged) = broker.recovery().damaged_files.iter().find(|file| file.what.contains("journal")) {
             return Err(damaged.to_string());
+        }
+        if broker.recovery().replayed_bytes > 0 && !is_guarded {
+            return Err("an older release would open the directory and miss the journal's records".to_owned());
         }
         for (partition, sent) in self.0.iter().enumerate() {
             let found = values(&broker, "t", partition as i32);
@@ -84,7 +90,7 @@ fn create_topic(scenario: &mut Scenario, config: TopicConfig) {
 }
 
 fn is_clean_with_journal(data: &Path) -> bool {
-    data.join(".kafka_cleanshutdown").exists() && data.join(JOURNAL).exists()
+    data.join(CLEAN_SHUTDOWN).is_file() && data.join(JOURNAL).exists()
 }
 
 /// The journal is created, grows, reuses its files, is removed when idle, and is created again and closed.
@@ -188,5 +194,31 @@ fn negative_control_omitting_any_journal_sync_is_detected() {
     assert!(deferred_replay(Some(SyncPoint::DeferredJournal)).is_err());
     for point in [ReplayedSegment, ReplayedSegmentName] {
         assert!(journal_replay(Some(point)).is_err(), "{point}");
+    }
+}
+
+#[test]
+fn deleted_journal_or_marker_is_reported() {
+    for deletes_all in [true, false] {
+        let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+        create_topic(&mut scenario, TopicConfig::new());
+        let broker = open_with_journal(&scenario, small_journal());
+        (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
+        let scenario = cut_power(scenario, broker, None);
+        let journal = scenario.data.join(JOURNAL);
+        if deletes_all {
+            std::fs::remove_dir_all(&journal).unwrap();
+        } else {
+            let mut files = std::fs::read_dir(&journal).unwrap().map(|entry| entry.unwrap().path());
+            std::fs::remove_file(files.find(|file| file.to_str().unwrap().contains("version-")).unwrap()).unwrap();
+        }
+        let found = thalweg::verify(&scenario.data).unwrap();
+        assert_eq!(found.worst(), Some(thalweg::Severity::Error), "{found}");
+        let broker = Broker::open(&scenario.data).unwrap();
+        let damaged = &broker.recovery().damaged_files;
+        assert!(damaged[0].what.contains("deleted before the journal was replayed"), "{damaged:?}");
+        assert_eq!(damaged[0].file.join("0").exists(), !deletes_all, "the remaining files are kept");
+        broker.close().unwrap();
+        assert!(Broker::open(&scenario.data).unwrap().recovery().damaged_files.is_empty());
     }
 }

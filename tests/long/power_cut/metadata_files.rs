@@ -17,7 +17,8 @@ pub(crate) fn check(dir: &Path) -> Result<(), String> {
     {
         return Err(format!("{META_PROPERTIES} is truncated: {text:?}"));
     }
-    if let Some(text) = read(&dir.join(CLEAN_SHUTDOWN))?
+    if !dir.join(CLEAN_SHUTDOWN).is_dir() // the guard of a journal
+        && let Some(text) = read(&dir.join(CLEAN_SHUTDOWN))?
         && text != "{\"version\":0,\"brokerEpoch\":-1}"
     {
         return Err(format!("{CLEAN_SHUTDOWN} is truncated: {text:?}"));
