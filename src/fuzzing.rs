@@ -10,6 +10,16 @@ use crate::types::Compression;
 /// Maximum decompressed size of a batch, in bytes.
 const DECOMPRESSED_MAX: usize = 1 << 20;
 
+/// Decodes `bytes` as a record of `__thalweg_jobs`, whose first byte is the length of the key, and as a job id.
+pub fn job_state(bytes: &[u8]) {
+    if let Some((key, value)) = bytes.split_first().and_then(|(len, rest)| rest.split_at_checked(usize::from(*len))) {
+        crate::jobs::check_round_trip(key, value);
+    }
+    if let Some(id) = crate::jobs::JobId::parse(bytes) {
+        assert_eq!(id.to_string().as_bytes(), bytes);
+    }
+}
+
 /// Decodes `bytes` as record batches, and also validates them as a batch submitted by a client.
 pub fn batch(bytes: &[u8]) {
     check_stored_batches(bytes);

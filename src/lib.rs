@@ -67,11 +67,12 @@
 //! | `serde` | off | JSON values: `serialization::JsonSerializer` and `JsonDeserializer` |
 //! | `avro` | off | [Avro values](manual::avro): `AvroSerializer` and `AvroDeserializer`; adds about fifty dependencies |
 //! | `async` | off | [`Consumer`] as a `Stream`; futures work without this feature |
+//! | `cron` | off | [recurring jobs](manual::jobs#recurring-jobs) with cron expressions and time zones |
 //! | `kafka` | off | clients for a Kafka [cluster](manual::cluster), and a mirror to one; needs a C compiler |
 //! | `kafka-ssl` | off | TLS and SCRAM for `kafka`; needs OpenSSL |
 //! | `server` | off | a [server](manual::server) for Kafka's clients, also for tests; needs Rust 1.95 and a C compiler |
 //! | `metrics` | off | [metrics](manual::metrics) for the recorder of the `metrics` crate |
-//! | `simulation` | off | a disk with simulated power cuts and faults, and a `MockConsumer`, for tests |
+//! | `simulation` | off | a disk with simulated power cuts and faults, a `TestBroker` with a manual clock, and a `MockConsumer`, for tests |
 
 // Each module uses only the layers below it, which `tests/repository/layering.rs` checks. CONTRIBUTING.md has the map.
 
@@ -95,6 +96,7 @@ pub mod fetch;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
+mod jobs;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod log;

@@ -217,7 +217,6 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the number of unread bytes.
-    #[cfg(feature = "server")]
     pub(crate) fn remaining(&self) -> usize {
         self.unread.len()
     }

@@ -1,7 +1,7 @@
 //! Parsing and formatting of human-readable sizes, durations and timestamps.
 
 use jiff::civil::{Date, DateTime};
-use jiff::{SignedDuration, Span, Timestamp, ToSpan, Zoned};
+use jiff::{SignedDuration, Span, Timestamp, ToSpan, ZonedDateTime};
 
 /// Parses a size in bytes, such as `64MiB`, `10 kB`, `1g` or `4096`. A single-letter unit is a power of 1024.
 pub(crate) fn parse_byte_size(text: &str) -> Result<u64, String> {
@@ -33,14 +33,14 @@ pub(crate) fn parse_byte_size(text: &str) -> Result<u64, String> {
 /// Parses a timestamp into milliseconds since 1970. Accepts local times such as `2026-12-21 14:00`, times with a zone
 /// such as `2026-12-21T14:00Z`, `yesterday`, `today`, `now`, `15m ago`, or a number of milliseconds.
 pub(crate) fn parse_timestamp(text: &str) -> Result<i64, String> {
-    parse_timestamp_relative_to(text, &Zoned::now())
+    parse_timestamp_relative_to(text, &ZonedDateTime::now())
 }
 
-fn parse_timestamp_relative_to(text: &str, now: &Zoned) -> Result<i64, String> {
+fn parse_timestamp_relative_to(text: &str, now: &ZonedDateTime) -> Result<i64, String> {
     let text = text.trim();
-    let millis = |zoned: Zoned| zoned.timestamp().as_millisecond();
+    let millis = |zoned: ZonedDateTime| zoned.timestamp().as_millisecond();
     let day = |days: i64| now.checked_sub(days.days()).and_then(|then| then.start_of_day()).map(millis);
-    let local = |time: DateTime| time.to_zoned(now.time_zone().clone()).map(millis);
+    let local = |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).map(millis);
     let found = match text.to_ascii_lowercase().as_str() {
         "now" => Ok(millis(now.clone())),
         "today" => day(0),
@@ -60,7 +60,7 @@ fn parse_timestamp_relative_to(text: &str, now: &Zoned) -> Result<i64, String> {
 pub(crate) fn time_text(millis: i64) -> String {
     match Timestamp::from_millisecond(millis) {
         Ok(time) if 0 <= millis => {
-            time.to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
+            time.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
         }
         _ => "no time".to_owned(),
     }
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn absolute_and_relative_timestamps_parse() {
-        let now: Zoned = "2026-12-22T10:30:00+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-22T10:30:00+01:00[Europe/Berlin]".parse().unwrap();
         let at = |text: &str| {
             parse_timestamp_relative_to(text, &now)
                 .map(|millis| Timestamp::from_millisecond(millis).unwrap().to_string())

@@ -12,17 +12,19 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
+use crate::jobs::Jobs;
 use crate::log::{DiskUsage, JournalContext, JournalDirectory, SpaceReclaimUrgency};
+use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles, RealDisk};
 use crate::topic::{
-    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, Partition, RecoveryReport,
+    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition, RecoveryReport,
     TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
-use crate::wait::{Deadlines, Timer};
+use crate::wait::{Deadlines, Offload, Timer};
 
 /// An open data directory, with its topics, partitions, groups and background threads.
 ///
@@ -199,6 +201,11 @@ impl Broker {
                 recovery.failed.push(error);
             }
         }
+        let schedule = Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
+        let (jobs, lost_job_state) = Jobs::open(&topics, &shares, &schedule, &clock, &linger_timer)?;
+        let is_reported = |log: Arc<Partition>| log.check_can_receive_records().is_err();
+        let is_reported = topics.partition(&TopicPartition::new(JOBS_TOPIC, 0)).map_or(true, is_reported);
+        recovery.failed.extend(lost_job_state.filter(|_| !is_reported));
         topics.shrink_disk_reserve_for_queues();
         shares.prune_superseded_state(); // a short-lived process would never reach the periodic pruning
         threads
@@ -211,7 +218,7 @@ impl Broker {
             )
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
-        let schedule = crate::schedule::Schedule::open(&topics, &coordinator, &clock, &linger_timer, &config);
+        schedule.start();
         let delete_topic_state = |topic: &str| {
             schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
@@ -239,6 +246,8 @@ impl Broker {
             share_groups: shares,
             transactions,
             schedule,
+            jobs,
+            offload: Offload::new(&linger_timer, &clock),
             clock,
             timer,
             linger_timer,
@@ -348,8 +357,7 @@ impl Broker {
         self.engine.check_open()?;
         let open = self.open.read();
         let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let holds =
-            (self.engine.share_groups.retain_records_during_backup(), self.engine.transactions.block_commits()?);
+        let holds = (self.engine.share_groups.retain_finished_records(), self.engine.transactions.block_commits()?);
         copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
     }
 
@@ -439,6 +447,8 @@ impl Broker {
         self.engine.topics.disk_usage().wake_all(); // wakes writers that wait for free space
         self.engine.schedule.close(); // while its progress can still be written
         self.engine.coordinator.report_records_deleted_before_consumed();
+        self.engine.offload.close();
+        self.engine.jobs.close();
         self.engine.share_groups.close();
         self.engine.coordinator.close();
         self.engine.linger_timer.run_all_tasks_now(&*self.engine.clock); // producers write their open batches

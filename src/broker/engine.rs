@@ -9,13 +9,14 @@ use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
+use crate::jobs::Jobs;
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::sys::ForkGuard;
 use crate::topic::Topics;
 use crate::transaction::TransactionCoordinator;
-use crate::wait::{Deadlines, Timer};
+use crate::wait::{Deadlines, Offload, Timer};
 
 /// The broker state that producers and consumers use. They keep it alive after the broker is closed, but their calls
 /// then fail.
@@ -26,6 +27,9 @@ pub(crate) struct Engine {
     pub(crate) transactions: Arc<TransactionCoordinator>,
     /// Records that are scheduled for later delivery.
     pub(crate) schedule: Arc<Schedule>,
+    pub(crate) jobs: Arc<Jobs>,
+    /// Runs the blocking calls of async tasks on `linger_timer`.
+    pub(crate) offload: Arc<Offload>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The timer for short tasks that never block on disk I/O.
     pub(crate) timer: Arc<Timer>,

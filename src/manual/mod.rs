@@ -17,6 +17,7 @@
 //! | [Consumer groups](self::groups) | How do consumers share partitions? |
 //! | [Transactions](self::transactions) | How do I process each record exactly once? |
 //! | [Job queues](self::queue) | How do I run jobs with retries? |
+//! | [Controlling jobs](self::jobs) | How do I track, cancel, deduplicate, repeat and throttle jobs? |
 //! | [Scheduled records](self::schedule) | How do I send a record for later delivery? |
 //! | [Reading by offset](self::fetch) | How do I read without a group? |
 //! | [Avro schemas](self::avro) | What happens when the type of my records changes? |
@@ -90,6 +91,8 @@ pages! {
     file_format,
     /// How consumers share partitions.
     groups,
+    /// How to track, cancel, deduplicate, repeat and throttle jobs.
+    jobs,
     /// How to move a directory from Apache Kafka, or to it.
     kafka,
     /// What to monitor, and how to export metrics to Prometheus.

@@ -193,6 +193,15 @@ impl Producer {
         dispatch!(&self.backend, schemas())
     }
 
+    /// Writes the batches that a local producer has not written yet, without waiting for a sync or for other threads.
+    pub(crate) fn write_open_batches(&self) {
+        match &self.backend {
+            ProducerBackend::Local(producer) => producer.write_open_batches(),
+            #[cfg(feature = "kafka")]
+            ProducerBackend::Cluster(_) => {}
+        }
+    }
+
     /// Returns the producer's statistics.
     pub fn stats(&self) -> ProducerStats {
         dispatch!(&self.backend, stats())

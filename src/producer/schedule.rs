@@ -86,6 +86,6 @@ impl ProducerCore {
         if !usage.has_space(size) {
             self.wait_for_store_space(size, self.max_block_deadline())?;
         }
-        self.engine.schedule.add(record, partition, at)
+        self.engine.jobs.schedule(record, partition, at)
     }
 }

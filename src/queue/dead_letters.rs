@@ -1,12 +1,13 @@
 //! The public API for listing, redriving and discarding dead letters.
 
-use super::delivery::to_consumed_record;
+use super::job_record::to_consumed_record;
 use super::peek::read_unfinished_records;
 use super::redrive::DeadLetterRedrive;
 use crate::broker::Broker;
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::JobId;
 use crate::record::Record;
-use crate::share::{DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER};
+use crate::share::{DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
@@ -40,6 +41,8 @@ pub struct Redriven {
     pub sent: usize,
     /// The number of dead letters that hold no copy of their record, and whose original record no longer exists.
     pub missing: usize,
+    /// The number of dead letters that were kept, because another job now holds their [unique](super::JobBuilder::unique) key.
+    pub conflicts: usize,
 }
 
 impl DeadLetter {
@@ -58,6 +61,13 @@ impl DeadLetter {
             message: header("message").unwrap_or_default(),
             letter,
         })
+    }
+
+    /// Returns the id of the job, which it keeps if it is redriven to its queue. It is `None` for a corrupt job, for a record
+    /// of a share group that is not a queue, and for dead letters of release `3c85d3d`.
+    pub fn job_id(&self) -> Option<JobId> {
+        let (_, id) = self.letter.headers.iter().rfind(|(name, _)| name == DEAD_LETTER_JOB_ID_HEADER)?;
+        JobId::parse(id.as_deref()?)
     }
 
     /// Returns whether the dead letter holds a copy of its record.
@@ -174,6 +184,9 @@ impl Broker {
     /// The call considers each dead letter that exists when it starts once, and no later ones. A resent record gets a
     /// new offset, and its delivery count restarts. It is durable when the call returns, regardless of its topic's
     /// durability mode. A crash during the call can send a record twice.
+    ///
+    /// A job that returns to its queue keeps its id, its priority and its unique key. If another job holds that key now, the
+    /// dead letter is kept and counted in [`conflicts`](Redriven::conflicts).
     ///
     /// The original topic accepts the record even if its `max.message.bytes` has been lowered since. Other groups that
     /// read the topic also see the record again. Pass a different topic to avoid that.

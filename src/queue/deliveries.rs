@@ -4,9 +4,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use super::delivery::Delivery;
-use super::end::{IntoEnd, job_outcome_from_panic};
+use super::end::{End, IntoEnd, job_outcome_from_panic};
 use super::exchange::{ExchangeSlot, JobExchanger};
 use super::idle::IdleWorkers;
+use super::signal::Registration;
 use super::yielding::yield_periodically;
 use crate::broker::Engine;
 #[cfg(doc)]
@@ -77,12 +78,21 @@ pub(super) struct WorkerPool {
 }
 
 /// How long a worker sleeps after a retriable error.
-const ERROR_BACKOFF: Duration = Duration::from_millis(200);
+pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(200);
 
 impl WorkerPool {
     /// Returns the duration of a worker's acquisition lock.
     pub(super) fn lock_duration(&self) -> Duration {
         self.lock_duration.unwrap_or_else(|| self.share_member.group.job_timeout())
+    }
+
+    pub(super) fn group_name(&self) -> &str {
+        self.share_member.group.name()
+    }
+
+    /// Returns how long an async handler may continue after its job was cancelled.
+    pub(super) fn cancel_grace(&self) -> Duration {
+        self.engine.share_groups.job_limits(self.group_name()).cancel_grace
     }
 
     fn acquire_request(&self, is_for_in_process_handler: bool) -> AcquireRequest {
@@ -115,7 +125,7 @@ impl WorkerPool {
         }
     }
 
-    fn is_closing(&self) -> bool {
+    pub(super) fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
     }
 }
@@ -146,7 +156,7 @@ impl Deliveries {
 
     /// Acquires one record. If `is_for_in_process_handler` is set, a record is skipped while a job handler is still
     /// processing an earlier delivery of it, or of another record with the same key.
-    fn acquire(&self, is_for_in_process_handler: bool) -> Result<Option<Delivery>> {
+    pub(super) fn acquire(&self, is_for_in_process_handler: bool) -> Result<Option<Delivery>> {
         self.pool.engine.check_open()?;
         // Increment `active_deliveries` before checking `is_closing`, so that a concurrent `close` also waits for this
         // acquisition.
@@ -224,6 +234,58 @@ impl Deliveries {
         }
     }
 
+    /// Waits for the next record for an async handler. Only the first of the `idle` workers waits on the log.
+    pub(super) async fn take_for_async_handler(&self, idle: &IdleWorkers) -> Result<Option<Delivery>> {
+        yield_periodically().await;
+        if let Some(delivery) = self.acquire_for_async_handler().await? {
+            return Ok(Some(delivery));
+        }
+        let waiter = Arc::<Waiter>::default();
+        let idle_entry = idle.register_idle_worker(&waiter);
+        loop {
+            if idle_entry.is_first_idle_worker() {
+                if self.pool.share_member.must_resolve_subscription() {
+                    let member = Arc::clone(&self.pool.share_member);
+                    self.pool.engine.offload.run(move || member.prefetch()).await;
+                }
+                let _watch = self.pool.share_member.watch_for_available_records(&waiter)?;
+                let taken = self.acquire_for_async_handler().await?;
+                if taken.is_some() || self.pool.is_closing() {
+                    return Ok(taken); // leaving the idle queue wakes the next worker
+                }
+                waiter.woken().await;
+            } else {
+                waiter.woken().await;
+            }
+        }
+    }
+
+    /// Acquires one record, on the timer thread if that may have to wait for the disk.
+    async fn acquire_for_async_handler(&self) -> Result<Option<Delivery>> {
+        self.pool.engine.check_open()?;
+        if !self.pool.share_member.acquisition_may_block() {
+            return self.acquire(true);
+        }
+        let this = self.clone();
+        let acquire = move || {
+            this.pool.share_member.prefetch();
+            let mut taken = this.acquire(true)?;
+            taken.iter_mut().for_each(Delivery::release_on_drop); // in case the task is dropped meanwhile
+            Ok(taken)
+        };
+        self.pool.engine.offload.run(acquire).await
+    }
+
+    pub(super) async fn sleep(&self, time: Duration) {
+        let (engine, waiter) = (&self.pool.engine, Arc::<Waiter>::default());
+        let _ticket = engine.deadlines.add(engine.clock.instant() + time, &waiter);
+        let watchers = self.pool.share_member.group.delivery_watchers(); // they are woken when the broker closes
+        let _registration = Registration::new(watchers, &waiter);
+        if engine.check_open().is_ok() {
+            waiter.woken().await;
+        }
+    }
+
     /// Runs `handler` for each record on the calling thread, until [`close`](Deliveries::close) is called. Returning
     /// `Ok` or `()` accepts the record. After an error or a panic, the record is retried later. Return an
     /// [`End`](super::End) for other outcomes.
@@ -253,7 +315,7 @@ impl Deliveries {
     ) -> Result<()> {
         let (slot, mut next) = (ExchangeSlot::default(), None);
         loop {
-            let job = match next.take() {
+            let mut job = match next.take() {
                 Some(job) => job,
                 None => match self.acquire_within(idle_timeout, true) {
                     Ok(Some(job)) => job,
@@ -267,11 +329,8 @@ impl Deliveries {
                     Err(error) => return Err(error),
                 },
             };
-            let end = match catch_unwind(AssertUnwindSafe(|| handler(&job).into_end())) {
-                Ok(end) => end,
-                Err(panic) => job_outcome_from_panic(&*panic),
-            };
-            next = self.pool.exchanger.exchange(&self.pool, &slot, job, end);
+            let (action, _) = job.prepare_end(run_handler(&job, &mut handler)); // an error has failed the job, and is logged
+            next = self.pool.exchanger.exchange(&self.pool, &slot, job, action);
         }
     }
 
@@ -314,6 +373,7 @@ impl Deliveries {
         fence(Ordering::SeqCst); // either this thread sees a worker's increment, or the worker sees `is_closing`
         self.pool.idle_workers.wake_all();
         self.pool.share_member.wake_watchers();
+        self.pool.share_member.group.delivery_watchers().wake_all();
         waiter
     }
 
@@ -331,4 +391,10 @@ impl Deliveries {
         self.pool.share_member.leave();
         released
     }
+}
+
+/// Calls a handler in the span of its job, and converts its return value or its panic to the job's outcome.
+pub(super) fn run_handler<E: IntoEnd>(job: &Delivery, handler: impl FnOnce(&Delivery) -> E) -> End {
+    let _entered = job.span().entered();
+    catch_unwind(AssertUnwindSafe(|| handler(job).into_end())).unwrap_or_else(|panic| job_outcome_from_panic(&*panic))
 }

@@ -2,20 +2,25 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::deliveries::WorkerPool;
-use super::end::{End, failure_reason};
-use crate::consumer::ConsumerRecord;
-use crate::error::Result;
-use crate::log::Records;
-use crate::record::{Headers, Record};
+use super::end::{End, IntoEnd, failure_reason};
+use super::job_record::JobRecord;
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::{Error, Result};
+use crate::jobs::{JobId, Tracker};
 use crate::share::{
-    AckAction, AcquiredRecords, BatchedStateWrite, DeferredWakeups, DeliveryRange, ShareAck, SharePartition,
+    AckAction, AcquiredRecords, BatchedStateWrite, DeferredWakeups, DeliveryRange, DeliveryStanding, JobLocation,
+    Priority, ShareAck, SharePartition,
 };
-use crate::sync::Arc;
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::topic::PendingWrite;
-use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
+use crate::wait::{CompletionFuture, Waiters};
+
+/// The maximum length of a job's progress, in bytes.
+const MAX_PROGRESS_BYTES: usize = 256;
 
 /// A record that a worker has acquired. No other worker receives it until the worker acknowledges it or its lock
 /// expires.
@@ -30,26 +35,114 @@ pub struct Delivery {
     range: DeliveryRange,
     delivery_count: i16,
     record: JobRecord,
+    /// When the time limit ends, in microseconds since the broker was opened. Only `renew` changes it.
+    deadline: AtomicU64,
+    reports: Mutex<HandlerReports>,
     is_outcome_submitted: bool,
+    /// Whether dropping the delivery releases the record without using an attempt, instead of failing it.
+    is_released_on_drop: bool,
 }
 
-/// The record of a job. It keeps the log's bytes alive without copying them.
-#[derive(Clone)]
-pub struct JobRecord {
-    records: Records,
+/// What the handler has reported during one delivery.
+#[derive(Debug, Default)]
+struct HandlerReports {
+    result: Option<Vec<u8>>,
+    has_progress: bool,
 }
 
 impl Delivery {
     pub(super) fn new(pool: &Arc<WorkerPool>, acquired: AcquiredRecords) -> Self {
-        let AcquiredRecords { share_partition, records, range, delivery_count, .. } = acquired;
+        let AcquiredRecords { share_partition, records, range, delivery_count, lock_expiry, .. } = acquired;
         Delivery {
             pool: Arc::clone(pool),
             share_partition,
             range,
             delivery_count,
-            record: JobRecord { records },
+            record: JobRecord::new(records),
+            deadline: AtomicU64::new(lock_expiry),
+            reports: Mutex::default(),
             is_outcome_submitted: false,
+            is_released_on_drop: false,
         }
+    }
+
+    /// Returns the job's id, which is the same in every delivery.
+    ///
+    /// A record of a share group that is not a queue has an id too, but there is no status for it.
+    pub fn id(&self) -> JobId {
+        let (topic_id, location) = match self.share_partition.queue_location(self.range.first) {
+            Some((queue, location)) => (queue.topic_id(), location),
+            None => {
+                let partition = self.topic_partition().partition();
+                (
+                    self.share_partition.topic_id(),
+                    JobLocation { priority: Priority::Normal, partition, offset: self.range.first },
+                )
+            }
+        };
+        JobId::of_record_if_any(topic_id, location, self.record.record().as_ref())
+    }
+
+    /// Returns the job's priority.
+    pub fn priority(&self) -> Priority {
+        self.share_partition
+            .queue_location(self.range.first)
+            .map_or(Priority::Normal, |(_, location)| location.priority)
+    }
+
+    /// Creates the `tracing` span of this delivery. It is called `job`, has the level `INFO`, and has the fields `queue`,
+    /// `job.id`, `attempt` and `traceparent`.
+    ///
+    /// [`work`](super::Queue::work) and [`work_async`](super::Queue::work_async) run each handler in such a span.
+    pub fn span(&self) -> tracing::Span {
+        let (queue, attempt) = (self.pool.group_name(), self.delivery_count);
+        tracing::info_span!("job", queue, job.id = %self.id(), attempt, traceparent = self.traceparent())
+    }
+
+    /// Sets the progress that the job's [status](super::Queue::status) shows, such as a percentage. It is kept in memory, and
+    /// only for this attempt.
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the text has more than 256 bytes, and
+    /// [`IllegalState`](ErrorKind::IllegalState) if the record is not a job of a queue.
+    pub fn set_progress(&self, progress: impl fmt::Display) -> Result<()> {
+        let text = progress.to_string();
+        if MAX_PROGRESS_BYTES < text.len() {
+            let reason =
+                format!("the progress of a job has {} bytes, but the limit is {MAX_PROGRESS_BYTES}", text.len());
+            return Err(Error::illegal_argument(reason));
+        }
+        self.tracker()?.0.set_progress(self.id(), self.range.delivery_id, text);
+        self.reports.lock().has_progress = true;
+        Ok(())
+    }
+
+    /// Sets the result that the job's [status](super::Queue::status) shows if this attempt succeeds. It is durable before the
+    /// job counts as done, and is kept for [`outcome_retention`](super::QueueConfig::outcome_retention).
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if it is larger than `queue.result.max.bytes`, and
+    /// [`IllegalState`](ErrorKind::IllegalState) if the record is not a job of a queue.
+    pub fn set_result(&self, result: impl Into<Vec<u8>>) -> Result<()> {
+        let (result, limit) = (result.into(), self.tracker()?.0.limits().max_result_bytes);
+        if limit < result.len() {
+            let reason =
+                format!("the result of a job has {} bytes, but queue.result.max.bytes is {limit}", result.len());
+            return Err(Error::illegal_argument(reason));
+        }
+        self.reports.lock().result = Some(result);
+        Ok(())
+    }
+
+    fn tracker(&self) -> Result<(Arc<Tracker>, JobLocation)> {
+        let found = self.share_partition.queue_location(self.range.first);
+        let found =
+            found.and_then(|(queue, location)| Some((self.pool.engine.jobs.tracker_of_controls(queue)?, location)));
+        found.ok_or_else(|| {
+            Error::illegal_state(format!("{} is not the topic of a queue, or that queue was deleted", self.topic()))
+        })
     }
 
     /// Returns how often the record has been delivered, including this delivery.
@@ -58,6 +151,9 @@ impl Delivery {
     }
 
     /// Marks the job as done.
+    ///
+    /// The call blocks for an fsync if the job has a result or a window, or was cancelled. In a task, use
+    /// [`end_async`](Delivery::end_async) for such jobs.
     pub fn accept(self) -> ShareAck {
         self.end(End::Accept)
     }
@@ -89,32 +185,115 @@ impl Delivery {
     /// [`InvalidRecordState`](crate::ErrorKind::InvalidRecordState) if the lock has already expired. Another worker may
     /// have acquired the record.
     pub fn renew(&self) -> Result<()> {
-        self.share_partition.renew_lock(self.range, self.pool.lock_duration())
+        let deadline = self.share_partition.renew_lock(self.range, self.pool.lock_duration())?;
+        self.deadline.store(deadline, Ordering::Relaxed);
+        Ok(())
     }
 
-    /// Acknowledges the job with the given outcome.
-    pub fn end(mut self, end: End) -> ShareAck {
-        ShareAck::new(self.submit_and_write_outcome(end))
+    /// Acknowledges the job with an [`End`], or with the `Result` of its work. It can block like [`accept`](Delivery::accept).
+    pub fn end(mut self, end: impl IntoEnd) -> ShareAck {
+        let (action, stored) = self.prepare_end(end.into_end());
+        ShareAck::new(stored.and(self.submit_and_write_outcome(action)))
     }
 
-    fn submit_and_write_outcome(&mut self, end: End) -> Result<Option<PendingWrite>> {
+    /// Acknowledges the job like [`end`](Delivery::end) and waits until that is durable, without blocking the task.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`ShareAck::wait`].
+    pub async fn end_async(self, end: impl IntoEnd) -> Result<()> {
+        let (end, has_threads) = (end.into_end(), self.pool.engine.linger_timer.has_thread());
+        let ack = self.submit_async(end).await;
+        if has_threads { ack.await } else { ack.wait() } // in a simulation, no other thread would sync
+    }
+
+    /// Ends the job without blocking the task on an fsync.
+    pub(super) async fn submit_async(mut self, end: End) -> ShareAck {
+        let engine = Arc::clone(&self.pool.engine);
+        let success = self.success_to_record(&end);
+        // On a full disk, a write of the group's state can prune that state. Creating the store syncs too.
+        if !engine.linger_timer.has_thread()
+            || engine.topics.disk_space_reserve().is_disk_full()
+            || success.as_ref().is_some_and(|(tracker, _)| tracker.lacks_store())
+        {
+            return engine.offload.run(move || self.end(end)).await;
+        }
+        let stored = match success.map(|(tracker, location)| self.record_success(&tracker, location)) {
+            Some(Ok(write)) => CompletionFuture::new(write).await,
+            Some(Err(error)) => Err(error),
+            None => Ok(()),
+        };
+        let action = self.to_action(end, &stored);
+        ShareAck::new(stored.and(self.submit_and_write_outcome(action)))
+    }
+
+    /// Stores what must be durable before the job is acknowledged. If that fails, so does the job, and the error is returned.
+    pub(super) fn prepare_end(&mut self, end: End) -> (AckAction, Result<()>) {
+        let stored = match self.success_to_record(&end) {
+            Some((tracker, location)) => self.record_success(&tracker, location).and_then(|write| write.wait()),
+            None => Ok(()),
+        };
+        (self.to_action(end, &stored), stored)
+    }
+
+    /// Returns the job's tracker if `end` is a success that it must store, and no later attempt has taken over the job.
+    fn success_to_record(&mut self, end: &End) -> Option<(Arc<Tracker>, JobLocation)> {
+        let has_result = self.reports.get_mut().result.is_some();
+        let (queue, _) = self.share_partition.queue_location(self.range.first)?;
+        if !matches!(end, End::Accept) || !has_result && !queue.reports_finished() {
+            return None;
+        }
+        let found =
+            self.tracker().ok().filter(|(tracker, location)| has_result || tracker.must_record_success(*location));
+        found.filter(|_| self.share_partition.can_accept(self.range, self.delivery_count))
+    }
+
+    fn record_success(&mut self, tracker: &Tracker, location: JobLocation) -> Result<PendingWrite> {
+        let result = self.reports.get_mut().result.take();
+        tracker.record_success(self.id(), location, result.as_deref())
+    }
+
+    /// Converts the end of the handler to an acknowledgement, and logs a failure.
+    fn to_action(&mut self, end: End, stored: &Result<()>) -> AckAction {
+        self.clear_reports();
+        let action = match (end, stored) {
+            (_, Err(error)) => AckAction::Fail(format!("the job succeeded, but its outcome cannot be stored: {error}")),
+            (End::Accept, _) => AckAction::Accept,
+            (End::Fail(reason), _) => AckAction::Fail(reason),
+            (End::Postpone(delay), _) => AckAction::Postpone(delay),
+            (End::Reject(reason), _) => AckAction::Reject(reason),
+        };
+        if let AckAction::Fail(reason) | AckAction::Reject(reason) = &action
+            && self.pool.engine.check_open().is_ok()
+            && self.standing() != DeliveryStanding::CancelRequested
+        {
+            let (queue, attempt) = (self.pool.group_name(), self.delivery_count);
+            tracing::warn!(queue, job.id = %self.id(), attempt, reason = reason.as_str(), "a job has failed");
+        }
+        action
+    }
+
+    fn clear_reports(&mut self) {
+        if std::mem::take(self.reports.get_mut()).has_progress
+            && self.pool.engine.check_not_forked().is_ok()
+            && let Ok((tracker, _)) = self.tracker()
+        {
+            tracker.clear_progress(self.id(), self.range.delivery_id);
+        }
+    }
+
+    fn submit_and_write_outcome(&mut self, action: AckAction) -> Result<Option<PendingWrite>> {
         let mut wakeups = DeferredWakeups::default();
-        self.submit_outcome(end, &mut wakeups)?.map(|round| self.write_outcome(&round, &mut wakeups)).transpose()
+        self.submit_outcome(action, &mut wakeups)?.map(|round| self.write_outcome(&round, &mut wakeups)).transpose()
     }
 
     /// Ends the job in memory. The outcome takes effect once the caller has passed the result to `write_outcome`.
     pub(super) fn submit_outcome(
         &mut self,
-        end: End,
+        action: AckAction,
         wakeups: &mut DeferredWakeups,
     ) -> Result<Option<Arc<BatchedStateWrite>>> {
         self.is_outcome_submitted = true;
-        let action = match end {
-            End::Accept => AckAction::Accept,
-            End::Fail(reason) => AckAction::Fail(reason),
-            End::Postpone(delay) => AckAction::Postpone(delay),
-            End::Reject(reason) => AckAction::Reject(reason),
-        };
         self.share_partition.end_single_delivery(self.range, self.delivery_count, action, wakeups)
     }
 
@@ -135,17 +314,44 @@ impl Delivery {
         self.share_partition = acquired.share_partition;
         self.range = acquired.range;
         self.delivery_count = acquired.delivery_count;
-        self.record.records = acquired.records;
+        self.record = JobRecord::new(acquired.records);
+        *self.deadline.get_mut() = acquired.lock_expiry;
         self.is_outcome_submitted = false;
+    }
+
+    /// Makes a drop release the record without using an attempt. The job is not at fault if its task is dropped.
+    pub(super) fn release_on_drop(&mut self) {
+        self.is_released_on_drop = true;
+    }
+
+    pub(super) fn pool(&self) -> &WorkerPool {
+        &self.pool
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.share_partition.to_instant(self.deadline.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn standing(&self) -> DeliveryStanding {
+        self.share_partition.standing_of(self.range)
+    }
+
+    pub(super) fn watchers(&self) -> &Waiters {
+        self.share_partition.delivery_watchers()
     }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
         if !self.is_outcome_submitted {
-            let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
-            // If the broker is closed, it has already released the record.
-            let _ = self.submit_and_write_outcome(End::Fail(reason.to_owned()));
+            let action = if self.is_released_on_drop {
+                self.clear_reports();
+                AckAction::ReleaseUncounted
+            } else {
+                let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
+                self.to_action(End::Fail(reason.to_owned()), &Ok(()))
+            };
+            let _ = self.submit_and_write_outcome(action); // if the broker is closed, it has already released the record
         }
         self.pool.on_delivery_ended();
     }
@@ -156,81 +362,5 @@ impl Deref for Delivery {
 
     fn deref(&self) -> &JobRecord {
         &self.record
-    }
-}
-
-impl JobRecord {
-    fn record(&self) -> Option<Record<'_>> {
-        self.records.iter().next() // there is exactly one
-    }
-
-    /// Returns the record's topic and partition.
-    pub fn topic_partition(&self) -> &TopicPartition {
-        self.records.partition()
-    }
-
-    /// Returns the record's topic.
-    pub fn topic(&self) -> &str {
-        self.records.partition().topic()
-    }
-
-    /// Returns the record's offset. Together with the topic and partition, it identifies the job across deliveries.
-    pub fn offset(&self) -> Offset {
-        self.record().map_or(-1, |record| record.offset())
-    }
-
-    /// Returns when the job was sent, or the time for which it was scheduled, in milliseconds since the Unix epoch.
-    pub fn timestamp(&self) -> Timestamp {
-        self.record().map_or(-1, |record| record.timestamp())
-    }
-
-    /// Returns the key, or `None` if the record has none.
-    pub fn key(&self) -> Option<&[u8]> {
-        self.record()?.key()
-    }
-
-    /// Returns the value, or an empty slice if the value is null.
-    pub fn value(&self) -> &[u8] {
-        self.record().and_then(|record| record.value()).unwrap_or_default()
-    }
-
-    /// Returns the value as text. Invalid UTF-8 is replaced with U+FFFD.
-    pub fn text(&self) -> std::borrow::Cow<'_, str> {
-        String::from_utf8_lossy(self.value())
-    }
-
-    /// Returns whether the value is not null.
-    pub fn has_value(&self) -> bool {
-        self.record().is_some_and(|record| record.value().is_some())
-    }
-
-    /// Returns the headers in order.
-    pub fn headers(&self) -> Headers<'_> {
-        self.record().map_or_else(Headers::default, |record| record.headers())
-    }
-
-    /// Returns an owned copy of the record, for example for
-    /// [`ProducerRecord::forward`](crate::ProducerRecord::forward).
-    pub fn to_consumed(&self) -> ConsumedRecord {
-        match self.record() {
-            Some(record) => to_consumed_record(self.topic_partition(), &record),
-            None => ConsumedRecord::new(self.topic_partition().clone(), -1),
-        }
-    }
-}
-
-/// Copies a record into an owned [`ConsumedRecord`].
-pub(super) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
-    ConsumerRecord::new(partition, *record).into()
-}
-
-/// Prints the record's position and size, but not its content.
-impl fmt::Debug for JobRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JobRecord")
-            .field("partition", &format_args!("{}", self.topic_partition()))
-            .field("offset", &self.offset())
-            .field("value_len", &self.value().len())
-            .finish_non_exhaustive()
     }
 }

@@ -7,9 +7,8 @@
 use super::combiner::{Combiner, RequestSlot};
 use super::deliveries::WorkerPool;
 use super::delivery::Delivery;
-use super::end::End;
 use crate::error::{Error, Result};
-use crate::share::{BatchedStateWrite, DeferredWakeups, ShareAck, StagedAcquisition};
+use crate::share::{AckAction, BatchedStateWrite, DeferredWakeups, ShareAck, StagedAcquisition};
 use crate::sync::{Arc, CachePadded};
 
 /// The number of combiners of a pool. Jobs of different partitions share no append, so they mostly use different ones.
@@ -28,7 +27,7 @@ pub(super) struct Exchange {
     /// The finished job, which becomes the next job if there is one.
     job: Option<Delivery>,
     /// The outcome of the finished job, until it is staged.
-    end: Option<End>,
+    end: Option<AckAction>,
     staged_end: Option<Arc<BatchedStateWrite>>,
     staged_next: Option<StagedAcquisition>,
     /// The reason why the outcome did not take effect.
@@ -38,7 +37,13 @@ pub(super) struct Exchange {
 impl JobExchanger {
     /// Ends `job`, and returns the worker's next job if one is available now. Both changes are in the state log on
     /// return. A failure to end the job is logged. A failure to acquire is left for the next acquisition to report.
-    pub(super) fn exchange(&self, pool: &WorkerPool, slot: &ExchangeSlot, job: Delivery, end: End) -> Option<Delivery> {
+    pub(super) fn exchange(
+        &self,
+        pool: &WorkerPool,
+        slot: &ExchangeSlot,
+        job: Delivery,
+        end: AckAction,
+    ) -> Option<Delivery> {
         let index = job.topic_partition().partition().unsigned_abs() as usize % COMBINER_COUNT;
         {
             let mut exchange = slot.lock();

@@ -1,34 +1,49 @@
 //! Job queues with retries and dead-letter topics.
 //!
 //! Each record goes to one worker, and is acknowledged individually. A failed record is retried, and moves to a
-//! dead-letter topic if it keeps failing. [`manual::queue`](crate::manual::queue) starts with an example.
+//! dead-letter topic if it keeps failing. [`manual::queue`](crate::manual::queue) starts with an example, and
+//! [`manual::jobs`](crate::manual::jobs) covers status, cancellation, unique and recurring jobs.
 //!
 //! - [`Queue`] is the simplest interface. [`Broker::queue`](crate::Broker::queue) opens one.
 //! - [`Deliveries`] serves a pool of workers from any topics.
 //! - [`ShareConsumer`] is Kafka's share consumer.
 
+mod async_workers;
+mod builder;
 mod combiner;
+mod control;
 mod dead_letters;
 mod deliveries;
 mod delivery;
 mod end;
 mod exchange;
 mod idle;
+mod job_record;
 mod peek;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod queue;
+#[cfg(feature = "cron")]
+mod recurring;
 mod redrive;
 mod share_consumer;
+mod signal;
 mod yielding;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};
+pub use crate::jobs::{JobCompletion, JobId, JobStatus, PushAck, Pushed};
+#[cfg(feature = "cron")]
+pub use crate::jobs::{MissedRuns, Recurrence, RecurringJob};
 pub use crate::share::{
-    ShareAck, ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription,
-    ShareRecordState,
+    Priority, ShareAck, ShareGroupDescription, ShareMemberDescription, SharePartitionDescription,
+    ShareRecordDescription, ShareRecordState,
 };
+pub use async_workers::AsyncWorkers;
+pub use builder::JobBuilder;
+pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};
 pub use deliveries::Deliveries;
-pub use delivery::{Delivery, JobRecord};
+pub use delivery::Delivery;
 pub use end::{End, IntoEnd};
+pub use job_record::JobRecord;
 pub use queue::{Queue, QueueConfig};
 pub use share_consumer::{AcknowledgeType, ShareConsumer};

@@ -1,7 +1,7 @@
 //! Read-only listing of unfinished jobs and dead letters, also while another process has the directory open.
 
 use super::dead_letters::{DeadLetter, read_dead_letter_page};
-use super::delivery::to_consumed_record;
+use super::job_record::to_consumed_record;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
 use crate::schedule::read_overdue_records;

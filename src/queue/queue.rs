@@ -3,15 +3,16 @@
 use std::thread;
 use std::time::Duration;
 
-use super::deliveries::Deliveries;
+use super::deliveries::{Deliveries, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
 use crate::broker::{Broker, Engine};
 use crate::client::ProducerRecord;
 use crate::config::{ProducerConfig, ShareConsumerConfig, ShareOrder, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::Tracker;
 use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
-use crate::share::ShareGroupDescription;
+use crate::share::{Priority, ShareGroupDescription};
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp};
@@ -21,6 +22,9 @@ use crate::types::{Durability, Timestamp};
 /// Each job goes to one worker at a time. The queue keeps it until a worker marks it as done, regardless of age or size limits. A
 /// failed job is retried later. After five attempts by default, it is moved to the topic `dlq.<name>`. The disk space of finished
 /// jobs is freed.
+///
+/// [`job`](Queue::job) pushes a job with options, and returns an id for [`status`](Queue::status) and [`cancel`](Queue::cancel).
+/// [`work_async`](Queue::work_async) and [`work`](Queue::work) run the jobs.
 ///
 /// A queue is a topic with a share group of the same name, so all calls for topics and share groups also work on it.
 #[derive(Clone, Debug)]
@@ -106,8 +110,55 @@ impl QueueConfig {
     }
 
     /// Makes jobs with the same key run one at a time, in the order of sending.
-    pub fn one_at_a_time_by_key(mut self) -> Self {
-        self.group = self.group.share_order(ShareOrder::Key);
+    pub fn one_at_a_time_by_key(self) -> Self {
+        self.concurrency_per_key(1)
+    }
+
+    /// Lets at most `count` jobs with the same key run at a time. They start in the order of sending, and a job that waits
+    /// for a retry keeps its turn. The range is 1 to 100,000. Jobs without a key are not limited.
+    pub fn concurrency_per_key(mut self, count: usize) -> Self {
+        self.group = self.group.share_order(ShareOrder::Key).share_key_concurrency(count);
+        self
+    }
+
+    /// Lets at most `count` jobs start per `period`, across all workers. A `count` of 0, the default, means no limit.
+    ///
+    /// The starts are spaced evenly, unless you allow a [burst](QueueConfig::rate_limit_burst). Retries count too.
+    pub fn rate_limit(mut self, count: usize, period: Duration) -> Self {
+        self.group = self.group.share_rate_limit_records(count).share_rate_limit_period(period);
+        self
+    }
+
+    /// Sets how many jobs may start at once under the [rate limit](QueueConfig::rate_limit), after an idle time. The default
+    /// is 1. Raise it for rates above about 100 a second, so that late workers can catch up.
+    pub fn rate_limit_burst(mut self, count: usize) -> Self {
+        self.group = self.group.share_rate_limit_burst(count);
+        self
+    }
+
+    /// Sets how long the queue remembers at least how a job has ended, and its result. The default is one day. The minimum is
+    /// one second, and the value saturates at about 25 days.
+    pub fn outcome_retention(mut self, time: Duration) -> Self {
+        self.group = self.group.queue_outcome_retention(time.min(MAX_DURATION_SETTING));
+        self
+    }
+
+    /// Sets the size limit of a job's [result](Delivery::set_result) in bytes. The default is 64 KiB, and the maximum is 1 MiB.
+    pub fn max_result_bytes(mut self, len: usize) -> Self {
+        self.group = self.group.queue_result_max_bytes(len);
+        self
+    }
+
+    /// Sets how many keys the [unique](super::JobBuilder::unique) and replaceable jobs may hold. The default is one million.
+    pub fn max_unique_keys(mut self, count: usize) -> Self {
+        self.group = self.group.queue_unique_max_keys(count);
+        self
+    }
+
+    /// Sets how long an async handler may continue after its job was [cancelled](Queue::cancel), before its future is
+    /// dropped. The default is ten seconds, and the value saturates at about 25 days.
+    pub fn cancel_grace(mut self, time: Duration) -> Self {
+        self.group = self.group.queue_cancel_grace(time.min(MAX_DURATION_SETTING));
         self
     }
 
@@ -227,6 +278,20 @@ impl Queue {
         &self.name
     }
 
+    pub(super) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    pub(super) fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
+    }
+
+    /// Returns the state of the queue's jobs. It is looked up for each call, because a handle outlives a deletion of its queue.
+    pub(crate) fn tracker(&self) -> Result<Arc<Tracker>> {
+        self.engine.check_open()?;
+        self.engine.jobs.tracker(&self.name)
+    }
+
     /// Returns the producer that adds the queue's jobs. Use it for records with headers, or for other topics.
     pub fn producer(&self) -> &Arc<Producer> {
         &self.producer
@@ -332,7 +397,7 @@ impl Queue {
 
     /// Runs jobs like [`work`](Queue::work), until every job is done or has moved to the dead-letter topic.
     ///
-    /// This includes jobs that wait for a retry. Use it in tests, and in programs that run periodically.
+    /// This includes jobs that wait for a retry, or for the end of a pause. Use it in tests, and in programs that run periodically.
     ///
     /// ```
     /// # fn main() -> thalweg::Result<()> {
@@ -353,6 +418,38 @@ impl Queue {
         self.run_on_threads(workers, || {
             self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
         })
+    }
+
+    /// Runs `handler` on the calling thread for each job that can start now, and returns the number of runs.
+    ///
+    /// Unlike [`work_until_empty`](Queue::work_until_empty), it does not wait for retries, a rate limit or the end of a pause. With
+    /// the feature `simulation`, a test can advance the clock of a `TestBroker` between calls.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`take`](Queue::take).
+    pub fn run_due<E: IntoEnd>(&self, mut handler: impl FnMut(&Delivery) -> E) -> Result<usize> {
+        let mut count = 0;
+        while let Some(job) = self.take_due()? {
+            let end = run_handler(&job, &mut handler);
+            job.end(end).detach();
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Acquires a job for a handler. If none is available, first does the background work that could make one available.
+    pub(super) fn take_due(&self) -> Result<Option<Delivery>> {
+        if let Some(job) = self.deliveries.acquire(true)? {
+            return Ok(Some(job));
+        }
+        #[cfg(feature = "simulation")]
+        if !self.engine.linger_timer.has_thread() {
+            self.producer.write_open_batches();
+            self.engine.run_due_background_tasks();
+        }
+        self.tracker().map_or(Ok(()), |tracker| tracker.complete_replacements())?;
+        self.deliveries.acquire(true)
     }
 
     fn run_on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
@@ -408,7 +505,10 @@ impl Queue {
         self.engine.check_open()?;
         // Count the overdue scheduled jobs first, and the jobs in the topic second. In the opposite order, a job that
         // moves from the schedule to the topic between the two counts would be missed.
-        let overdue = self.engine.schedule.overdue(&self.name)?.count;
+        let overdue = Priority::ALL
+            .iter()
+            .map(|priority| Ok(self.engine.schedule.overdue(&priority.topic_of(&self.name))?.count));
+        let overdue = overdue.sum::<Result<u64>>()?;
         Ok(overdue + self.engine.share_groups.queue_backlog(&self.name)?)
     }
 

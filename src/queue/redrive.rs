@@ -1,14 +1,15 @@
 //! Redrive: resending the records of dead letters to a topic.
 
 use super::dead_letters::{DeadLetter, Redriven};
-use super::delivery::to_consumed_record;
+use super::job_record::to_consumed_record;
 use crate::broker::Engine;
 use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::RedriveTicket;
 use crate::record::BatchBuilder;
-use crate::share::{DEAD_LETTER_PREFIX, append_dead_letter_or_redriven_record};
+use crate::share::{DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, check_topic_name};
+use crate::topic::{FetchOptions, Partition, PendingWrite, check_topic_name};
 use crate::types::{ConsumedRecord, Offset};
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
@@ -20,6 +21,18 @@ pub(super) struct DeadLetterRedrive<'a> {
     first_error: Option<Error>,
 }
 
+/// What has become of one dead letter.
+enum Resent {
+    /// Its record ends at this offset, and is not synced yet. The ticket is that of a job which has returned to its queue.
+    Appended {
+        partition: Arc<Partition>,
+        end: Offset,
+        ticket: Option<RedriveTicket>,
+    },
+    Missing,
+    Conflict,
+}
+
 impl<'a> DeadLetterRedrive<'a> {
     pub(super) fn new(engine: &'a Engine, target_topic: Option<&'a str>) -> Self {
         DeadLetterRedrive { engine, target_topic, counts: Redriven::default(), first_error: None }
@@ -29,28 +42,51 @@ impl<'a> DeadLetterRedrive<'a> {
     /// Returns for each dead letter whether it can be marked as redriven.
     pub(super) fn send(&mut self, letters: Vec<DeadLetter>) -> Vec<bool> {
         let appended: Vec<_> = letters.into_iter().map(|letter| self.append(letter)).collect();
-        let finish = |appended: Result<Option<(Arc<Partition>, Offset)>>| {
-            let outcome = appended.and_then(|appended| match appended {
-                Some((partition, end)) => partition.sync_to(end).map(|()| &mut self.counts.sent),
-                None => Ok(&mut self.counts.missing),
-            });
-            outcome.map(|count| *count += 1).map_err(|error| _ = self.first_error.get_or_insert(error)).is_ok()
+        let mut outcome_writes = Vec::new();
+        let finish = |resent: Result<Resent>| -> Result<bool> {
+            match resent? {
+                Resent::Appended { partition, end, ticket } => {
+                    partition.sync_to(end)?;
+                    outcome_writes.extend(ticket.map(RedriveTicket::complete));
+                    self.counts.sent += 1;
+                }
+                Resent::Missing => self.counts.missing += 1,
+                Resent::Conflict => {
+                    self.counts.conflicts += 1;
+                    return Ok(false);
+                }
+            }
+            Ok(true)
         };
-        appended.into_iter().map(finish).collect()
+        let results: Vec<_> = appended.into_iter().map(finish).collect();
+        // The jobs are in their queue either way. If their deaths are still on record, their next ends replace them.
+        if let Err(error) = outcome_writes
+            .into_iter()
+            .rev()
+            .try_for_each(|write| write.as_ref().map_err(Error::clone).and_then(PendingWrite::wait))
+        {
+            tracing::warn!("cannot store that redriven jobs are no longer dead: {error}");
+        }
+        let is_handled = |result: Result<bool>| {
+            result.unwrap_or_else(|error| {
+                self.first_error.get_or_insert(error);
+                false
+            })
+        };
+        results.into_iter().map(is_handled).collect()
     }
 
     pub(super) fn finish(self) -> Result<Redriven> {
         self.first_error.map_or(Ok(self.counts), Err)
     }
 
-    /// Appends the record of a dead letter. Returns `None` if the dead letter holds no copy and the original record no
-    /// longer exists.
-    fn append(&self, dead: DeadLetter) -> Result<Option<(Arc<Partition>, Offset)>> {
-        let origin = dead.origin.clone();
+    /// Appends the record of a dead letter.
+    fn append(&self, dead: DeadLetter) -> Result<Resent> {
+        let (origin, job_id) = (dead.origin.clone(), dead.job_id());
         let Some(record) =
             (if dead.contains_original_record() { Some(dead.letter) } else { self.read_original_record(&dead)? })
         else {
-            return Ok(None);
+            return Ok(Resent::Missing);
         };
         let name = self.target_topic.unwrap_or(origin.topic());
         check_topic_name(name)?;
@@ -58,8 +94,21 @@ impl<'a> DeadLetterRedrive<'a> {
         let (key, count) = (record.key.as_deref(), topic.partition_count());
         let number = key.map_or(origin.partition().rem_euclid(count), |key| partition_for_key(key, count));
         let partition = topic.partition(number)?;
-        let headers = record.headers.iter().filter(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+        let queue = job_id
+            .and_then(|id| Some((id, self.engine.jobs.tracker_of_topic(name).filter(|queue| queue.owns_id(id))?)));
+        let ticket = match queue.map(|(id, queue)| queue.begin_redrive(id, &record)).transpose()? {
+            Some(None) => return Ok(Resent::Conflict),
+            ticket => ticket.flatten(),
+        };
+        // Anywhere but in its own queue, the record is a new job without a key.
+        let id_header = ticket.as_ref().map(RedriveTicket::id_header);
+        let is_kept = |name: &str| match &id_header {
+            Some((id_name, _)) => name != *id_name,
+            None => !name.starts_with(JOB_HEADER_PREFIX),
+        };
+        let headers = record.headers.iter().filter(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX) && is_kept(name));
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
+        let headers = id_header.iter().map(|(name, id)| (*name, Some(id.as_bytes()))).chain(headers);
         let mut batch = BatchBuilder::new();
         batch.push(self.engine.clock.now(), key, record.value.as_deref(), headers);
         let end = append_dead_letter_or_redriven_record(
@@ -69,7 +118,8 @@ impl<'a> DeadLetterRedrive<'a> {
             key.is_some(),
             name == origin.topic(),
         )?;
-        Ok(Some((Arc::clone(partition), end)))
+        ticket.iter().for_each(|ticket| ticket.arrived(partition.name(), end - 1));
+        Ok(Resent::Appended { partition: Arc::clone(partition), end, ticket })
     }
 
     fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {

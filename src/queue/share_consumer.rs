@@ -359,7 +359,7 @@ impl ShareConsumer {
             for index in (0..polled.acks.len()).filter(is_renewed) {
                 let Some(part) = polled.range_at(index) else { continue };
                 match polled.share_partition.renew_lock(part, lock) {
-                    Ok(()) => renewed.push(polled.copy_with_single_record(index, part)),
+                    Ok(_) => renewed.push(polled.copy_with_single_record(index, part)),
                     Err(error) => tracing::warn!("cannot renew the lock of a record; it will be redelivered: {error}"),
                 }
             }

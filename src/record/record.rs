@@ -157,6 +157,15 @@ impl<'a> Headers<'a> {
         self.find(|header| header.key_bytes() == key.as_bytes())
     }
 
+    /// Skips the leading headers whose keys start with `prefix`.
+    pub(crate) fn skip_prefixed(mut self, prefix: &str) -> Self {
+        let mut ahead = self;
+        while ahead.next().is_some_and(|header| header.key_bytes().starts_with(prefix.as_bytes())) {
+            self = ahead;
+        }
+        self
+    }
+
     /// Parses the header count, or returns `None` if it is invalid.
     #[inline]
     fn parse(mut bytes: &'a [u8]) -> Option<Self> {

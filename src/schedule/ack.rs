@@ -22,7 +22,7 @@ pub struct ScheduleAck {
 }
 
 impl ScheduleAck {
-    pub(super) fn new(id: ScheduledId, write: PendingWrite) -> Self {
+    pub(crate) fn new(id: ScheduledId, write: PendingWrite) -> Self {
         ScheduleAck { id, write: CompletionFuture::new(write) }
     }
 

@@ -28,7 +28,7 @@ pub struct ScheduledId {
 }
 
 impl ScheduledId {
-    pub(super) fn new(at: Timestamp, slot: i32, offset: Offset) -> Self {
+    pub(crate) fn new(at: Timestamp, slot: i32, offset: Offset) -> Self {
         ScheduledId { due_at: at, wheel_slot: slot, offset }
     }
 
@@ -37,11 +37,11 @@ impl ScheduledId {
         self.due_at
     }
 
-    pub(super) fn wheel_slot(&self) -> i32 {
+    pub(crate) fn wheel_slot(&self) -> i32 {
         self.wheel_slot
     }
 
-    pub(super) fn offset(&self) -> Offset {
+    pub(crate) fn offset(&self) -> Offset {
         self.offset
     }
 

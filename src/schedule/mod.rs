@@ -38,6 +38,7 @@ mod id;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod memory_tests;
+mod observer;
 mod overdue;
 mod progress;
 mod read_only;
@@ -51,6 +52,8 @@ mod wheel;
 pub use ack::ScheduleAck;
 pub use counts::ScheduleStats;
 pub use id::ScheduledId;
-pub(crate) use overdue::OverdueRecordStats;
+pub(crate) use observer::{ScheduleObserver, SendDecision, StoredEntry};
+pub(crate) use overdue::{OverdueRecordStats, read_skipping_corruption};
 pub(crate) use read_only::{read_overdue_counts, read_overdue_records};
 pub(crate) use schedule::Schedule;
+pub(crate) use sending::{check_record_fits_topic, encode_for_topic};

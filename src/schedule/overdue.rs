@@ -91,6 +91,10 @@ impl OverdueIndex {
         }
     }
 
+    pub(super) fn wheel_progress(&self) -> WheelProgress {
+        self.progress
+    }
+
     /// Stores the timing wheel's sending progress. All scheduled records that `progress` covers are durable at their
     /// destination.
     pub(super) fn set_wheel_progress(&mut self, progress: WheelProgress) {
@@ -312,13 +316,13 @@ impl Schedule {
     }
 }
 
-/// Reads scheduled records from `slot`, a partition of the schedule topic, starting at `offset`. If the records there
-/// are corrupt or deleted, returns an empty result whose next offset is past them. Corruption is logged.
-pub(super) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
+/// Reads the records of a partition from `offset`. If they are corrupt or deleted, returns an empty result whose next
+/// offset is past them. Corruption is logged.
+pub(crate) fn read_skipping_corruption(slot: &Partition, offset: Offset) -> Result<Records> {
     slot.fetch(offset, &FetchOptions::new()).and_then(|fetched| fetched.decode(true)).or_else(|error| {
         match error.kind() {
             ErrorKind::CorruptRecord { offset, .. } => {
-                tracing::warn!("skipping a corrupt scheduled record while counting overdue records: {error}");
+                tracing::warn!("skipping a corrupt record while counting or indexing records: {error}");
                 Ok(Records::empty(slot.name().clone(), offset + 1))
             }
             ErrorKind::OffsetOutOfRange { log_start, .. } => Ok(Records::empty(slot.name().clone(), *log_start)),

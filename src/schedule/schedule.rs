@@ -11,9 +11,10 @@ use super::entry::{
     is_original_entry, target_topic_of,
 };
 use super::id::ScheduledId;
+use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
 use super::progress::WheelProgress;
-use super::sending::{FailureAction, encoding_error, max_batch_bytes, require_key_if_compacted, topic_compression};
+use super::sending::{FailureAction, check_record_fits_topic, encoding_error};
 use super::slot::{Hour, hour_of, initial_wheel_hour, wheel_slot_of_hour};
 use super::wheel::{PROGRESS_GROUP_ID, TimingWheel};
 use crate::client::ProducerRecord;
@@ -23,7 +24,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::log::Records;
 use crate::record::{BatchBuilder, Compression};
-use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering, RwLock, Weak};
+use crate::sync::{Arc, AtomicBool, Condvar, Mutex, OnceLock, Ordering, RwLock, Weak};
 use crate::topic::{
     FetchOptions, InternalTopic, Partition, PendingWrite, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics,
 };
@@ -50,6 +51,7 @@ pub(crate) struct Schedule {
     wheel_returned: Condvar,
     closed: AtomicBool,
     pub(super) counts: ScheduleCounts,
+    observer: OnceLock<Weak<dyn ScheduleObserver>>,
 }
 
 /// How far the timing wheel has advanced.
@@ -85,11 +87,42 @@ impl WheelPosition {
     }
 }
 
-/// What is being appended to the schedule topic: a scheduled record, or the cancellation of one.
-#[derive(Clone, Copy)]
-enum EntryKind<'a> {
-    Add(&'a Topic),
+/// An encoded entry that is about to be appended.
+#[derive(Debug)]
+pub(crate) struct NewEntry {
+    batch: Vec<u8>,
+    due_at: Timestamp,
+    kind: EntryKind,
+}
+
+#[derive(Debug)]
+enum EntryKind {
+    /// A record for this topic.
+    Add(Arc<Topic>),
     Cancel(ScheduledId),
+}
+
+impl NewEntry {
+    fn new(record: &ProducerRecord<'_>, headers: &HeaderList<'_>, due_at: Timestamp, kind: EntryKind) -> Result<Self> {
+        let mut batch = BatchBuilder::new();
+        batch.push(due_at, record.get_key(), record.get_value(), borrow_headers(headers));
+        let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
+        let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
+        Ok(NewEntry { batch: batch.to_vec(), due_at, kind })
+    }
+}
+
+/// The partition of the schedule topic in which an entry belongs, unless the wheel advances first.
+#[derive(Debug)]
+pub(crate) struct ChosenSlot {
+    hour: Hour,
+    partition: Arc<Partition>,
+}
+
+impl ChosenSlot {
+    pub(crate) fn partition(&self) -> &Arc<Partition> {
+        &self.partition
+    }
 }
 
 /// Holds the timing wheel while no thread is running it. A thread takes the wheel out to run it and puts it back
@@ -110,8 +143,7 @@ const WHEEL_BUSY_RETRY_DELAY: Duration = Duration::from_millis(5);
 const SEGMENT_BYTES: u64 = 128 << 20;
 
 impl Schedule {
-    /// Opens the schedule at its last committed progress. The schedule topic is not read until the timer first runs the
-    /// timing wheel.
+    /// Opens the schedule at its last committed progress. No record is sent before [`start`](Schedule::start).
     pub(crate) fn open(
         topics: &Arc<Topics>,
         coordinator: &Arc<GroupCoordinator>,
@@ -148,14 +180,28 @@ impl Schedule {
             wheel_returned: Condvar::new(),
             closed: AtomicBool::new(false),
             counts: ScheduleCounts::default(),
+            observer: OnceLock::new(),
         });
         let task: Weak<Schedule> = Arc::downgrade(&schedule);
         timer.add(task);
-        if matches!(schedule.topic(), Ok(Some(_))) {
-            schedule.wheel_slots_topic.apply_own_config();
-            timer.wake_at(&*schedule, clock.instant());
-        }
+        schedule.wheel_slots_topic.apply_own_config();
         schedule
+    }
+
+    /// Connects the jobs layer. It must be called before the schedule is started.
+    pub(crate) fn set_observer(&self, observer: Weak<dyn ScheduleObserver>) {
+        let _ = self.observer.set(observer); // a broker has one jobs layer
+    }
+
+    pub(super) fn observer(&self) -> Option<Arc<dyn ScheduleObserver>> {
+        self.observer.get()?.upgrade()
+    }
+
+    /// Starts to send the records that were scheduled before the broker was opened.
+    pub(crate) fn start(&self) {
+        if matches!(self.topic(), Ok(Some(_))) {
+            self.timer.wake_at(self, self.clock.instant());
+        }
     }
 
     /// Schedules `record` to be appended to its topic at time `at`, in `partition` if that is given. The record is
@@ -166,6 +212,24 @@ impl Schedule {
         partition: Option<i32>,
         at: Timestamp,
     ) -> Result<ScheduleAck> {
+        let mut entry = self.prepare(record, partition, at)?;
+        loop {
+            let slot = self.choose_slot(at)?;
+            let appended = self.try_append(&mut entry, &slot);
+            slot.partition.wake_waiters();
+            if let Some((id, write)) = appended? {
+                return Ok(ScheduleAck::new(id, write));
+            }
+        }
+    }
+
+    /// Validates and encodes a record, as the first step of [`add`](Schedule::add).
+    pub(crate) fn prepare(
+        &self,
+        record: &ProducerRecord<'_>,
+        partition: Option<i32>,
+        at: Timestamp,
+    ) -> Result<NewEntry> {
         if at < 0 {
             return Err(Error::illegal_argument(format!("cannot schedule a record for the negative timestamp {at}")));
         }
@@ -177,17 +241,8 @@ impl Schedule {
         }
         let topic = self.topics.get(record.get_topic())?;
         partition.map_or(Ok(()), |partition| topic.partition(partition).map(drop))?;
-        require_key_if_compacted(topic.config(), record.get_key())?;
-        check_record_fits_target_topic(topic.config(), record, at)?;
-        let headers = headers_for_new_entry(record, partition);
-        let appended = self.append(record.get_key(), record.get_value(), &headers, at, EntryKind::Add(&topic))?;
-        let (slot, end) = appended.ok_or_else(|| {
-            Error::illegal_state("internal error: the scheduled record was not appended to the schedule topic")
-        })?;
-        let id = ScheduledId::new(at, slot.name().partition(), end - 1);
-        let due = Duration::from_millis(u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0));
-        self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
-        Ok(ScheduleAck::new(id, PendingWrite::new(slot, end)))
+        check_record_fits_topic(topic.config(), record, at)?;
+        NewEntry::new(record, &headers_for_new_entry(record, partition), at, EntryKind::Add(topic))
     }
 
     /// Cancels a scheduled record if it is not being sent yet. Returns whether it was cancelled. The cancellation is
@@ -197,46 +252,51 @@ impl Schedule {
         if !was_scheduled(&topic, id)? {
             return Ok(false);
         }
-        let appended = self.append(None, None, &cancellation_headers(id), id.at(), EntryKind::Cancel(id))?;
-        appended.map_or(Ok(false), |(slot, end)| PendingWrite::new(slot, end).wait().map(|()| true))
+        let empty = ProducerRecord { value: None, ..ProducerRecord::new(SCHEDULE_TOPIC, "") };
+        let mut entry = NewEntry::new(&empty, &cancellation_headers(id), id.at(), EntryKind::Cancel(id))?;
+        while !self.position.read().may_have_started_sending(id) {
+            let slot = self.choose_slot(id.at())?;
+            let appended = self.try_append(&mut entry, &slot);
+            slot.partition.wake_waiters();
+            if let Some((_, write)) = appended? {
+                return write.wait().map(|()| true);
+            }
+        }
+        Ok(false)
     }
 
-    /// Appends a scheduled record or a cancellation to the schedule topic's partition for time `at`. Returns that
-    /// partition and the offset after the appended record. Returns `None` instead of cancelling a record that may
-    /// already have been sent.
-    fn append(
+    /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
+    pub(crate) fn choose_slot(&self, at: Timestamp) -> Result<ChosenSlot> {
+        let hour = self.current_wheel_hour().max(hour_of(at));
+        Ok(ChosenSlot { hour, partition: self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))? })
+    }
+
+    /// Appends an entry, and returns its id and its write. Returns `None` if the wheel has left the slot, or may have
+    /// started to send the record that the entry cancels. The caller must wake the slot's waiters after releasing its locks.
+    pub(crate) fn try_append(
         &self,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        headers: &HeaderList<'_>,
-        at: Timestamp,
-        purpose: EntryKind<'_>,
-    ) -> Result<Option<(Arc<Partition>, Offset)>> {
-        let mut batch = BatchBuilder::new();
-        batch.push(at, key, value, borrow_headers(headers));
-        let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
-        let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
-        loop {
-            let hour = self.current_wheel_hour().max(hour_of(at));
-            let slot = self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))?;
-            let position = self.position.read();
-            if self.closed.load(Ordering::Acquire) {
-                return Err(Error::new(ErrorKind::Closed));
-            }
-            let topic_deletions = self.topic_deletions.read();
-            match purpose {
-                EntryKind::Cancel(id) if position.may_have_started_sending(id) => return Ok(None),
-                EntryKind::Add(topic) if topic.is_deleted() => return Err(topic_deleted_error(topic.name())),
-                _ => {}
-            }
-            if position.current_wheel_hour.is_some_and(|position| position.max(hour_of(at)) != hour) {
-                continue; // the wheel has advanced meanwhile
-            }
-            let appended = slot.append(batch, Durability::Os, false);
-            drop((topic_deletions, position));
-            slot.wake_waiters();
-            return Ok(Some((slot, appended?.end_offset)));
+        entry: &mut NewEntry,
+        slot: &ChosenSlot,
+    ) -> Result<Option<(ScheduledId, PendingWrite)>> {
+        let position = self.position.read();
+        if self.closed.load(Ordering::Acquire) {
+            return Err(Error::new(ErrorKind::Closed));
         }
+        let topic_deletions = self.topic_deletions.read();
+        match &entry.kind {
+            EntryKind::Cancel(id) if position.may_have_started_sending(*id) => return Ok(None),
+            EntryKind::Add(topic) if topic.is_deleted() => return Err(topic_deleted_error(topic.name())),
+            _ => {}
+        }
+        if position.current_wheel_hour.is_some_and(|current| current.max(hour_of(entry.due_at)) != slot.hour) {
+            return Ok(None);
+        }
+        let appended = slot.partition.append(&mut entry.batch, Durability::Os, false)?;
+        drop((topic_deletions, position));
+        let due = Duration::from_millis(u64::try_from(entry.due_at.saturating_sub(self.clock.now())).unwrap_or(0));
+        self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
+        let id = ScheduledId::new(entry.due_at, slot.partition.name().partition(), appended.base_offset);
+        Ok(Some((id, PendingWrite::new(Arc::clone(&slot.partition), appended.end_offset))))
     }
 
     /// Looks up the target topic `name` of the scheduled record at `offset` of schedule partition `slot`. Fails if the
@@ -355,12 +415,13 @@ impl Schedule {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         self.counts.unreadable.fetch_add(1, Ordering::Relaxed);
         tracing::error!("skipping corrupt scheduled records, which are lost: {error}");
+        self.observer().inspect(|observer| observer.on_records_lost());
         Ok(Records::empty(slot.name().clone(), offset + 1))
     }
 
     /// Checks that `len` more bytes fit within `store.max.bytes`. With the policy to drop the oldest data, it frees
     /// space if necessary.
-    pub(super) fn reserve_disk_space(&self, len: u64) -> Result<()> {
+    pub(crate) fn reserve_disk_space(&self, len: u64) -> Result<()> {
         let usage = self.topics.disk_usage();
         if usage.has_space(len) {
             Ok(())
@@ -480,21 +541,6 @@ fn topic_deleted_error(topic: &str) -> Error {
     Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
 }
 
-/// Rejects a record that would be too large for its topic when it is due.
-fn check_record_fits_target_topic(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
-    let limit = max_batch_bytes(config);
-    let (key, value) = (record.get_key(), record.get_value());
-    if BatchBuilder::single_record_batch_size_max(key, value, record.get_headers()) <= limit {
-        return Ok(());
-    }
-    let mut batch = BatchBuilder::new();
-    let headers: Vec<_> = record.get_headers().collect();
-    batch.push(at, key, value, headers.iter().copied());
-    let (compression, level) = topic_compression(config);
-    let size = batch.finish(compression, level).map_err(|malformed| encoding_error(&malformed, limit))?.len();
-    if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
-}
-
 /// Returns whether a record with this id may have been scheduled, by reading the offset that the id contains. Also
 /// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
 fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
@@ -510,7 +556,7 @@ fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
 }
 
 /// Returns fetch options that read a single batch.
-fn single_batch_fetch_options() -> FetchOptions {
+pub(super) fn single_batch_fetch_options() -> FetchOptions {
     FetchOptions::new().max_partition_bytes(1)
 }
 

@@ -3,18 +3,20 @@
 use std::collections::HashSet;
 
 use super::counts::ScheduleCounts;
-use super::entry::ScheduledEntry;
+use super::entry::{HEADER_PREFIX, ScheduledEntry};
+use super::id::ScheduledId;
+use super::observer::SendDecision;
 use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::Hour;
 use super::waiting::UnsentEntries;
-use crate::client::partition_for_key;
+use crate::client::{ProducerRecord, partition_for_key};
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Malformed, Record};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, Topic};
-use crate::types::{Compression, Durability, Offset};
+use crate::types::{Compression, Durability, Offset, Timestamp};
 
 /// A set of due scheduled records that are being appended to their target topics. If the disk is full, the unsent
 /// records stay in this set and are retried before any later records are sent.
@@ -48,6 +50,7 @@ struct TargetPartitionBatch {
     partition: Arc<Partition>,
     batch: BatchBuilder,
     entry_keys: Vec<DueTimeAndOffset>,
+    ids: Vec<ScheduledId>,
     durability: Durability,
 }
 
@@ -171,6 +174,21 @@ impl DueEntriesSender {
                     continue;
                 }
             };
+            let own_headers = entry.headers().skip_prefixed(HEADER_PREFIX);
+            let decision =
+                schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id, own_headers));
+            let mut scheduled = scheduled;
+            match &decision {
+                Some(SendDecision::Skip) => {
+                    schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
+                    processed.insert(key);
+                    continue;
+                }
+                Some(SendDecision::SendWithHeader(name, value)) => {
+                    scheduled.headers.insert(0, (name, Some(value.as_bytes())))
+                }
+                Some(SendDecision::Send) | None => {}
+            }
             let len_max =
                 if self.sends_one_record_per_batch { 0 } else { max_batch_bytes(topic.config()).min(BATCH_BYTES_MAX) };
             let index = target_batches.iter().position(|target_batch| Arc::ptr_eq(&target_batch.partition, &partition));
@@ -266,6 +284,7 @@ impl DueEntriesSender {
             FailureAction::Drop => without_topic,
             FailureAction::Reject => {
                 tracing::error!("dropped {} scheduled records that their topic rejected: {error}", keys.len());
+                schedule.observer().inspect(|observer| observer.on_records_lost());
                 refused
             }
             FailureAction::Defer => {
@@ -322,7 +341,7 @@ impl DueEntriesSender {
 impl TargetPartitionBatch {
     fn new(partition: &Arc<Partition>) -> Self {
         let (partition, batch) = (Arc::clone(partition), BatchBuilder::new());
-        TargetPartitionBatch { partition, batch, entry_keys: Vec::new(), durability: Durability::Os }
+        TargetPartitionBatch { partition, batch, entry_keys: Vec::new(), ids: Vec::new(), durability: Durability::Os }
     }
 
     /// Adds a record and returns true, unless the batch is not empty and would exceed `len_max` bytes.
@@ -339,13 +358,14 @@ impl TargetPartitionBatch {
             self.batch.push_if_fits(len_max, scheduled.id.at(), record.0, record.1, &scheduled.headers).is_some();
         if is_added {
             self.entry_keys.push(key);
+            self.ids.push(scheduled.id);
             self.durability = self.durability.max(scheduled.durability);
         }
         is_added
     }
 
     fn append(&mut self, schedule: &Schedule, slot: i32) -> Result<Offset> {
-        let TargetPartitionBatch { partition, batch, durability, entry_keys } = self;
+        let TargetPartitionBatch { partition, batch, durability, entry_keys, ids } = self;
         let log = partition.log()?;
         log.check_not_failed()?;
         // A nearly empty queue accepts due jobs even if that exceeds `store.max.bytes`. Otherwise a store that is full
@@ -359,6 +379,12 @@ impl TargetPartitionBatch {
         let batch = batch
             .finish(compression, level)
             .map_err(|malformed| encoding_error(&malformed, max_batch_bytes(&log.config())))?;
+        // A job must not be lost because its id header, or a lowered limit, makes it larger than a segment.
+        if log.config().get_retention_share_hold() && log.config().get_segment_bytes() < batch.len() as u64 {
+            let (name, size) = (partition.name().topic(), batch.len() as u64);
+            tracing::warn!("raising segment.bytes of {name} for a scheduled job of {size} bytes");
+            schedule.topics.alter(name, TopicConfig::clone(&log.config()).segment_bytes(size.max(1 << 20)))?;
+        }
         // Hold the lock on the overdue counts during the append, so that no caller counts a record both as overdue and
         // as part of its topic.
         let mut overdue = schedule.overdue.lock();
@@ -373,9 +399,35 @@ impl TargetPartitionBatch {
             overdue.mark_entries_appended_to_target(slot, entry_keys, partition, appended.end_offset);
         }
         drop(overdue);
+        if let Some((appended, observer)) = appended.as_ref().ok().zip(schedule.observer()) {
+            observer.on_sent(partition, appended.base_offset, ids);
+        }
         partition.wake_waiters();
         Ok(appended?.end_offset)
     }
+}
+
+/// Rejects a record that a topic with these settings would not accept.
+pub(crate) fn check_record_fits_topic(config: &TopicConfig, record: &ProducerRecord<'_>, at: Timestamp) -> Result<()> {
+    require_key_if_compacted(config, record.get_key())?;
+    let limit = max_batch_bytes(config);
+    if BatchBuilder::single_record_batch_size_max(record.get_key(), record.get_value(), record.get_headers()) <= limit {
+        return Ok(());
+    }
+    let size = encode_for_topic(&mut BatchBuilder::new(), config, record, at)?.len();
+    if size <= limit { Ok(()) } else { Err(Error::new(ErrorKind::RecordTooLarge { size, limit })) }
+}
+
+/// Encodes one record as a batch, compressed as a topic with these settings stores it.
+pub(crate) fn encode_for_topic<'b>(
+    builder: &'b mut BatchBuilder,
+    config: &TopicConfig,
+    record: &ProducerRecord<'_>,
+    timestamp: Timestamp,
+) -> Result<&'b mut [u8]> {
+    builder.push(timestamp, record.get_key(), record.get_value(), record.headers.iter().copied());
+    let (compression, level) = topic_compression(config);
+    builder.finish(compression, level).map_err(|malformed| encoding_error(&malformed, max_batch_bytes(config)))
 }
 
 /// Converts the failure to encode a batch into the error that the caller sees.
@@ -388,18 +440,18 @@ pub(super) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
 }
 
 /// Returns the compression type and level with which a topic stores uncompressed input.
-pub(super) fn topic_compression(config: &TopicConfig) -> (Compression, Option<i32>) {
+fn topic_compression(config: &TopicConfig) -> (Compression, Option<i32>) {
     let compression = config.get_compression_type().codec_to_store(Compression::None);
     (compression, config.get_compression_level(compression))
 }
 
 /// Returns the size in bytes of the largest batch that a topic accepts.
-pub(super) fn max_batch_bytes(config: &TopicConfig) -> usize {
+fn max_batch_bytes(config: &TopicConfig) -> usize {
     config.get_max_message_bytes().min(usize::try_from(config.get_segment_bytes()).unwrap_or(usize::MAX))
 }
 
 /// Rejects a record without a key if the topic is compacted.
-pub(super) fn require_key_if_compacted(config: &TopicConfig, key: Option<&[u8]>) -> Result<()> {
+fn require_key_if_compacted(config: &TopicConfig, key: Option<&[u8]>) -> Result<()> {
     if key.is_none() && config.get_cleanup_policy().compacts() {
         return Err(Error::new(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }));
     }

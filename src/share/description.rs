@@ -193,6 +193,7 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
     let mut description = SharePartitionDescription {
         is_held_up: state.is_at_capacity(share.group.rules().as_deref()),
         dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
+        backlog: share.partition.high_watermark().ok().map(|log_end| share.backlog_below(&state, log_end)),
         lost: state.deleted_unfinished_count,
         acquired,
         accepted,

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use super::in_flight::{ClockReading, InFlightRecords, Micros};
 use super::isolation::PoisonRecordIsolation;
 use super::partition::{SharePartition, micros};
+use super::queue::{QueueRegistry, RateLimiter};
 use super::settings::rules::GroupRules;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter};
@@ -19,7 +20,7 @@ use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::log::OffsetSpec;
-use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
 use crate::wait::{Timer, Waiters};
@@ -38,6 +39,7 @@ pub(super) struct ShareContext {
     pub(super) last_member_number: Mutex<u32>,
     pub(super) settings: StoredSettings,
     pub(super) poison_record_isolation: PoisonRecordIsolation,
+    pub(super) queues: QueueRegistry,
 }
 
 impl ShareContext {
@@ -87,6 +89,11 @@ pub(crate) struct ShareGroup {
     /// should try again.
     records_available_counter: AtomicI64,
     waiters: Waiters,
+    delivery_watchers: Waiters,
+    /// Locked after a share-partition's `state`.
+    pub(super) rate_limiter: Mutex<RateLimiter>,
+    /// Counts the starts of a queue with priority levels, which decides whose turn it is. A stale value only repeats a turn.
+    pub(super) priority_turn: AtomicU32,
 }
 
 /// The current members of a group, and the settings that they joined with.
@@ -174,6 +181,9 @@ impl ShareGroup {
             has_suspected_poison_record_in_flight: AtomicBool::new(false),
             records_available_counter: AtomicI64::new(0),
             waiters: Waiters::default(),
+            delivery_watchers: Waiters::default(),
+            rate_limiter: Mutex::default(),
+            priority_turn: AtomicU32::new(0),
         })
     }
 
@@ -193,7 +203,8 @@ impl ShareGroup {
         let (member_number, rule_changes) = {
             let mut members = self.members.lock();
             members.check_joinable(&self.name)?;
-            let rules = GroupRules::new(config);
+            let mut rules = GroupRules::new(config);
+            rules.is_for_queue = kind == MemberKind::Queue; // the queue's topic may not exist yet
             let rule_changes = match (kind, self.rules().filter(|_| members.has_in_process_member())) {
                 (MemberKind::UnconfiguredQueue, _) => Vec::new(),
                 #[cfg(feature = "server")]
@@ -245,6 +256,10 @@ impl ShareGroup {
         members.queue_config.clone().filter(|_| members.has_member_of_kind(MemberKind::Queue))
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Returns the job timeout in the queue's settings.
     pub(crate) fn job_timeout(&self) -> Duration {
         Duration::from_micros(self.job_timeout.load(Ordering::Relaxed))
@@ -260,7 +275,9 @@ impl ShareGroup {
     ///
     /// No records can be acquired during this call. Under the new settings, an available record may have to wait for an
     /// earlier record with its key, or may become a suspected poison record.
-    fn apply_rules(&self, members: &GroupMembers, rules: GroupRules) -> Result<Vec<PendingRuleChangeWrite>> {
+    fn apply_rules(&self, members: &GroupMembers, mut rules: GroupRules) -> Result<Vec<PendingRuleChangeWrite>> {
+        rules.is_for_queue |=
+            self.context.topics.get(&self.name).is_ok_and(|topic| topic.config().get_retention_share_hold());
         if !members.by_member_number.is_empty()
             && self.rules().is_some_and(|current| current.settings_as_key_values == rules.settings_as_key_values)
         {
@@ -341,6 +358,7 @@ impl ShareGroup {
         if !fresh.is_empty() {
             fresh.iter().try_for_each(|share| share.sync_initial_state())?;
             self.write_topics_with_share_state()?;
+            fresh.first().map_or(Ok(()), |share| share.restore_withdrawn_records())?;
             for share in &fresh {
                 share.mark_initialized();
             }
@@ -425,6 +443,11 @@ impl ShareGroup {
     /// Returns the waiters that are woken when records become available.
     pub(super) fn waiters(&self) -> &Waiters {
         &self.waiters
+    }
+
+    /// Returns the waiters that are woken when a running job is cancelled or released, or its workers begin to close.
+    pub(crate) fn delivery_watchers(&self) -> &Waiters {
+        &self.delivery_watchers
     }
 
     /// Returns a counter that increases whenever records become available.

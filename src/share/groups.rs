@@ -7,6 +7,7 @@ use super::group::{EmptyGroupGuard, MemberKind, ShareContext, ShareGroup};
 use super::isolation::PoisonRecordIsolation;
 use super::member::ShareMember;
 use super::partition::SharePartition;
+use super::queue::{Priority, QueueRegistry};
 use super::retention::ShareRetention;
 use super::settings::stored::StoredSettings;
 use super::state::log::{SnapshotContent, StateLog, StateWriter, StoredState};
@@ -59,6 +60,7 @@ impl ShareGroups {
             last_member_number: Mutex::default(),
             settings: StoredSettings::default(),
             poison_record_isolation: PoisonRecordIsolation::default(),
+            queues: QueueRegistry::default(),
         });
         let has_unreadable_topics = !topics.are_all_readable();
         let groups = Arc::new(ShareGroups { context, retention: ShareRetention::default(), groups: Mutex::default() });
@@ -181,10 +183,14 @@ impl ShareGroups {
         Ok(describe(&group, self.state(name)))
     }
 
-    /// Returns the number of unfinished jobs in the topic of a queue. The time depends only on the number of partitions.
+    /// Returns the number of unfinished jobs in the topics of a queue. The time depends only on the number of partitions.
     pub(crate) fn queue_backlog(&self, name: &str) -> Result<u64> {
         let group = self.existing_group(name)?;
-        let topic = match self.context.topics.get(name) {
+        Priority::ALL.iter().map(|priority| self.topic_backlog(&group, &priority.topic_of(name))).sum()
+    }
+
+    fn topic_backlog(&self, group: &ShareGroup, topic: &str) -> Result<u64> {
+        let topic = match self.context.topics.get(topic) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(0),
             topic => topic?,
         };
@@ -195,7 +201,7 @@ impl ShareGroups {
                 // The partition was added recently, and the group has no state for it yet. The group will start at its
                 // first record, so all of its records belong to the backlog.
                 None => self
-                    .check_state_not_lost(name, partition)
+                    .check_state_not_lost(&group.name, partition)
                     .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),
             };
             match len {
@@ -253,6 +259,8 @@ impl ShareGroups {
             }
         }
         written.iter().try_for_each(|(log, end)| log.sync_to(*end))?;
+        let of_queue = group.share_partitions().into_iter().find(|share| share.queue.is_some());
+        of_queue.map_or(Ok(()), |share| share.restore_withdrawn_records())?;
         group.write_topics_with_share_state()
     }
 
@@ -336,6 +344,7 @@ impl ShareGroups {
     pub(crate) fn remove_deleted_topic(&self, topic: &str) -> Result<()> {
         let is_deleted =
             |share: &SharePartition| share.partition.name().topic() == topic && share.partition.check_exists().is_err();
+        self.context.queues.remove_deleted(&self.context.topics, topic);
         self.all().iter().try_for_each(|group| self.delete_share_partitions(group, is_deleted))
     }
 
@@ -374,6 +383,7 @@ impl ShareGroups {
         }
         for group in self.all() {
             group.notify_available();
+            group.delivery_watchers().wake_all();
         }
     }
 }

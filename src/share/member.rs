@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::group::{MemberKind, ShareGroup};
 use super::partition::{AcquireRequest, AcquiredRecords, SharePartition, StagedAcquisition};
+use super::queue::Priority;
 use super::wakeups::DeferredWakeups;
 use crate::config::ShareTopicOrder;
 use crate::error::{Error, ErrorKind, Result};
@@ -17,6 +18,8 @@ pub(crate) struct ShareMember {
     pub(crate) group: Arc<ShareGroup>,
     pub(crate) member_number: u32,
     topic_order: ShareTopicOrder,
+    /// Whether this member is a handle to a job queue, which also consumes the topics of the queue's priority levels.
+    is_queue_handle: bool,
     /// Whether this member is a handle to a job queue that has no stored settings. Its first attempt to acquire a
     /// record clears this flag. Before that, it applies the queue's last known settings or the defaults, unless another
     /// member in this process has applied settings. Reading a stale `true` only repeats that step, which is harmless.
@@ -36,6 +39,8 @@ struct ResolvedSubscription {
     metadata_version_at_resolve: u64,
     /// The share-partitions in tiers of decreasing priority. Partitions within a tier are served round-robin.
     partitions_by_priority: Vec<Vec<Arc<SharePartition>>>,
+    /// Whether the tiers are the levels in [`Priority::ALL`], of which the lower ones get a minimum share.
+    has_priority_levels: bool,
 }
 
 impl ShareMember {
@@ -50,6 +55,7 @@ impl ShareMember {
             group,
             member_number,
             topic_order,
+            is_queue_handle: matches!(kind, MemberKind::Queue | MemberKind::UnconfiguredQueue),
             is_queue_handle_without_settings,
             subscription: Mutex::default(),
             next_partition: AtomicUsize::new(0),
@@ -100,15 +106,24 @@ impl ShareMember {
     fn resolve_subscription(&self, topics: Vec<Arc<str>>, subscribed_at_version: u64) -> Result<ResolvedSubscription> {
         let seen = self.group.context.topics.topic_map_version();
         let mut share_partitions: Vec<Vec<_>> = Vec::new();
+        let resolve = |name: &str| match self.group.context.topics.get(name) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(Vec::new()), // not created yet
+            topic => self.group.ensure_share_partitions(&*topic?, subscribed_at_version),
+        };
         for name in &topics {
-            let topic = match self.group.context.topics.get(name) {
-                Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => continue, // not created yet
-                topic => topic?,
-            };
-            let found = self.group.ensure_share_partitions(&topic, subscribed_at_version)?;
+            let found = resolve(name)?;
             match share_partitions.last_mut().filter(|_| self.topic_order == ShareTopicOrder::Rotate) {
                 Some(others) => others.extend(found),
                 None => share_partitions.push(found),
+            }
+        }
+        let mut has_priority_levels = false;
+        if self.is_queue_handle && share_partitions.iter().any(|tier| !tier.is_empty()) {
+            let [high, low] = [Priority::High, Priority::Low].map(|level| resolve(&level.topic_of(&self.group.name)));
+            let (high, low) = (high?, low?);
+            has_priority_levels = !high.is_empty() || !low.is_empty();
+            if has_priority_levels {
+                share_partitions = vec![high, share_partitions.concat(), low];
             }
         }
         Ok(ResolvedSubscription {
@@ -116,6 +131,7 @@ impl ShareMember {
             metadata_version_at_subscribe: subscribed_at_version,
             metadata_version_at_resolve: seen,
             partitions_by_priority: share_partitions,
+            has_priority_levels,
         })
     }
 
@@ -155,6 +171,28 @@ impl ShareMember {
         self.try_partitions_in_turn(&*self.subscription()?, acquire)
     }
 
+    /// Returns whether the broker's topics have changed, so that the next use of the subscription may have to sync.
+    pub(crate) fn must_resolve_subscription(&self) -> bool {
+        self.subscription.lock().metadata_version_at_resolve != self.group.context.topics.topic_map_version()
+    }
+
+    /// Returns whether the next [`acquire`](ShareMember::acquire) may have to wait for the disk.
+    pub(crate) fn acquisition_may_block(&self) -> bool {
+        let subscription = Arc::clone(&self.subscription.lock());
+        self.is_queue_handle_without_settings.load(Ordering::Acquire)
+            || self.must_resolve_subscription()
+            || self.group.context.topics.disk_space_reserve().is_disk_full()
+            || subscription.partitions_by_priority.iter().flatten().any(|share| share.next_uncached_offset().is_some())
+    }
+
+    /// Resolves the subscription, and loads the next records into the page cache. The next acquisition reports any error.
+    pub(crate) fn prefetch(&self) {
+        let subscription = self.subscription().unwrap_or_default();
+        for share in subscription.partitions_by_priority.iter().flatten() {
+            share.prefetch();
+        }
+    }
+
     /// Stages an acquisition from the next partition that has records available. Unlike `acquire`, this neither syncs
     /// nor wakes a task. It therefore returns `None` if the subscription must be resolved again, and also after an
     /// error. Only for members that have acquired records before.
@@ -173,7 +211,11 @@ impl ShareMember {
         acquire: impl Fn(&Arc<SharePartition>) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
         let mut failed = None;
-        for share_partitions in &subscription.partitions_by_priority {
+        let tiers = &subscription.partitions_by_priority;
+        let turn = subscription.has_priority_levels.then_some(&self.group.priority_turn);
+        let first_tier = turn.map_or(0, |turn| Priority::first_index_for_turn(turn.load(Ordering::Relaxed)));
+        let other_tiers = (0..tiers.len()).filter(|tier| *tier != first_tier);
+        for share_partitions in std::iter::once(first_tier).chain(other_tiers).filter_map(|tier| tiers.get(tier)) {
             let first_index = self.next_partition.load(Ordering::Relaxed);
             for index in 0..share_partitions.len() {
                 let index = (first_index + index) % share_partitions.len();
@@ -182,6 +224,9 @@ impl ShareMember {
                     Ok(None) => {}
                     Ok(Some(acquired)) => {
                         self.next_partition.store(index + 1, Ordering::Relaxed);
+                        if let Some(turn) = turn {
+                            turn.fetch_add(1, Ordering::Relaxed);
+                        }
                         return Ok(Some(acquired));
                     }
                     Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
@@ -223,6 +268,7 @@ impl ShareMember {
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }
+        self.group.delivery_watchers().wake_all();
         outcome.map(|()| len)
     }
 }

@@ -6,6 +6,7 @@
 //! - [`state`] stores the changes in the topic `__share_group_state`, in Kafka's format.
 //! - [`dead_letters`] writes rejected records to dead-letter topics, and tracks which were redriven or discarded.
 //! - [`settings`] holds the settings of groups and queues.
+//! - [`queue`] adds priorities, pausing and rate limits, and connects queues to the jobs layer.
 //! - [`isolation`] identifies a record that crashes the process.
 //! - [`retention`] deletes finished records and superseded state.
 //! - `wire` serves the members that connect through Kafka's wire protocol.
@@ -26,6 +27,7 @@ mod in_flight;
 mod isolation;
 mod member;
 mod partition;
+mod queue;
 mod read_only;
 mod retention;
 mod run_map;
@@ -39,16 +41,24 @@ pub use ack::ShareAck;
 pub(crate) use dead_letters::topic::{
     append_dead_letter_or_redriven_record, redrive_tracking_group_id, upgrade_dead_letter_topics,
 };
-pub(crate) use dead_letters::writer::{EMPTY_ORIGINAL_RECORD_HEADER, HEADER_PREFIX as DEAD_LETTER_PREFIX};
+pub(crate) use dead_letters::writer::{
+    EMPTY_ORIGINAL_RECORD_HEADER, HEADER_PREFIX as DEAD_LETTER_PREFIX, JOB_ID_HEADER as DEAD_LETTER_JOB_ID_HEADER,
+};
 pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
 };
 pub(crate) use groups::ShareGroups;
-pub(crate) use in_flight::DeliveryRange;
+pub(crate) use in_flight::{DeliveryRange, RecordProgress};
 pub(crate) use member::ShareMember;
 pub(crate) use partition::{
-    AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, SharePartition, StagedAcquisition,
+    AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryStanding, SharePartition, StagedAcquisition,
+};
+pub use queue::Priority;
+pub(crate) use queue::{
+    Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent, QueueObserver,
+    has_job_headers,
 };
 pub(crate) use read_only::{UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 pub(crate) use settings::queue::read_dead_letter_topic;
+pub(crate) use settings::rules::JobLimits;
 pub(crate) use wakeups::DeferredWakeups;

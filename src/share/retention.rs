@@ -39,9 +39,9 @@ pub(super) struct ShareRetention {
     /// The total bytes that had been appended to all logs when a producer last tried to free disk space. This mutex is
     /// also held while finished records are deleted.
     bytes_appended_at_last_reclaim: Mutex<Option<u64>>,
-    /// The number of backups in progress. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
+    /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
-    active_backup_count: AtomicUsize,
+    retaining_guard_count: AtomicUsize,
     /// Held while obsolete records are deleted from `__share_group_state`.
     state_prune_lock: Mutex<()>,
     /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
@@ -50,13 +50,13 @@ pub(super) struct ShareRetention {
 }
 
 /// Keeps finished records from being freed until it is dropped.
-pub(crate) struct RetainRecordsForBackupGuard<'a>(&'a ShareRetention);
+pub(crate) struct RetainRecordsGuard<'a>(&'a ShareRetention);
 
-impl Drop for RetainRecordsForBackupGuard<'_> {
+impl Drop for RetainRecordsGuard<'_> {
     fn drop(&mut self) {
         let mut last_reclaim = self.0.bytes_appended_at_last_reclaim.lock();
         *last_reclaim = None;
-        self.0.active_backup_count.fetch_sub(1, Ordering::Relaxed);
+        self.0.retaining_guard_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -75,11 +75,11 @@ impl ShareContext {
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped. A backup copies the share state
     /// before the records. Records that finish during the backup are therefore still unfinished in the copy, which must
-    /// contain them.
-    pub(crate) fn retain_records_during_backup(&self) -> RetainRecordsForBackupGuard<'_> {
+    /// contain them. A recurring job needs its record until its progress is stored.
+    pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
-        self.retention.active_backup_count.fetch_add(1, Ordering::Relaxed);
-        RetainRecordsForBackupGuard(&self.retention)
+        self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
+        RetainRecordsGuard(&self.retention)
     }
 
     /// Deletes finished jobs and obsolete share state, for a producer that has found the disk full or has hit
@@ -167,7 +167,7 @@ impl ShareGroups {
         let queues = topics
             .job_queue_partitions()
             .into_iter()
-            .filter(|_| self.retention.active_backup_count.load(Ordering::Relaxed) == 0);
+            .filter(|_| self.retention.retaining_guard_count.load(Ordering::Relaxed) == 0);
         let queues: Vec<_> =
             queues.filter_map(|queue| Some((queue.log().ok()?.share_group_reset_count(), queue))).collect();
         let groups_by_topic = self.groups_by_topic();
@@ -380,7 +380,7 @@ mod tests {
             broker.enforce_retention().unwrap();
             broker.partition(&TopicPartition::new("q", 0)).unwrap().log_start().unwrap()
         };
-        let hold = broker.engine().share_groups.retain_records_during_backup();
+        let hold = broker.engine().share_groups.retain_finished_records();
         queue.work_until_empty(1, |_| ()).unwrap();
         assert_eq!(log_start(), 0);
         drop(hold);

@@ -2,6 +2,7 @@
 
 use super::group::{ShareContext, ShareGroup};
 use super::partition::{BatchedStateWrite, SharePartition};
+use super::queue::QueueControls;
 use crate::sync::Arc;
 use crate::topic::Partition;
 
@@ -18,6 +19,8 @@ pub(crate) struct DeferredWakeups {
     rule_changes: Vec<PendingRuleChangeWrite>,
     state_logs: Vec<Arc<Partition>>,
     groups: Vec<Arc<ShareGroup>>,
+    groups_with_changed_deliveries: Vec<Arc<ShareGroup>>,
+    queues_with_events: Vec<Arc<QueueControls>>,
     context_to_prune: Option<Arc<ShareContext>>,
 }
 
@@ -39,6 +42,18 @@ impl DeferredWakeups {
         self.groups.push(Arc::clone(group));
     }
 
+    /// Defers waking the handlers of `group` that watch for the cancellation of their jobs.
+    pub(super) fn wake_delivery_watchers(&mut self, group: &Arc<ShareGroup>) {
+        self.groups_with_changed_deliveries.push(Arc::clone(group));
+    }
+
+    /// Defers passing the events of `queue` to the jobs layer.
+    pub(super) fn dispatch_queue_events(&mut self, queue: &Arc<QueueControls>) {
+        if !self.queues_with_events.last().is_some_and(|last| Arc::ptr_eq(last, queue)) {
+            self.queues_with_events.push(Arc::clone(queue));
+        }
+    }
+
     /// Defers pruning the state log if the disk is full. Pruning syncs that log, which wakes its waiters.
     pub(super) fn prune_state_if_disk_full(&mut self, context: &Arc<ShareContext>) {
         if context.topics.disk_space_reserve().is_disk_full() {
@@ -54,6 +69,12 @@ impl Drop for DeferredWakeups {
         }
         for log in &self.state_logs {
             log.wake_waiters();
+        }
+        for queue in &self.queues_with_events {
+            queue.dispatch_events();
+        }
+        for group in &self.groups_with_changed_deliveries {
+            group.delivery_watchers().wake_all();
         }
         for group in &self.groups {
             group.notify_available();

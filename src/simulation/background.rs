@@ -44,6 +44,12 @@ impl<'a> Background<'a> {
         self.0.run_timers_manually();
     }
 
+    /// Runs the timers and flushes repeatedly, until none is due. Afterwards, the scheduled records, retries, recurring jobs
+    /// and dead letters that are due on the simulated clock are in their topics.
+    pub fn run_due(self) {
+        self.0.engine().run_due_background_tasks();
+    }
+
     /// Runs the periodic task of `log.flush.offset.checkpoint.interval.ms`.
     pub fn tick(self) {
         self.0.checkpoint_manually();

@@ -32,6 +32,7 @@
 //! [`SimulatedDisk::clock`].
 //!
 //! [`MockConsumer`] is for testing how an application processes records, without setting up a broker or waiting.
+//! [`TestBroker`] is for testing delayed, retried and recurring jobs without sleeping.
 //!
 //! The simulation does not model the kernel's actual write ordering, which makes most of the simulated outcomes
 //! unlikely in practice. It also does not model devices that acknowledge a sync without storing the data.
@@ -39,6 +40,7 @@
 mod background;
 mod mock_consumer;
 mod scripted_assignor;
+mod test_broker;
 mod world;
 
 use std::path::Path;
@@ -48,6 +50,7 @@ pub use crate::sys::{
 };
 pub use background::Background;
 pub use mock_consumer::MockConsumer;
+pub use test_broker::TestBroker;
 
 use crate::broker::{self, Broker};
 use crate::config::BrokerConfig;

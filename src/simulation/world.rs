@@ -1,7 +1,7 @@
 //! The engine behind a mock consumer, with operations that are only available to tests.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -33,10 +33,10 @@ pub(super) struct MockEngine {
 
 impl MockEngine {
     pub(super) fn open() -> Result<Self> {
-        let directory = TempDirectory(std::env::temp_dir().join(format!("thalweg-mock-{}", Uuid::new_v4())));
+        let directory = TempDirectory::new();
         let disk = SimulatedDisk::new();
         let config = BrokerConfig::new().offsets_topic_num_partitions(1).offsets_topic_durability(Durability::Os);
-        let broker = disk.open_broker(&directory.0, config)?;
+        let broker = disk.open_broker(directory.path(), config)?;
         // No background thread exists to run retries.
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
         let (requested_assignment, create_lock, clock) =
@@ -103,18 +103,30 @@ impl MockEngine {
     }
 
     #[cfg(test)]
-    pub(super) fn directory(&self) -> &std::path::Path {
-        &self._directory.0
+    pub(super) fn directory(&self) -> &Path {
+        self._directory.path()
     }
 }
 
 /// A temporary directory that is deleted on drop.
-struct TempDirectory(PathBuf);
+#[derive(Debug)]
+pub(super) struct TempDirectory(PathBuf);
+
+impl TempDirectory {
+    /// Chooses a unique path. The broker creates the directory.
+    pub(super) fn new() -> Self {
+        TempDirectory(std::env::temp_dir().join(format!("thalweg-mock-{}", Uuid::new_v4())))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
 
 impl Drop for TempDirectory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(directory = %self.0.display(), "cannot remove the temporary directory of a mock consumer: {error}");
+            tracing::warn!(directory = %self.0.display(), "cannot remove the temporary directory of a test: {error}");
         }
     }
 }

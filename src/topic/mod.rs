@@ -56,10 +56,10 @@ pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges
 pub(crate) use partition::{PendingWrite, UnwrittenProducerBatches};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, unknown_partition_error};
-pub(crate) use topic_name::GROUP_CONFIGS_TOPIC;
 pub(crate) use topic_name::{
-    OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
-    check_topic_name, imported_topic_config, is_internal, is_kafka_internal_topic, parse_partition_dir,
+    GROUP_CONFIGS_TOPIC, JOBS_TOPIC, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
+    SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, check_topic_name, imported_topic_config, is_internal,
+    is_kafka_internal_topic, parse_partition_dir,
 };
 pub use topics::MAX_PARTITIONS;
 pub(crate) use topics::Topics;

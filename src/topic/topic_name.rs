@@ -22,6 +22,9 @@ pub(crate) const SCHEMAS_TOPIC: &str = "__thalweg_schemas";
 /// The internal topic that stores group settings, which Kafka stores in its cluster metadata.
 pub(crate) const GROUP_CONFIGS_TOPIC: &str = "__thalweg_group_configs";
 
+/// The internal topic that stores the outcomes of jobs, paused queues and recurring jobs. Kafka has no equivalent.
+pub(crate) const JOBS_TOPIC: &str = "__thalweg_jobs";
+
 /// The internal topic that stores the delivery state of share groups.
 pub(crate) const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
@@ -47,7 +50,7 @@ pub(crate) fn stores_broker_state(topic: &str) -> bool {
 
 /// Returns whether this is an internal topic that only needs the latest record of each key.
 fn is_compacted_internal_topic(topic: &str) -> bool {
-    [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC].contains(&topic)
+    [OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC, GROUP_CONFIGS_TOPIC, JOBS_TOPIC].contains(&topic)
 }
 
 /// Returns whether `name` is one of Kafka's internal topics for cluster metadata, tiered storage metadata or

@@ -168,7 +168,7 @@ impl<K: ?Sized, V: ?Sized> Producer<K, V> {
     }
 
     /// Serializes `record` and passes the result to `send`.
-    fn with_serialized<R>(
+    pub(super) fn with_serialized<R>(
         &self,
         record: Record<'_, K, V>,
         send: impl FnOnce(ProducerRecord<'_>) -> Result<R>,

@@ -1,19 +1,25 @@
 //! A job queue that serializes and deserializes its jobs.
 
 use std::fmt;
+use std::future::Future;
 use std::ops::Deref;
 use std::time::Duration;
 
 use super::{Producer, Record};
-use crate::error::Result;
+use crate::client::OwnedRecord;
+use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::ListedJob;
+#[cfg(feature = "cron")]
+use crate::jobs::{Payload, Recurrence};
 use crate::producer::{Ack, ScheduleAck};
-use crate::queue::{Delivery, End, IntoEnd, JobRecord, Queue as RawQueue};
+use crate::queue::{AsyncWorkers, Delivery, End, IntoEnd, JobBuilder, JobInfo, Queue as RawQueue, ShareAck};
+use crate::record::Headers;
 use crate::serialization::{BytesSerializer, Deserializer, DeserializerError, Serializer};
 use crate::sync::Arc;
 use crate::types::{RecordPart, Timestamp};
 
-/// A [queue](crate::queue::Queue) whose jobs are of type `T`. For everything except adding and taking jobs, it
-/// dereferences to the underlying queue.
+/// A [queue](crate::queue::Queue) whose jobs are of type `T`. For the calls that involve no payload, it
+/// dereferences to the underlying queue. Clones refer to the same queue.
 ///
 /// A job that cannot be deserialized as a `T` is rejected with the error as its reason, and the next job is taken.
 ///
@@ -41,11 +47,11 @@ use crate::types::{RecordPart, Timestamp};
 /// ```
 pub struct Queue<T> {
     raw: RawQueue,
-    producer: Producer<[u8], T>,
+    producer: Arc<Producer<[u8], T>>,
     deserialize: Arc<JobDeserializer<T>>,
 }
 
-type JobDeserializer<T> = dyn Fn(&JobRecord) -> std::result::Result<T, DeserializerError> + Send + Sync;
+type JobDeserializer<T> = dyn Fn(&str, Headers<'_>, &[u8]) -> std::result::Result<T, DeserializerError> + Send + Sync;
 
 /// A deserialized job that a worker has acquired. It dereferences to its [`Delivery`].
 #[derive(Debug)]
@@ -63,12 +69,68 @@ impl<T: 'static> Queue<T> {
     ) -> Self {
         let raw = Arc::clone(queue.producer());
         deserializer.use_schemas(RecordPart::Value, &raw.schemas());
-        let deserialize = move |job: &JobRecord| deserializer.deserialize(job.topic(), job.headers(), job.value());
+        let deserialize =
+            move |topic: &str, headers: Headers<'_>, value: &[u8]| deserializer.deserialize(topic, headers, value);
         Queue {
             raw: queue,
-            producer: Producer::new(raw, BytesSerializer, serializer),
+            producer: Arc::new(Producer::new(raw, BytesSerializer, serializer)),
             deserialize: Arc::new(deserialize),
         }
+    }
+
+    /// Starts a job with options. See [`Queue::job`](RawQueue::job). An error of the serializer is reported by the push.
+    pub fn job(&self, job: &T) -> JobBuilder<'_> {
+        let record =
+            self.producer.with_serialized(Record::new(self.raw.name(), job), |record| Ok(OwnedRecord::from(&record)));
+        JobBuilder::new(&self.raw, record)
+    }
+
+    /// Declares a recurring job with a cron expression. See [`Queue::cron`](RawQueue::cron).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`recurring`](Queue::recurring).
+    #[cfg(feature = "cron")]
+    pub fn cron(&self, name: &str, expression: &str, time_zone: &str, job: &T) -> Result<()> {
+        self.recurring(name, Recurrence::cron(expression).time_zone(time_zone), job)
+    }
+
+    /// Declares a recurring job. See [`Queue::recurring`](RawQueue::recurring).
+    ///
+    /// # Errors
+    ///
+    /// [`Serialization`](ErrorKind::Serialization), and the errors of [`Queue::recurring`](RawQueue::recurring).
+    #[cfg(feature = "cron")]
+    pub fn recurring(&self, name: &str, recurrence: Recurrence, job: &T) -> Result<()> {
+        let payload =
+            self.producer.with_serialized(Record::new(self.raw.name(), job), |record| Ok(Payload::of(&record)))?;
+        self.raw.tracker()?.declare_recurring(name, recurrence, payload)
+    }
+
+    /// Returns the first `max` scheduled jobs. See [`Queue::scheduled_jobs`](RawQueue::scheduled_jobs).
+    ///
+    /// # Errors
+    ///
+    /// [`Serialization`](ErrorKind::Serialization) if a job is not a `T`, and the errors of the underlying call.
+    pub fn scheduled_jobs(&self, max: usize) -> Result<Vec<JobInfo<T>>> {
+        self.raw.tracker()?.list_scheduled(max, |job| self.deserialize_listed(job))
+    }
+
+    /// Returns the first `max` unfinished jobs. See [`Queue::unfinished_jobs`](RawQueue::unfinished_jobs).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`scheduled_jobs`](Queue::scheduled_jobs).
+    pub fn unfinished_jobs(&self, max: usize) -> Result<Vec<JobInfo<T>>> {
+        self.raw.tracker()?.list_unfinished(max, |job| self.deserialize_listed(job))
+    }
+
+    fn deserialize_listed(&self, job: ListedJob<'_>) -> Result<JobInfo<T>> {
+        let value = (self.deserialize)(self.raw.name(), job.headers, job.value).map_err(|source| {
+            Error::new(ErrorKind::Serialization { reason: format!("the payload of job {}", job.id) })
+                .caused_by_boxed(source)
+        })?;
+        Ok(JobInfo::new(job, value))
     }
 
     /// Adds a job. When [`wait`](Ack::wait) returns, the job is on disk.
@@ -168,26 +230,75 @@ impl<T: 'static> Queue<T> {
         self.raw.work_until_empty(workers, |delivery| self.handle(delivery, &handler))
     }
 
-    fn handle<E: IntoEnd>(&self, delivery: &Delivery, handler: impl Fn(T, &Delivery) -> E) -> End {
-        match (self.deserialize)(delivery) {
-            Ok(value) => handler(value, delivery).into_end(),
-            Err(error) => End::Reject(rejection_reason(&error)),
-        }
+    /// Runs an async `handler` with each deserialized job and its delivery. See [`Queue::work_async`](RawQueue::work_async).
+    pub fn work_async<H, E>(
+        &self,
+        concurrency: usize,
+        handler: H,
+    ) -> AsyncWorkers<impl Future<Output = ()> + use<T, H, E>>
+    where
+        H: AsyncFn(T, &Delivery) -> E,
+        E: IntoEnd,
+    {
+        let this = self.clone();
+        self.raw.work_async(concurrency, async move |delivery: &Delivery| this.handle_async(delivery, &handler).await)
+    }
+
+    /// Runs `handler` for each job that can start now. See [`Queue::run_due`](RawQueue::run_due).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Queue::run_due`](RawQueue::run_due).
+    pub fn run_due<E: IntoEnd>(&self, mut handler: impl FnMut(T, &Delivery) -> E) -> Result<usize> {
+        self.raw.run_due(|delivery| self.handle(delivery, &mut handler))
+    }
+
+    /// Runs an async `handler` for each job that can start now. See [`Queue::run_due`](RawQueue::run_due).
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Queue::run_due`](RawQueue::run_due).
+    pub async fn run_due_async<E: IntoEnd>(&self, handler: impl AsyncFn(T, &Delivery) -> E) -> Result<usize> {
+        self.raw.run_due_async(async |delivery: &Delivery| self.handle_async(delivery, &handler).await).await
+    }
+
+    fn handle<E: IntoEnd>(&self, delivery: &Delivery, handler: impl FnOnce(T, &Delivery) -> E) -> End {
+        self.deserialize_delivery(delivery).map_or_else(End::Reject, |value| handler(value, delivery).into_end())
+    }
+
+    async fn handle_async<H: AsyncFn(T, &Delivery) -> E, E: IntoEnd>(&self, delivery: &Delivery, handler: &H) -> End {
+        let value = match self.deserialize_delivery(delivery) {
+            Ok(value) => value,
+            Err(reason) => return End::Reject(reason),
+        };
+        handler(value, delivery).await.into_end()
+    }
+
+    /// Returns the job's value, or the reason for rejecting it. All priority levels share the schemas of the queue's own topic.
+    fn deserialize_delivery(&self, delivery: &Delivery) -> std::result::Result<T, String> {
+        let value = (self.deserialize)(self.raw.name(), delivery.headers(), delivery.value());
+        value.map_err(|error| format!("the job cannot be read: {error}"))
     }
 
     fn deserialize_or_reject(&self, delivery: Delivery) -> Option<Job<T>> {
-        match (self.deserialize)(&delivery) {
+        match self.deserialize_delivery(&delivery) {
             Ok(value) => Some(Job { delivery, value }),
-            Err(error) => {
-                drop(delivery.reject(rejection_reason(&error)));
+            Err(reason) => {
+                drop(delivery.reject(reason));
                 None
             }
         }
     }
 }
 
-fn rejection_reason(error: &DeserializerError) -> String {
-    format!("the job cannot be read: {error}")
+impl<T> Clone for Queue<T> {
+    fn clone(&self) -> Self {
+        Queue {
+            raw: self.raw.clone(),
+            producer: Arc::clone(&self.producer),
+            deserialize: Arc::clone(&self.deserialize),
+        }
+    }
 }
 
 impl<T> Deref for Queue<T> {
@@ -211,11 +322,40 @@ impl<T> Job<T> {
     }
 
     /// Marks the job as done. See [`Delivery::accept`].
-    pub fn accept(self) -> crate::queue::ShareAck {
+    pub fn accept(self) -> ShareAck {
         self.delivery.accept()
     }
 
-    /// Splits the job into its value and its delivery, which can then be acknowledged in any way.
+    /// Marks the job as failed. See [`Delivery::fail`].
+    pub fn fail(self, reason: impl fmt::Display) -> ShareAck {
+        self.delivery.fail(reason)
+    }
+
+    /// Redelivers the job after `delay`. See [`Delivery::postpone`].
+    pub fn postpone(self, delay: Duration) -> ShareAck {
+        self.delivery.postpone(delay)
+    }
+
+    /// Rejects a job that can never succeed. See [`Delivery::reject`].
+    pub fn reject(self, reason: impl fmt::Display) -> ShareAck {
+        self.delivery.reject(reason)
+    }
+
+    /// Acknowledges the job with an [`End`], or with the `Result` of its work. See [`Delivery::end`].
+    pub fn end(self, end: impl IntoEnd) -> ShareAck {
+        self.delivery.end(end)
+    }
+
+    /// Acknowledges the job without blocking the task. See [`Delivery::end_async`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`Delivery::end_async`].
+    pub fn end_async<E: IntoEnd>(self, end: E) -> impl Future<Output = Result<()>> + use<T, E> {
+        self.delivery.end_async(end.into_end())
+    }
+
+    /// Splits the job into its value and its delivery.
     pub fn into_parts(self) -> (T, Delivery) {
         (self.value, self.delivery)
     }

@@ -2,7 +2,8 @@
 //!
 //! - [`Waiter`] is one waiting thread or task. [`Waiters`] wakes each waiter when a counter reaches its target.
 //! - [`Completion`] is the protocol for waiting on a result, as a blocking call or as a [`CompletionFuture`].
-//! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout.
+//! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout, and
+//!   [`Offload`] to run their blocking calls.
 //!
 //! The module stores nothing on disk. It holds none of its own locks while a waker or a callback runs, because that is
 //! application code and may call back into the crate. Callers are responsible for their own locks.
@@ -10,6 +11,7 @@
 mod completion;
 mod deadlines;
 mod due_queue;
+mod offload;
 #[cfg(feature = "kafka")]
 mod oneshot;
 mod panics;
@@ -22,6 +24,7 @@ mod waker;
 pub(crate) use completion::{Completion, CompletionFuture};
 pub(crate) use deadlines::{DeadlineRegistration, Deadlines};
 pub(crate) use due_queue::DueQueue;
+pub(crate) use offload::Offload;
 #[cfg(feature = "kafka")]
 pub(crate) use oneshot::OneShot;
 pub(crate) use panics::PanicCounter;

@@ -172,6 +172,12 @@ impl Timer {
         }
     }
 
+    /// Returns whether a task is due at `now`.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn has_due_task(&self, now: Instant) -> bool {
+        self.state.lock().next_due_time().is_some_and(|due| due <= now)
+    }
+
     /// Makes [`run`](Timer::run) return.
     pub(crate) fn stop(&self) {
         self.state.lock().stopped = true;

@@ -19,6 +19,7 @@ mod check;
 mod consumer;
 mod fetch;
 mod groups;
+mod jobs;
 mod producer;
 mod queue;
 mod recovery;

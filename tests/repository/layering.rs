@@ -12,6 +12,7 @@ const LEVELS: &[&[&str]] = &[
     &["topic"],
     &["group"],
     &["schedule", "share", "transaction"],
+    &["jobs"],
     &["broker", "check"],
     &["producer", "consumer"],
     &["queue"],

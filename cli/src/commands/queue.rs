@@ -120,6 +120,9 @@ impl Queue {
                 if 0 < sent.missing {
                     writeln!(out, "{} had no copy, and their records are gone", sent.missing)?;
                 }
+                if 0 < sent.conflicts {
+                    writeln!(out, "{} were kept, because other jobs hold their unique keys", sent.conflicts)?;
+                }
             }
         }
         Ok(out.flush()?)

@@ -32,6 +32,6 @@ impl Broker {
     /// - [`Closed`](crate::ErrorKind::Closed) if the broker is closed.
     pub fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
         self.engine().check_open()?;
-        self.engine().schedule.cancel(id)
+        self.engine().jobs.cancel_scheduled(id)
     }
 }

@@ -4,6 +4,7 @@
 use crate::broker::Engine;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::share::Priority;
 use crate::sync::Arc;
 use crate::topic::{Topic, is_internal};
 
@@ -29,6 +30,7 @@ impl Engine {
     ) -> Result<Arc<Topic>> {
         self.check_topic_is_mutable(name)?;
         if was_queue && 0 < partitions && config.check().and_then(|()| config.check_codec()).is_ok() {
+            self.delete_priority_topics_of_deleted_queue(name)?; // a crash may have left them
             self.share_groups.discard_dead_letters_of_deleted_queue(name)?;
         }
         let topic = self.topics.create(name, partitions, config)?;
@@ -64,8 +66,23 @@ impl Engine {
             self.coordinator.delete_topic_offsets(topic)
         };
         let outcome = self.topics.delete(name, id, delete_topic_state);
+        self.jobs.on_topic_deleted(name);
         self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
-        outcome
+        outcome.and_then(|()| self.delete_priority_topics_of_deleted_queue(name))
+    }
+
+    /// Deletes the topics with the jobs of high and low priority of the queue `name`, if its own topic does not exist.
+    fn delete_priority_topics_of_deleted_queue(&self, name: &str) -> Result<()> {
+        let is_missing = |error: &Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+        for priority in [Priority::High, Priority::Low] {
+            // Look up the topic first, and delete it by its id. It then cannot belong to a queue that is created meanwhile.
+            let Ok(topic) = self.topics.get(&priority.topic_of(name)) else { continue };
+            if self.topics.get(name).is_err_and(|error| is_missing(&error)) {
+                self.delete_topic_with_id(topic.name(), Some(topic.id()))
+                    .or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the broker is closed or if `name` is an internal topic.

@@ -1,14 +1,26 @@
 //! Synchronous equivalents of the background threads, for simulations that run a broker without threads.
 
-use crate::broker::Broker;
+use crate::broker::{Broker, Engine};
 use crate::error::Result;
 
-impl Broker {
-    /// Does the work of the threads `thalweg-flush`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
-    /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
-    /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
-    pub(crate) fn flush_manually(&self) {
-        let topics = &self.engine().topics;
+/// Limits the rounds of `run_due_background_tasks`, in case a task is always due. Each round sends up to 1000 scheduled records.
+const MAX_ROUNDS: usize = 100_000;
+
+impl Engine {
+    /// Runs the timers and the flushes until no timer is due.
+    pub(crate) fn run_due_background_tasks(&self) {
+        for _ in 0..MAX_ROUNDS {
+            self.run_timers_manually();
+            self.flush_manually();
+            let now = self.clock.instant();
+            if !self.timer.has_due_task(now) && !self.linger_timer.has_due_task(now) {
+                return;
+            }
+        }
+    }
+
+    fn flush_manually(&self) {
+        let topics = &self.topics;
         for partition in &topics.partitions_unsynced_after_process_kill() {
             topics.sync_data_left_by_killed_process(partition);
         }
@@ -18,12 +30,24 @@ impl Broker {
         flusher.maintain_journal();
     }
 
+    fn run_timers_manually(&self) {
+        self.timer.run_due(&*self.clock);
+        self.linger_timer.run_due(&*self.clock);
+    }
+}
+
+impl Broker {
+    /// Does the work of the threads `thalweg-flush`, `thalweg-journal` and `thalweg-settle` on the calling thread: syncs the data that a
+    /// killed process left, and runs all queued flushes without waiting for flush intervals. A flush syncs `os` topics
+    /// only as far as an append has requested. An error is reported by the partition's next append or acknowledgement.
+    pub(crate) fn flush_manually(&self) {
+        self.engine().flush_manually();
+    }
+
     /// Does the work of `thalweg-timer` and `thalweg-linger`: completes expired fetches, and writes batches whose
     /// linger time has passed.
     pub(crate) fn run_timers_manually(&self) {
-        let engine = self.engine();
-        engine.timer.run_due(&*engine.clock);
-        engine.linger_timer.run_due(&*engine.clock);
+        self.engine().run_timers_manually();
     }
 
     /// Runs the checkpoint task that `thalweg-clean` runs every `log.flush.offset.checkpoint.interval.ms`, and counts one

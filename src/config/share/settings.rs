@@ -141,11 +141,59 @@ settings! {
         share_order: ShareOrder = ShareOrder::None;
         fn share_order(order: ShareOrder) = order, get_share_order;
 
+        /// `share.key.concurrency` (not a Kafka key): with `share.order=key`, how many records with the same key may be
+        /// processed at a time. They start in the order of sending. Default 1, range 1 to 100000.
+        "share.key.concurrency" in "1 to 100000" if |count| (1..=100_000).contains(count);
+        share_key_concurrency: usize = 1;
+        fn share_key_concurrency(count: usize) = count, get_share_key_concurrency;
+
         /// `share.topic.order` (not a Kafka key): which of several topics supplies the next record. Default
         /// [`Rotate`](ShareTopicOrder::Rotate).
         "share.topic.order" in "rotate or subscription";
         share_topic_order: ShareTopicOrder = ShareTopicOrder::Rotate;
         fn share_topic_order(order: ShareTopicOrder) = order, get_share_topic_order;
+
+        /// `share.rate.limit.records` (not a Kafka key): the maximum number of deliveries that start per
+        /// [`share_rate_limit_period`](Self::share_rate_limit_period), across all members. Default 0 (no limit), range 0 to
+        /// 2147483647.
+        "share.rate.limit.records" in "0 (no limit) to 2147483647" if |count| *count == 0 || is_count(count);
+        share_rate_limit_records: usize = 0;
+        fn share_rate_limit_records(count: usize) = count, get_share_rate_limit_records;
+
+        /// `share.rate.limit.period.ms` (not a Kafka key): the period of the rate limit. Default 1000, range 1 to 2147483647.
+        "share.rate.limit.period.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;
+        share_rate_limit_period: Duration = Duration::from_secs(1);
+        fn share_rate_limit_period(time: Duration) = in_whole_millis(time), get_share_rate_limit_period;
+
+        /// `share.rate.limit.burst` (not a Kafka key): how many deliveries may start at once after an idle time. Default 1,
+        /// which spaces them evenly. Range 1 to 2147483647.
+        "share.rate.limit.burst" in "1 to 2147483647" if is_count;
+        share_rate_limit_burst: usize = 1;
+        fn share_rate_limit_burst(count: usize) = count, get_share_rate_limit_burst;
+
+        /// `queue.outcome.retention.ms` (not a Kafka key): how long a queue remembers at least how a job has ended, and its
+        /// result. Default 86400000 (1 day), range 1000 to 2147483647.
+        "queue.outcome.retention.ms" in "1000 to 2147483647 milliseconds"
+            if |time| Duration::from_secs(1) <= *time && is_int_millis(time);
+        queue_outcome_retention: Duration = Duration::from_secs(86_400);
+        fn queue_outcome_retention(time: Duration) = in_whole_millis(time), get_queue_outcome_retention;
+
+        /// `queue.result.max.bytes` (not a Kafka key): the size limit of a job's result. Default 65536, range 0 to 1048576.
+        "queue.result.max.bytes" in "0 to 1048576" if |len| *len <= 1 << 20;
+        queue_result_max_bytes: usize = 64 << 10;
+        fn queue_result_max_bytes(len: usize) = len, get_queue_result_max_bytes;
+
+        /// `queue.unique.max.keys` (not a Kafka key): how many keys the unique and replaceable jobs of a queue may hold. Each
+        /// takes up to 64 bytes of memory. Default 1000000, range 1 to 2147483647.
+        "queue.unique.max.keys" in "1 to 2147483647" if is_count;
+        queue_unique_max_keys: usize = 1_000_000;
+        fn queue_unique_max_keys(count: usize) = count, get_queue_unique_max_keys;
+
+        /// `queue.cancel.grace.ms` (not a Kafka key): how long an async handler may continue after its job was cancelled,
+        /// before its future is dropped. Default 10000, range 0 to 2147483647.
+        "queue.cancel.grace.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        queue_cancel_grace: Duration = Duration::from_secs(10);
+        fn queue_cancel_grace(time: Duration) = in_whole_millis(time), get_queue_cancel_grace;
     } without keys {
         others: PropertiesWithoutField = PropertiesWithoutField::default();
     }

@@ -150,6 +150,12 @@ impl LocalProducer {
         self.core.flush(&self.core.queues.all(), None).map(drop)
     }
 
+    pub(in crate::producer) fn write_open_batches(&self) {
+        for queue in self.core.queues.all().iter().filter(|_| !is_in_callback()) {
+            queue.drain(&self.core);
+        }
+    }
+
     pub(in crate::producer) fn close(&self) -> Result<()> {
         self.close_until(None)
     }

@@ -15,6 +15,7 @@ use crate::record::Record;
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
 use crate::share::partition::SharePartition;
+use crate::share::queue::Priority;
 use crate::share::state::record::{RecordState, StateRange, Update};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition};
@@ -49,7 +50,7 @@ impl ShareGroups {
         if share.is_none() && self.context.coordinator.is_share_group(&group) {
             self.check_state_not_lost(&group, partition)?;
         }
-        Ok(move |from| share.as_ref().map_or(from, |share| share.next_unhandled_dead_letter(from)))
+        Ok(move |from| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from)))
     }
 
     /// Handles, in batches, the dead letters that `topic` contains when the call starts.
@@ -93,11 +94,11 @@ impl ShareGroups {
         let is_deleted =
             || topics.get(queue).is_err_and(|error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }));
         let belongs_to_queue = |letter: &Record<'_>| {
-            let has = |name| {
+            let has = |name, value: &str| {
                 let name = format!("{HEADER_PREFIX}errors.{name}");
-                letter.headers().any(|header| header.key() == name && header.value() == Some(queue.as_bytes()))
+                letter.headers().any(|header| header.key() == name && header.value() == Some(value.as_bytes()))
             };
-            has("group") && has("topic")
+            has("group", queue) && Priority::ALL.iter().any(|priority| has("topic", &priority.topic_of(queue)))
         };
         let default = format!("dlq.{queue}");
         let configured = self.dead_letter_topic(queue).unwrap_or_default(); // corrupt settings were logged
@@ -130,11 +131,6 @@ impl SharePartition {
         self.state.lock().in_flight.is_finished(offset)
     }
 
-    fn next_unhandled_dead_letter(&self, from: Offset) -> Offset {
-        let in_flight = &self.state.lock().in_flight;
-        in_flight.first_unfinished_range_from(from).map_or(in_flight.end().max(from), |(first, _)| first)
-    }
-
     fn handle_dead_letters<T>(
         &self,
         end: Offset,
@@ -143,7 +139,7 @@ impl SharePartition {
     ) -> Result<()> {
         let (mut next, mut outcome) = (0, Ok(()));
         loop {
-            next = self.next_unhandled_dead_letter(next.max(self.partition.log_start()?));
+            next = self.next_unfinished_offset(next.max(self.partition.log_start()?));
             if end <= next {
                 return outcome;
             }

@@ -14,6 +14,7 @@ use crate::record::{BatchBuilder, Record};
 use crate::share::in_flight::InFlightRecords;
 use crate::share::partition::reader::BufferedRecordReader;
 use crate::share::partition::{SharePartition, micros};
+use crate::share::queue::{DeadJob, DeathRecord};
 use crate::share::settings::rules::GroupRules;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
@@ -26,11 +27,21 @@ pub(crate) const HEADER_PREFIX: &str = "__dlq.";
 /// a dead letter without key and value means that the original record was not copied.
 pub(crate) const EMPTY_ORIGINAL_RECORD_HEADER: &str = "__dlq.errors.empty";
 
+/// The name of the header with the id of a queue's job.
+pub(crate) const JOB_ID_HEADER: &str = "__dlq.errors.job.id";
+
 /// Maximum number of dead letters that are written with one sync.
 const DEAD_LETTERS_PER_SYNC: i64 = 100;
 
 /// Delay before a failed dead-letter write is retried.
 const DEAD_LETTER_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// A record that was rejected or has reached the delivery limit.
+struct FailedRecord {
+    offset: Offset,
+    delivery_count: i16,
+    reason: String,
+}
 
 /// A guard that makes its thread the only one that writes or redrives a partition's dead letters. When it is dropped,
 /// the share-partition's timer is scheduled to write any dead letters that are still pending.
@@ -73,8 +84,13 @@ impl SharePartition {
                 else {
                     return Ok(());
                 };
-                let reason = |offset| SharePartition::failure_reason(&state, offset);
-                let letters: Vec<_> = (first..=last).map(|offset| (offset, delivery_count, reason(offset))).collect();
+                let failed = |offset| {
+                    let reason = SharePartition::failure_reason(&state, offset);
+                    let reason =
+                        reason.unwrap_or_else(|| format!("the process ended during delivery {delivery_count}"));
+                    FailedRecord { offset, delivery_count, reason }
+                };
+                let letters: Vec<_> = (first..=last).map(failed).collect();
                 (first, last, is_sent, letters)
             };
             let (end, sent) = if is_sent { (last + 1, Ok(())) } else { self.append_dead_letters(&rules, &letters) };
@@ -106,104 +122,129 @@ impl SharePartition {
         }
     }
 
-    /// Appends and syncs a dead letter for each entry of `letters`, given as offset, delivery count and failure reason.
-    /// Returns the offset in the source partition below which all dead letters are durable, and the first error.
-    fn append_dead_letters(
-        &self,
-        rules: &GroupRules,
-        letters: &[(Offset, i16, Option<String>)],
-    ) -> (Offset, Result<()>) {
-        let first = letters.first().map_or(0, |(offset, ..)| *offset);
-        let topic =
-            rules.dead_letter_topic.as_ref().map(|name| get_or_create(&self.group.context.topics, name)).transpose();
-        let target = topic.and_then(|topic| {
-            let target_partition = |topic: Arc<Topic>| {
-                topic.partition(self.partition.name().partition() % topic.partition_count()).cloned()
-            };
-            topic.map(target_partition).transpose()
-        });
-        let target = match target {
-            Ok(Some(target)) => target,
-            Ok(None) => return (first + Offset::try_from(letters.len()).unwrap_or(0), Ok(())), // dead letters were disabled
+    /// Appends and syncs a dead letter for each of the consecutive records in `letters`, and for a queue also their
+    /// outcomes. Returns the offset in the source partition below which all of that is durable, and the first error.
+    fn append_dead_letters(&self, rules: &GroupRules, letters: &[FailedRecord]) -> (Offset, Result<()>) {
+        let topics = &self.group.context.topics;
+        let first = letters.first().map_or(0, |failed| failed.offset);
+        let target_partition =
+            |topic: Arc<Topic>| topic.partition(self.partition.name().partition() % topic.partition_count()).cloned();
+        let target =
+            rules.dead_letter_topic.as_ref().map(|name| get_or_create(topics, name).and_then(target_partition));
+        let target = match target.transpose() {
+            Ok(target) => target,
             Err(error) => return (first, Err(error)),
         };
         let (mut end, mut outcome, mut reader) = (first, Ok(()), BufferedRecordReader::default());
-        for (offset, delivery_count, reason) in letters {
-            outcome = self.append_dead_letter(rules, &target, &mut reader, *offset, *delivery_count, reason.as_deref());
-            if outcome.is_err() {
-                break;
+        let mut outcome_write = None;
+        for failed in letters {
+            match self.archive_record(rules, target.as_ref(), &mut reader, failed) {
+                Ok(write) => (end, outcome_write) = (failed.offset + 1, write.or(outcome_write)),
+                Err(error) => {
+                    outcome = Err(error);
+                    break;
+                }
             }
-            end = offset + 1;
         }
-        match target.log_end().and_then(|log_end| target.sync_to(log_end)) {
-            Ok(()) => (end, outcome),
-            Err(error) => (first, Err(error)),
+        let letters_write = target.as_ref().map(|target| (Arc::clone(target), target.log_end().unwrap_or(0)));
+        let writes: Vec<_> = letters_write.into_iter().chain(outcome_write).collect();
+        for (index, synced) in topics.flusher().sync_thread.sync_to(&writes).into_iter().enumerate() {
+            match synced {
+                Err(error) if error.is_retriable() || target.is_some() && index == 0 => return (first, Err(error)),
+                _ => {} // a failed log of job outcomes must not keep dead jobs in their queue
+            }
         }
+        (end, outcome)
     }
 
-    fn append_dead_letter(
+    /// Appends the outcome and the dead letter of one record. Returns the write of the outcome, if there is one.
+    fn archive_record(
         &self,
         rules: &GroupRules,
-        target: &Arc<Partition>,
+        target: Option<&Arc<Partition>>,
         reader: &mut BufferedRecordReader,
-        offset: Offset,
-        delivery_count: i16,
-        reason: Option<&str>,
-    ) -> Result<()> {
-        let topics = &self.group.context.topics;
+        failed: &FailedRecord,
+    ) -> Result<Option<(Arc<Partition>, Offset)>> {
         // Ignore the group's isolation level: the record may have been delivered under other settings.
-        let options = FetchOptions::new().max_bytes(1);
-        let records =
-            match reader.read(&self.partition, &InFlightRecords::read_only_plan(offset, offset), 1, false, &options) {
-                Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()), // already deleted
-                Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
-                    let mut dead_letter = self.build_dead_letter(offset, NO_TIMESTAMP, delivery_count, reason, None);
-                    return append_dead_letter_or_redriven_record(topics, target, &mut dead_letter, false, false)
-                        .map(drop);
-                }
-                records => records?,
-            };
-        for record in &records {
-            let dead_letter =
-                |copied| self.build_dead_letter(record.offset(), record.timestamp(), delivery_count, reason, copied);
+        let plan = InFlightRecords::read_only_plan(failed.offset, failed.offset);
+        let records = match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(None), // already deleted
+            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => None,
+            Ok(records) if records.is_empty() => return Ok(None),
+            records => Some(records?),
+        };
+        let record = records.as_ref().and_then(|records| records.iter().next());
+        let death = self.record_death(rules, failed, record.as_ref())?;
+        if death.has_other_outcome {
+            return Ok(death.write);
+        }
+        if let Some(target) = target {
+            let timestamp = record.map_or(NO_TIMESTAMP, |record| record.timestamp());
+            let dead_letter = |copied| self.build_dead_letter(failed, timestamp, death.id.as_deref(), copied);
             // Check `max.message.bytes` of the dead-letter topic against the dead letter without the copied record. The
             // record itself was already accepted by its own topic, so its size must not prevent the write.
-            let is_accepted = dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
-            let copied = rules.copies_record_into_dead_letter.then_some(&record);
+            let is_accepted =
+                record.is_some() && dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
+            let copied = record.as_ref().filter(|_| rules.copies_record_into_dead_letter);
             append_dead_letter_or_redriven_record(
-                topics,
+                &self.group.context.topics,
                 target,
                 &mut dead_letter(copied),
                 copied.and_then(Record::key).is_some(),
                 is_accepted,
             )?;
         }
-        Ok(())
+        tracing::error!(
+            group = &*self.group.name,
+            partition = %self.name(),
+            offset = failed.offset,
+            job.id = death.id,
+            attempts = failed.delivery_count,
+            dead_letter_topic = rules.dead_letter_topic,
+            reason = failed.reason,
+            "a record has failed permanently, and is not delivered again"
+        );
+        Ok(death.write)
+    }
+
+    /// Reports a dead job to the jobs layer, if this share-partition belongs to a queue.
+    fn record_death(
+        &self,
+        rules: &GroupRules,
+        failed: &FailedRecord,
+        record: Option<&Record<'_>>,
+    ) -> Result<DeathRecord> {
+        let queue = self.queue.as_ref().filter(|_| rules.is_for_queue);
+        let Some((queue, observer)) = queue.and_then(|queue| Some((queue, queue.controls.observer()?))) else {
+            return Ok(DeathRecord::default());
+        };
+        let location = queue.location(failed.offset);
+        let job = DeadJob { location, record, attempts: failed.delivery_count, reason: &failed.reason };
+        observer.record_death(&queue.controls, job)
     }
 
     /// Builds the batch that holds the dead letter for one record. `copied` is the record, if its content is to be
     /// included.
     fn build_dead_letter(
         &self,
-        offset: Offset,
+        failed: &FailedRecord,
         timestamp: Timestamp,
-        delivery_count: i16,
-        reason: Option<&str>,
+        job_id: Option<&str>,
         copied: Option<&Record<'_>>,
     ) -> BatchBuilder {
         let name = self.partition.name();
-        let crash_reason = format!("the process ended during delivery {delivery_count}");
         let dlq_headers = [
             ("errors.topic", name.topic().to_owned()),
             ("errors.partition", name.partition().to_string()),
-            ("errors.offset", offset.to_string()),
+            ("errors.offset", failed.offset.to_string()),
             ("errors.group", self.group.name.to_string()),
-            ("errors.delivery.count", delivery_count.to_string()),
-            ("errors.message", reason.map_or(crash_reason, str::to_owned)),
+            ("errors.delivery.count", failed.delivery_count.to_string()),
+            ("errors.message", failed.reason.clone()),
             ("errors.timestamp", timestamp.to_string()),
         ];
+        let dlq_headers = dlq_headers.into_iter().map(|(name, value)| (format!("{HEADER_PREFIX}{name}"), value));
         let dlq_headers: Vec<_> =
-            dlq_headers.into_iter().map(|(name, value)| (format!("{HEADER_PREFIX}{name}"), value)).collect();
+            dlq_headers.chain(job_id.map(|id| (JOB_ID_HEADER.to_owned(), id.to_owned()))).collect();
         let copied_headers = copied.into_iter().flat_map(Record::headers);
         let copied_headers: Vec<_> = copied_headers.map(|header| (header.key().into_owned(), header.value())).collect();
         let copied_headers = copied_headers.iter().filter(|(name, _)| {

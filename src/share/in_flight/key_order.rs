@@ -1,28 +1,31 @@
-//! Per-key ordering (`share.order=key`): a record is blocked until all earlier records with its key are finished.
+//! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
+//! are unfinished.
 
 use std::collections::{HashMap, VecDeque};
 
 use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::types::Offset;
 
-/// Tracks the unfinished records of each key. The first one is the key's *head*, and blocks the others. Keys are
-/// identified by their hashes, so a collision reduces parallelism but never breaks the order.
+/// Tracks the unfinished records of each key. The first ones, up to the concurrency limit, are the key's *heads*, and
+/// block the others. Keys are identified by their hashes, so a collision reduces parallelism but never breaks the order.
 ///
 /// Blocked records are stored as runs of consecutive offsets, so a burst of one key takes constant memory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PerKeyOrdering {
     queue_by_key_hash: HashMap<u64, KeyQueue>,
-    /// Maps the offset of each key's first unfinished record to the hash of that key.
-    key_hash_by_first_unfinished_offset: HashMap<Offset, u64>,
+    /// The concurrency limit minus one.
+    extra_heads: usize,
+    /// Maps the offset of each head to the hash of its key.
+    key_hash_by_head: HashMap<Offset, u64>,
     /// The records that wait for an earlier record with the same key, over all keys.
     blocked: OffsetRunMap<KeyBlockedOffsetRun>,
     /// The total number of blocked offset ranges in `queue_by_key_hash`.
     blocked_offset_run_count: usize,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct KeyQueue {
-    first_unfinished_offset: Offset,
+    heads: Vec<Offset>,
     /// The first and last offset of each range of consecutive blocked records with this key, in order.
     blocked_offset_runs: VecDeque<(Offset, Offset)>,
 }
@@ -50,16 +53,12 @@ impl ConsecutiveOffsets for KeyBlockedOffsetRun {
 }
 
 impl PerKeyOrdering {
-    /// Returns true if the record at `offset` may be delivered, because no earlier record with its key is unfinished.
-    /// Otherwise stores the record as blocked until those records have finished.
+    /// Returns true if the record at `offset` may be delivered, because it is or becomes a head of its key. Otherwise
+    /// stores the record as blocked until earlier records with that key have finished.
     pub(super) fn admit_or_block_behind_same_key(&mut self, key: u64, offset: Offset, delivery_count: i16) -> bool {
-        let Some(queue) = self.queue_by_key_hash.get_mut(&key) else {
-            self.queue_by_key_hash
-                .insert(key, KeyQueue { first_unfinished_offset: offset, blocked_offset_runs: VecDeque::new() });
-            self.key_hash_by_first_unfinished_offset.insert(offset, key);
-            return true;
-        };
-        if queue.first_unfinished_offset != offset {
+        let is_blocked = self.would_block(key, offset);
+        let queue = self.queue_by_key_hash.entry(key).or_default();
+        if is_blocked {
             let index = queue.blocked_offset_runs.partition_point(|(first, _)| *first < offset);
             match index.checked_sub(1).and_then(|before| queue.blocked_offset_runs.get_mut(before)) {
                 Some((_, last)) if *last + 1 == offset => *last = offset,
@@ -69,50 +68,73 @@ impl PerKeyOrdering {
                 }
             }
             self.blocked.insert(offset, KeyBlockedOffsetRun { last: offset, delivery_count });
+        } else if self.key_hash_by_head.insert(offset, key).is_none() {
+            queue.heads.push(offset);
         }
-        queue.first_unfinished_offset == offset
+        !is_blocked
     }
 
-    /// Registers the in-flight record at `offset` as the first unfinished record of `key`, unless the key already has
-    /// one.
-    pub(super) fn set_first_unfinished_if_absent(&mut self, key: u64, offset: Offset) {
-        if !self.queue_by_key_hash.contains_key(&key) {
+    /// Returns whether the record at `offset` must wait for other records with its key.
+    pub(super) fn would_block(&self, key: u64, offset: Offset) -> bool {
+        self.extra_heads < self.heads_of(key).len() && !self.key_hash_by_head.contains_key(&offset)
+    }
+
+    /// Registers the in-flight record at `offset` as a head of `key`, unless the key has reached its limit.
+    pub(super) fn add_head_if_allowed(&mut self, key: u64, offset: Offset) {
+        if !self.would_block(key, offset) {
             self.admit_or_block_behind_same_key(key, offset, 0);
         }
     }
 
-    /// Finishes the record at `offset`, which is the first unfinished one of its key. Returns the offset and delivery
-    /// count of the next record with that key, which is now unblocked.
+    /// Sets the maximum number of heads of a key. Returns the offsets and delivery counts of the records that a higher
+    /// limit unblocks, in offset order. With a lower limit, existing heads stay until they finish.
+    pub(super) fn set_concurrency(&mut self, limit: usize) -> Vec<(Offset, i16)> {
+        let mut unblocked = Vec::new();
+        if std::mem::replace(&mut self.extra_heads, limit.saturating_sub(1)) < self.extra_heads {
+            for key in self.queue_by_key_hash.keys().copied().collect::<Vec<_>>() {
+                unblocked.extend(std::iter::from_fn(|| self.unblock_next(key)));
+            }
+            unblocked.sort_unstable();
+        }
+        unblocked
+    }
+
+    /// Finishes the record at `offset`, if it is a head. Returns the offset and delivery count of the next record with
+    /// that key, which is now unblocked.
     pub(super) fn finish_and_unblock_next(&mut self, offset: Offset) -> Option<(Offset, i16)> {
-        let key = self.key_hash_by_first_unfinished_offset.remove(&offset)?;
+        let key = self.key_hash_by_head.remove(&offset)?;
         let queue = self.queue_by_key_hash.get_mut(&key)?;
-        let Some((next, last)) = queue.blocked_offset_runs.pop_front() else {
+        queue.heads.retain(|head| *head != offset);
+        if queue.heads.is_empty() && queue.blocked_offset_runs.is_empty() {
             self.queue_by_key_hash.remove(&key);
             return None;
-        };
+        }
+        self.unblock_next(key)
+    }
+
+    /// Makes the first blocked record of `key` a head, if the limit allows it.
+    fn unblock_next(&mut self, key: u64) -> Option<(Offset, i16)> {
+        let queue = self.queue_by_key_hash.get_mut(&key).filter(|queue| queue.heads.len() <= self.extra_heads)?;
+        let (next, last) = queue.blocked_offset_runs.pop_front()?;
         if next < last {
             queue.blocked_offset_runs.push_front((next + 1, last));
         } else {
             self.blocked_offset_run_count -= 1;
         }
-        queue.first_unfinished_offset = next;
-        self.key_hash_by_first_unfinished_offset.insert(next, key);
+        queue.heads.push(next);
+        self.key_hash_by_head.insert(next, key);
         Some((next, self.blocked.remove_range(next, next).first().map_or(0, |(_, run)| run.delivery_count)))
     }
 
-    /// Finishes each record from `first` to `last` that is the first unfinished one of its key. Returns the offsets and
+    /// Finishes each record from `first` to `last` that is a head of its key. Returns the offsets and
     /// delivery counts of the records that this unblocks.
     pub(super) fn finish_range_and_unblock_next(&mut self, first: Offset, last: Offset) -> Vec<(Offset, i16)> {
         let len = usize::try_from(last.saturating_sub(first)).unwrap_or(0);
-        if len <= self.key_hash_by_first_unfinished_offset.len() {
+        if len <= self.key_hash_by_head.len() {
             return (first..=last).filter_map(|offset| self.finish_and_unblock_next(offset)).collect();
         }
-        let ended: Vec<_> = self
-            .key_hash_by_first_unfinished_offset
-            .keys()
-            .filter(|offset| (first..=last).contains(*offset))
-            .copied()
-            .collect();
+        let ended: Vec<_> =
+            self.key_hash_by_head.keys().filter(|offset| (first..=last).contains(*offset)).copied().collect();
         ended.into_iter().filter_map(|offset| self.finish_and_unblock_next(offset)).collect()
     }
 
@@ -129,8 +151,7 @@ impl PerKeyOrdering {
             self.blocked_offset_run_count =
                 self.queue_by_key_hash.values().map(|queue| queue.blocked_offset_runs.len()).sum();
         }
-        let ended: Vec<_> =
-            self.key_hash_by_first_unfinished_offset.keys().filter(|offset| **offset < to).copied().collect();
+        let ended: Vec<_> = self.key_hash_by_head.keys().filter(|offset| **offset < to).copied().collect();
         let mut heads: Vec<_> = ended.into_iter().filter_map(|offset| self.finish_and_unblock_next(offset)).collect();
         heads.sort_unstable();
         heads
@@ -138,17 +159,17 @@ impl PerKeyOrdering {
 
     /// Returns whether no key has an unfinished record.
     pub(super) fn has_no_unfinished_records(&self) -> bool {
-        self.key_hash_by_first_unfinished_offset.is_empty()
+        self.key_hash_by_head.is_empty()
     }
 
-    /// Returns the key hash of the record at `offset`, if that record is the first unfinished one of its key.
+    /// Returns the key hash of the record at `offset`, if that record is a head.
     pub(super) fn key_hash_at_offset(&self, offset: Offset) -> Option<u64> {
-        self.key_hash_by_first_unfinished_offset.get(&offset).copied()
+        self.key_hash_by_head.get(&offset).copied()
     }
 
-    /// Returns the offset of the first unfinished record with the key hash `key`.
-    pub(super) fn first_unfinished_offset_of_key(&self, key: u64) -> Option<Offset> {
-        self.queue_by_key_hash.get(&key).map(|queue| queue.first_unfinished_offset)
+    /// Returns the offsets of the heads of `key`.
+    pub(super) fn heads_of(&self, key: u64) -> &[Offset] {
+        self.queue_by_key_hash.get(&key).map_or(&[], |queue| &queue.heads)
     }
 
     pub(super) fn blocked(&self) -> &OffsetRunMap<KeyBlockedOffsetRun> {
@@ -194,6 +215,17 @@ mod tests {
                 && order.blocked_offset_run_count() == 0
                 && order.queue_by_key_hash.is_empty()
         );
+    }
+
+    #[test]
+    fn concurrency_limit_can_be_raised_and_lowered_while_records_are_blocked() {
+        let mut order = PerKeyOrdering::default();
+        order.set_concurrency(2);
+        assert_eq!((0..8).filter(|offset| order.admit_or_block_behind_same_key(1, *offset, 0)).count(), 2);
+        assert_eq!(order.finish_and_unblock_next(1), Some((2, 0)));
+        assert_eq!(order.set_concurrency(4), [(3, 0), (4, 0)]);
+        assert_eq!(order.set_concurrency(1), []);
+        assert_eq!([0, 2, 3, 4].map(|head| order.finish_and_unblock_next(head)), [None, None, None, Some((5, 0))]);
     }
 
     #[test]
@@ -251,9 +283,6 @@ mod tests {
             let blocked = unfinished.keys().filter(|offset| !is_head(&unfinished, **offset)).map(|offset| (*offset, 7));
             assert!(order.iter().eq(blocked.collect::<Vec<_>>()));
         }
-        assert!(
-            order.queue_by_key_hash.len() <= 6
-                && order.key_hash_by_first_unfinished_offset.len() == order.queue_by_key_hash.len()
-        );
+        assert!(order.queue_by_key_hash.len() <= 6 && order.key_hash_by_head.len() == order.queue_by_key_hash.len());
     }
 }

@@ -13,6 +13,7 @@ mod plan;
 mod ranges;
 mod ready;
 mod runs;
+mod withdrawn;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -23,6 +24,8 @@ pub(crate) use self::locks::DeliveryRange;
 pub(super) use self::plan::{LockRequest, ReadPlan};
 use self::ready::ReadyQueue;
 use self::runs::{AcquiredOffsetRun, ArchivingOffsetRun, AvailableOffsetRun, DelayedOffsetRun, PendingChange};
+use self::withdrawn::RecordMarks;
+pub(crate) use self::withdrawn::RecordProgress;
 use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
@@ -66,6 +69,7 @@ pub(super) struct InFlightRecords {
     archiving: OffsetRunMap<ArchivingOffsetRun>,
     key_ordering: PerKeyOrdering,
     annotations: AnnotationMap,
+    marks: RecordMarks,
     /// The number of records that will become finished once their pending state changes are written to the share state
     /// log.
     pending_finished_count: i64,
@@ -126,9 +130,10 @@ impl InFlightRecords {
         self.awaiting_delivery_count() + self.acquired.offset_count() + self.archiving.offset_count()
     }
 
-    /// Returns the number of unfinished offsets below `log_end`, in constant time.
+    /// Returns the number of unfinished offsets below `log_end`, without withdrawn records. The time does not depend
+    /// on that number.
     pub(super) fn backlog(&self, log_end: Offset) -> i64 {
-        (log_end - self.end + self.unfinished_count()).max(0)
+        (log_end - self.end + self.unfinished_count() - self.idle_withdrawn_count()).max(0)
     }
 
     pub(super) fn annotations(&self) -> &AnnotationMap {
@@ -220,6 +225,9 @@ impl InFlightRecords {
     /// reasons, and unblocks later records with the same keys. Returns whether any record was unblocked.
     fn finish_and_unblock_keys(&mut self, first: Offset, last: Offset) -> bool {
         self.annotations.remove_range(first, last);
+        if !self.marks.is_empty() {
+            self.marks.remove_range(first, last);
+        }
         if self.key_ordering.has_no_unfinished_records() {
             return false;
         }
@@ -343,6 +351,7 @@ impl InFlightRecords {
         let lost = self.unfinished_count() + (to - self.end).max(0);
         self.remove_delayed_and_available(0, to - 1);
         self.annotations.remove_range(0, to - 1);
+        self.marks.remove_range(0, to - 1);
         self.split_acquired_at(to);
         for (first, acquired) in self.acquired.remove_range(0, to - 1) {
             self.lock_expiries.remove(&(acquired.lock_expiry, first));
@@ -385,11 +394,25 @@ impl InFlightRecords {
         next.map(|(first, last)| (first.max(from), last))
     }
 
+    /// Sets how many unfinished records of one key may be delivered. Returns whether that has unblocked any.
+    pub(super) fn set_key_concurrency(&mut self, limit: usize) -> bool {
+        let unblocked = self.key_ordering.set_concurrency(limit);
+        for (offset, count) in &unblocked {
+            self.due_retries_and_unblocked.push_unblocked_record(*offset, *count, self.log_end);
+        }
+        !unblocked.is_empty()
+    }
+
+    /// Returns the number of acquired records with the key hash `key`.
+    pub(super) fn acquired_count_of_key(&self, key: u64) -> usize {
+        self.key_ordering.heads_of(key).iter().filter(|offset| self.acquired.find(**offset).is_some()).count()
+    }
+
     /// Registers the key of an unfinished record, for per-key ordering. If an earlier record with that key is
     /// unfinished, this record is blocked, unless it is already acquired or being dead-lettered.
     pub(super) fn register_key(&mut self, offset: Offset, key: u64) {
         if self.acquired.find(offset).is_some() || self.archiving.find(offset).is_some() {
-            self.key_ordering.set_first_unfinished_if_absent(key, offset);
+            self.key_ordering.add_head_if_allowed(key, offset);
             return;
         }
         if self

@@ -89,7 +89,7 @@ impl InFlightRecords {
                     &format!("the process ended during delivery {}", free.delivery_count),
                 );
             }
-            self.archive(first, free.last, free.delivery_count, rules)
+            self.archive(first, free.last, free.delivery_count, rules.state_after_rejection())
         });
         changes.collect()
     }
@@ -151,15 +151,20 @@ impl InFlightRecords {
         rules: &GroupRules,
     ) -> StateChange {
         self.remove_planned_offsets(plan, offset + 1);
-        self.archive(offset, offset, plan.delivery_count, rules)
+        self.archive(offset, offset, plan.delivery_count, rules.state_after_rejection())
     }
 
-    /// Starts archiving the records from `first` to `last`, through the dead-letter topic if the group has one, and
-    /// returns the change to write. The caller must have removed the records from their previous state.
-    fn archive(&mut self, first: Offset, last: Offset, delivery_count: i16, rules: &GroupRules) -> StateChange {
+    /// Starts archiving the records from `first` to `last`, which enter the state `next`, and returns the change to
+    /// write. The caller must have removed the records from their previous state.
+    pub(super) fn archive(
+        &mut self,
+        first: Offset,
+        last: Offset,
+        delivery_count: i16,
+        next: StateAfterDelivery,
+    ) -> StateChange {
         self.last_delivery_id += 1;
         let range = DeliveryRange { first, last, record_count: last - first + 1, delivery_id: self.last_delivery_id };
-        let next = rules.state_after_rejection();
         let changing =
             if next == StateAfterDelivery::Archived { PendingChange::Finishing } else { PendingChange::Updating };
         self.pending_finished_count += if changing == PendingChange::Finishing { range.record_count } else { 0 };
@@ -320,6 +325,7 @@ impl InFlightRecords {
         {
             return None;
         }
+        self.clear_deferral(first);
         if matches!(plan.source, ReadPlanSource::New | ReadPlanSource::Successor) {
             self.due_retries_and_unblocked.on_delivery(plan.source == ReadPlanSource::Successor);
         }
@@ -353,15 +359,14 @@ impl InFlightRecords {
         key: Option<u64>,
         until: Micros,
     ) -> bool {
-        if key
-            .is_some_and(|key| self.key_ordering.first_unfinished_offset_of_key(key).is_some_and(|head| head != offset))
-        {
+        if key.is_some_and(|key| self.key_ordering.would_block(key, offset)) {
             return false;
         }
         self.remove_planned_offsets(plan, offset + 1);
         if let Some(key) = key {
-            self.key_ordering.set_first_unfinished_if_absent(key, offset);
+            self.key_ordering.add_head_if_allowed(key, offset);
         }
+        self.marks.mark_deferred(offset);
         self.insert_delayed(
             offset,
             DelayedOffsetRun { last: offset, available_at: until, delivery_count: plan.delivery_count },
@@ -378,7 +383,7 @@ impl InFlightRecords {
         delivery_count: i16,
         now: Micros,
     ) -> bool {
-        if self.delivery_count_of_waiting_record(range.first) != Some(delivery_count) {
+        if !self.can_reacquire_expired(range, delivery_count) {
             return false;
         }
         self.remove_delayed_and_available(range.first, range.first);
@@ -400,7 +405,7 @@ impl InFlightRecords {
 
     /// Removes the offsets of `plan` below `next` from the collection that they were waiting in, such as the available
     /// records or the due retries.
-    fn remove_planned_offsets(&mut self, plan: &ReadPlan, next: Offset) {
+    pub(super) fn remove_planned_offsets(&mut self, plan: &ReadPlan, next: Offset) {
         match plan.source {
             ReadPlanSource::New => self.end = self.end.max(next),
             ReadPlanSource::Available => _ = self.available.remove_range(plan.first, next - 1),

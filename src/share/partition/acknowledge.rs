@@ -107,6 +107,17 @@ impl SharePartition {
         rules: Option<&GroupRules>,
         now: ClockReading,
     ) {
+        if !matches!(action, AckAction::Accept) && state.in_flight.first_withdrawn(range.first, range.last).is_some() {
+            for (part, is_withdrawn) in state.in_flight.split_at_withdrawn(range) {
+                if is_withdrawn {
+                    let change = state.in_flight.end_delivery(part, |_| StateAfterDelivery::Archived);
+                    state.unwritten_changes.extend(change);
+                } else {
+                    self.mark_delivery_ended(state, part, action.clone(), rules, now);
+                }
+            }
+            return;
+        }
         let len = u64::try_from(range.record_count).unwrap_or(0);
         let rejected_state = rules.map_or(StateAfterDelivery::Archived, GroupRules::state_after_rejection);
         let since = state.in_flight.acquired_at(range.first).unwrap_or(now.monotonic);
@@ -158,8 +169,9 @@ impl SharePartition {
         state.unwritten_changes.extend(change);
     }
 
-    /// Renews the acquisition locks of `range`, so that they expire `lock_duration` from now.
-    pub(crate) fn renew_lock(&self, range: DeliveryRange, lock_duration: Duration) -> Result<()> {
+    /// Renews the acquisition locks of `range`, so that they expire `lock_duration` from now. Returns that time, in
+    /// microseconds since the broker was opened.
+    pub(crate) fn renew_lock(&self, range: DeliveryRange, lock_duration: Duration) -> Result<u64> {
         if self.group.rules().is_some_and(|rules| !rules.allows_renewal) {
             return Err(self.not_acquired_error(range.first));
         }
@@ -170,7 +182,7 @@ impl SharePartition {
             return Err(self.not_acquired_error(range.first)); // also if another delivery has finished it
         }
         self.schedule_timer(&state); // the new lock may expire earlier than the old one
-        Ok(())
+        Ok(until)
     }
 
     /// Releases the records that `member` has acquired, or those of all members for `None`, and returns their number.
@@ -199,7 +211,7 @@ impl SharePartition {
     }
 
     pub(super) fn expire_locks(&self, now: Micros) -> Result<()> {
-        let mut overrunning = Vec::new();
+        let (mut overrunning, mut abandoned) = (Vec::new(), Vec::new());
         let round = {
             let mut state = self.state.lock();
             let expired = state.in_flight.ranges_with_expired_locks(now);
@@ -220,6 +232,8 @@ impl SharePartition {
                         continue;
                     }
                     state.handlers_outliving_delivery.add(range.delivery_id, range.first, key);
+                } else if state.in_flight.acquired_at(range.first) != Some(0) {
+                    abandoned.push(range.first);
                 }
                 state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
@@ -233,6 +247,10 @@ impl SharePartition {
             }
             Arc::clone(&state.next_write)
         };
+        for offset in abandoned {
+            let (group, partition) = (&*self.group.name, self.name());
+            tracing::warn!(group, %partition, offset, "a delivery has failed, because its acquisition lock expired");
+        }
         for offset in overrunning {
             tracing::warn!(
                 group = &*self.group.name,

@@ -8,6 +8,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{OffsetSpec, Records};
 use crate::share::in_flight::{DeliveryRange, InFlightRecords, LockRequest, Micros, ReadPlan, StateChange};
 use crate::share::isolation::CRASHES_BEFORE_ISOLATED_DELIVERY;
+use crate::share::queue::{Admission, has_job_headers};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -22,6 +23,8 @@ pub(crate) struct AcquiredRecords {
     pub(crate) range: DeliveryRange,
     /// The delivery count, including this delivery.
     pub(crate) delivery_count: i16,
+    /// When the acquisition lock expires, in microseconds since the broker was opened.
+    pub(crate) lock_expiry: u64,
     /// Whether the record must be delivered on its own, without others in the same poll.
     pub(crate) must_be_delivered_alone: bool,
 }
@@ -31,15 +34,15 @@ pub(crate) struct AcquiredRecords {
 #[derive(Debug)]
 pub(crate) struct StagedAcquisition {
     share_partition: Arc<SharePartition>,
-    /// `None` if the next record was corrupt, and is being archived instead. The records are boxed because they are
-    /// large, and are passed through several layers for each job.
+    /// `None` if the next record was corrupt or withdrawn, and is being archived instead. The records are boxed because
+    /// they are large, and are passed through several layers for each job.
     acquired: Option<Box<AcquiredRecords>>,
     round: Arc<BatchedStateWrite>,
 }
 
 impl StagedAcquisition {
     /// Appends the change to the state log, unless another thread already has. Returns the acquired records, or `None`
-    /// if a corrupt record was archived instead.
+    /// if a record was archived instead.
     pub(crate) fn write(self, wakeups: &mut DeferredWakeups) -> Result<Option<Box<AcquiredRecords>>> {
         self.share_partition.write_state_changes_deferring(&self.round, wakeups)?;
         Ok(self.acquired)
@@ -72,6 +75,16 @@ const FETCH_BYTES: usize = 1 << 20;
 /// it is postponed again.
 const HANDLER_CONFLICT_DELAY_MICROS: Micros = 1_000_000;
 
+/// How long to postpone a record that must wait for another job of its queue, before it is considered again.
+const JOB_CONFLICT_DELAY_MICROS: Micros = 200_000;
+
+/// What an acquisition does next.
+enum NextStep {
+    Read(ReadPlan),
+    /// The next records are withdrawn, and this write archives them.
+    Archive(Arc<BatchedStateWrite>),
+}
+
 impl SharePartition {
     /// With `share.order=key`, reads and registers the keys of all unfinished records, so that none overtakes an
     /// earlier record with its key.
@@ -81,6 +94,7 @@ impl SharePartition {
         }
         let (mut reader, options) = (self.reader.lock(), fetch_options(rules));
         reader.set_isolation_level(rules.isolation_level);
+        self.state.lock().in_flight.set_key_concurrency(rules.key_concurrency);
         let mut from = 0;
         loop {
             let next = {
@@ -140,12 +154,19 @@ impl SharePartition {
             if reader.is_closed() {
                 return Ok(None);
             }
-            let Some(plan) = self.plan_next_read(rules, may_have_new_records)? else { return Ok(None) };
+            let plan = match self.plan_next_read(rules, may_have_new_records)? {
+                None => return Ok(None),
+                Some(NextStep::Archive(round)) => return Ok(staged(None, round)),
+                Some(NextStep::Read(plan)) => plan,
+            };
             if plan.is_unbatched && !request.is_first_record_of_poll {
                 return Ok(None);
             }
             let count = request.max_records.min(usize::try_from(plan.max_records).unwrap_or(usize::MAX));
-            let whole_batches = request.whole_batches && count == request.max_records && 1 < plan.max_records;
+            let whole_batches = request.whole_batches
+                && count == request.max_records
+                && 1 < plan.max_records
+                && rules.rate_limit.is_none();
             if request.max_bytes < FETCH_BYTES {
                 reader.discard_buffer(); // the buffer may exceed the byte limit
                 let next = || self.partition.fetch(plan.first, &fetch_options(rules).max_bytes(1));
@@ -154,7 +175,7 @@ impl SharePartition {
                 }
             }
             let options = fetch_options(rules).max_bytes(request.max_bytes.clamp(1, FETCH_BYTES));
-            let records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
+            let mut records = match reader.read(&self.partition, &plan, count, whole_batches, &options) {
                 Err(_) if plan.first < self.partition.log_start()? => continue, // deleted meanwhile
                 Err(error) => return self.archive_unreadable(rules, &plan, error).map(|round| staged(None, round)),
                 Ok(records) => records,
@@ -165,6 +186,13 @@ impl SharePartition {
                 }
                 may_have_new_records = false; // retries must not wait for records that an open transaction hides
                 continue;
+            }
+            let admission = self.inspect_first_job(&mut records);
+            if admission == Admission::Withdraw
+                && let Some(record) = records.iter().next()
+            {
+                self.state.lock().in_flight.mark_withdrawn(record.offset(), false);
+                continue; // the next plan archives it
             }
             let has_claimed =
                 plan.is_poison_suspect && !records.is_empty() && self.group.try_acquire_poison_delivery_permit();
@@ -185,9 +213,17 @@ impl SharePartition {
                 until,
                 has_handler: request.is_for_in_process_handler,
             };
+            let key_admission = key.and_then(|key| Some((key, self.queue.as_ref()?.controls.lock_key_admission()?)));
+            let is_key_busy =
+                key_admission.as_ref().is_some_and(|(key, _)| self.is_key_busy_across_levels(*key, rules));
             let mut state = self.state.lock();
+            let mut rate = rules.rate_limit.map(|limit| (limit, self.group.rate_limiter.lock()));
             if state.terminal_error.is_some()
                 || !state.in_flight.is_plan_still_valid(&plan)
+                || state.in_flight.first_withdrawn(plan.first, records.next_offset() - 1).is_some()
+                || rate
+                    .as_mut()
+                    .is_some_and(|(limit, limiter)| limiter.permits(*limit, self.now()).unwrap_or(0) < records.len())
                 || self.is_paused_for_poison_isolation()
             {
                 if has_claimed {
@@ -197,10 +233,12 @@ impl SharePartition {
             }
             let (offset_runs, next) = (consecutive_offset_runs(&records, plan.first), records.next_offset());
             self.skip_records_missing_from_log(&mut state, &plan, &offset_runs, next);
-            let is_deferred = request.is_for_in_process_handler
-                && offset_runs
-                    .first()
-                    .is_some_and(|(offset, _)| self.defer_if_handler_conflicts(&mut state, &plan, *offset, key, now));
+            let is_deferred = offset_runs.first().is_some_and(|&(offset, _)| {
+                (admission == Admission::Defer || is_key_busy)
+                    && self.defer_for_other_job(&mut state, &plan, offset, key, now)
+                    || request.is_for_in_process_handler
+                        && self.defer_if_handler_conflicts(&mut state, &plan, offset, key, now)
+            });
             let delivery =
                 if is_deferred { None } else { state.in_flight.acquire(&plan, &offset_runs, next, key, lock) };
             let Some((part, count)) = delivery else {
@@ -209,6 +247,9 @@ impl SharePartition {
                 }
                 continue;
             };
+            if let Some((limit, limiter)) = &mut rate {
+                limiter.consume(*limit, records.len());
+            }
             state.holds_poison_delivery_permit |= plan.is_poison_suspect;
             state.last_activity = now;
             state.counters.acquired += u64::try_from(part.record_count).unwrap_or(0);
@@ -218,6 +259,7 @@ impl SharePartition {
                 records,
                 range: part,
                 delivery_count: count,
+                lock_expiry: until,
                 must_be_delivered_alone: plan.is_unbatched,
             });
             return Ok(staged(Some(acquired), Arc::clone(&state.next_write)));
@@ -225,13 +267,15 @@ impl SharePartition {
     }
 
     /// Chooses the next records to read. The caller must hold the `reader` lock.
-    fn plan_next_read(&self, rules: &GroupRules, may_have_new_records: bool) -> Result<Option<ReadPlan>> {
+    fn plan_next_read(&self, rules: &GroupRules, may_have_new_records: bool) -> Result<Option<NextStep>> {
         let mut state = self.lock_state_if_open()?;
-        if self.is_paused_for_poison_isolation() {
+        if self.is_paused_for_poison_isolation() || self.queue.as_ref().is_some_and(|queue| queue.controls.is_paused())
+        {
             return Ok(None);
         }
         self.advance_to_log_start(&mut state)?;
-        if self.queue_due_retries(&mut state) {
+        let has_unblocked = rules.is_ordered_by_key && state.in_flight.set_key_concurrency(rules.key_concurrency);
+        if self.queue_due_retries(&mut state) || has_unblocked {
             state.must_wake_members = true; // the timer wakes the other members
             self.schedule_timer(&state);
         }
@@ -245,11 +289,79 @@ impl SharePartition {
             state = self.lock_state_if_open()?;
             state.in_flight.set_log_end_at_retry_due_time(log_end);
         }
-        Ok(state.in_flight.plan_next_read(
-            rules,
-            !self.group.has_suspected_poison_record_in_flight(),
-            may_have_new_records,
-        ))
+        let may_deliver_suspect = !self.group.has_suspected_poison_record_in_flight();
+        let Some(mut plan) = state.in_flight.plan_next_read(rules, may_deliver_suspect, may_have_new_records) else {
+            return Ok(None);
+        };
+        if let Some(change) = state.in_flight.exclude_withdrawn(&mut plan) {
+            state.unwritten_changes.push(change);
+            return Ok(Some(NextStep::Archive(Arc::clone(&state.next_write))));
+        }
+        match rules.rate_limit.map(|limit| self.group.rate_limiter.lock().permits(limit, self.now())) {
+            None => {}
+            Some(Ok(permits)) => plan.max_records = plan.max_records.min(i64::try_from(permits).unwrap_or(i64::MAX)),
+            Some(Err(next_permit_at)) => {
+                state.rate_limited_until = Some(next_permit_at);
+                self.schedule_timer(&state);
+                return Ok(None);
+            }
+        }
+        Ok(Some(NextStep::Read(plan)))
+    }
+
+    /// Shortens `records` so that a record with job headers is acquired on its own. If the first record is one, returns
+    /// the decision of the jobs layer about it.
+    fn inspect_first_job(&self, records: &mut Records) -> Admission {
+        let Some(queue) = self.queue.as_ref().filter(|queue| queue.controls.inspects_jobs()) else {
+            return Admission::Deliver;
+        };
+        let Some(index) = records.iter().position(|record| has_job_headers(&record)) else { return Admission::Deliver };
+        if 1 < records.len() {
+            *records = records.split_to(index.max(1));
+        }
+        match (records.iter().next().filter(|_| index == 0), queue.controls.observer()) {
+            (Some(record), Some(observer)) => observer.admit(&queue.controls, queue.location(record.offset()), &record),
+            _ => Admission::Deliver,
+        }
+    }
+
+    /// Returns whether as many jobs with this key hash are running as the limit allows, counting all priority levels.
+    /// The caller must hold the queue's key admission lock, and no `state` lock.
+    fn is_key_busy_across_levels(&self, key: u64, rules: &GroupRules) -> bool {
+        let levels = self.group.share_partitions().into_iter().filter(|share| share.queue.is_some());
+        rules.key_concurrency <= levels.map(|share| share.state.lock().in_flight.acquired_count_of_key(key)).sum()
+    }
+
+    /// Delays a record that must wait for another job. Returns false if it must wait for an earlier record with its key
+    /// anyway.
+    fn defer_for_other_job(
+        &self,
+        state: &mut SharePartitionState,
+        plan: &ReadPlan,
+        offset: Offset,
+        key: Option<u64>,
+        now: Micros,
+    ) -> bool {
+        let is_deferred =
+            state.in_flight.defer_delivery(plan, offset, key, now.saturating_add(JOB_CONFLICT_DELAY_MICROS));
+        self.schedule_timer(state);
+        is_deferred
+    }
+
+    /// Returns the offset that the next acquisition will fetch, unless its records are known to be in the page cache.
+    pub(in crate::share) fn next_uncached_offset(&self) -> Option<Offset> {
+        let (rules, reader) = (self.group.rules()?, self.reader.lock());
+        let offset = self.state.lock().in_flight.plan_next_read(&rules, true, true)?.first;
+        let is_cached =
+            || self.partition.log().and_then(|log| log.is_in_page_cache(offset, FETCH_BYTES)).unwrap_or(true);
+        (!reader.has_buffered(offset) && !is_cached()).then_some(offset)
+    }
+
+    /// Loads the records that the next acquisition will fetch into the page cache. That acquisition reports any error.
+    pub(in crate::share) fn prefetch(&self) {
+        if let Some(offset) = self.next_uncached_offset() {
+            let _ = self.partition.log().and_then(|log| log.load_into_page_cache(offset, FETCH_BYTES));
+        }
     }
 
     /// Returns whether this group is paused because another group is delivering a suspected poison record in isolation.

@@ -11,6 +11,7 @@
 
 mod acknowledge;
 mod acquire;
+mod jobs;
 mod overruns;
 pub(super) mod reader;
 mod timer;
@@ -21,10 +22,12 @@ use std::time::Duration;
 
 pub(crate) use self::acknowledge::AckAction;
 pub(crate) use self::acquire::{AcquireRequest, AcquiredRecords, StagedAcquisition};
+pub(crate) use self::jobs::DeliveryStanding;
 use self::overruns::HandlersOutlivingDelivery;
 use self::reader::BufferedRecordReader;
 use super::group::ShareGroup;
 use super::in_flight::{ClockReading, InFlightRecords, Micros, StateChange};
+use super::queue::QueueLink;
 use super::settings::rules::GroupRules;
 use super::state::log::{SnapshotContent, StateWriter};
 use super::state::record::Update;
@@ -38,6 +41,8 @@ use crate::types::{Offset, TopicPartition};
 pub(crate) struct SharePartition {
     pub(super) group: Arc<ShareGroup>,
     pub(super) partition: Arc<Partition>,
+    /// Set if the partition belongs to the queue that has the group's name.
+    pub(super) queue: Option<QueueLink>,
     /// Locked while records are acquired. It is locked before `state`.
     reader: Mutex<BufferedRecordReader>,
     /// Locked while the state log is written. It is locked before `state`.
@@ -82,6 +87,8 @@ pub(super) struct SharePartitionState {
     pub(super) is_closing: bool,
     /// Whether the timer must wake the members because records have become available.
     must_wake_members: bool,
+    /// When the timer must wake the members because the rate limit allows another delivery.
+    rate_limited_until: Option<Micros>,
     /// The earliest time at which the timer runs again after a failed write.
     write_retry_at: Micros,
     /// When this share-partition was last active. If the process turns out to have been suspended, acquisition locks
@@ -134,6 +141,7 @@ impl SharePartition {
     ) -> Arc<Self> {
         let share = Arc::new(SharePartition {
             group: Arc::clone(group),
+            queue: group.context.queues.link(&group.context.topics, &group.name, &partition),
             partition,
             reader: Mutex::default(),
             writer: Mutex::new(writer),
@@ -152,9 +160,18 @@ impl SharePartition {
         self.partition.name()
     }
 
+    pub(crate) fn topic_id(&self) -> uuid::Uuid {
+        self.partition.topic_id()
+    }
+
     /// Returns the monotonic time that locks and delays are measured in.
     pub(super) fn now(&self) -> Micros {
         self.group.context.micros_since_open(self.group.context.clock.instant())
+    }
+
+    /// Converts a time in microseconds since the broker was opened.
+    pub(crate) fn to_instant(&self, at: u64) -> std::time::Instant {
+        self.group.context.to_instant(at)
     }
 
     pub(super) fn is_initialized(&self) -> bool {
@@ -249,6 +266,9 @@ impl SharePartition {
                 for change in &changes {
                     must_wake_members |= state.in_flight.apply_or_roll_back_change(change, outcome.is_ok());
                 }
+                if outcome.is_ok() {
+                    self.report_finished(&changes, wakeups);
+                }
                 must_wake_members |= self.queue_due_retries(&mut state);
                 if shared.poison_record_isolation.is_active() && state.in_flight.acquired_count() == 0 {
                     shared.poison_record_isolation.request_wake_of_all_groups(); // an isolated record may be waiting for this
@@ -310,7 +330,15 @@ impl SharePartition {
     pub(super) fn backlog(&self) -> Result<i64> {
         let mut state = self.state.lock();
         self.advance_to_log_start(&mut state)?;
-        Ok(state.in_flight.backlog(self.partition.high_watermark()?))
+        Ok(self.backlog_below(&state, self.partition.high_watermark()?))
+    }
+
+    /// Returns the number of unfinished offsets below `log_end`. Without a dead-letter topic, a rejected record counts as
+    /// finished although a queue archives it only a moment later.
+    pub(super) fn backlog_below(&self, state: &SharePartitionState, log_end: Offset) -> i64 {
+        let archiving = state.in_flight.archiving_count();
+        let is_dropped = 0 < archiving && self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_none());
+        (state.in_flight.backlog(log_end) - if is_dropped { archiving } else { 0 }).max(0)
     }
 
     /// Appends a snapshot of the whole state.
@@ -340,6 +368,7 @@ impl SharePartition {
                 state.deleted_unfinished_count += lost.unsigned_abs();
                 let (group, partition) = (&*self.group.name, self.partition.name());
                 tracing::warn!(group, %partition, lost, "records were deleted before the share group was done with them");
+                self.report_skipped(state);
             }
             self.release_poison_permit_if_unused(state);
             state.must_wake_members = true; // records may have waited for their keys or for the poison slot
@@ -390,7 +419,10 @@ impl SharePartition {
     /// Discards the in-flight state and restarts at `start`. The caller must hold the `writer` lock.
     pub(super) fn reset_to(&self, start: Offset) -> Result<()> {
         let mut state = self.lock_state_if_open()?;
-        state.in_flight = InFlightRecords::new(start);
+        let previous = std::mem::replace(&mut state.in_flight, InFlightRecords::new(start));
+        if previous.start() < start {
+            self.report_skipped(&mut state);
+        }
         state.unwritten_changes.clear(); // they refer to the discarded state
         self.release_poison_permit_if_unused(&mut state);
         Ok(())
@@ -430,7 +462,9 @@ impl SharePartition {
         let round = {
             let mut state = self.state.lock();
             let change = state.in_flight.mark_dead_lettered(first, last);
-            state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
+            if self.group.rules().is_some_and(|rules| rules.dead_letter_topic.is_some()) {
+                state.counters.dead_letters += u64::try_from(last - first + 1).unwrap_or(0);
+            }
             state.unwritten_changes.extend(change);
             Arc::clone(&state.next_write)
         };
@@ -461,6 +495,9 @@ mod tests {
         let share = broker.engine().share_groups.find("mails").unwrap().share_partitions().remove(0);
         let count = || share.state.lock().in_flight.annotations().all().len();
         rejected.reject("no such address").wait().unwrap();
+        while !share.state.lock().in_flight.is_finished(0) {
+            std::thread::yield_now(); // the timer archives the job once its outcome is stored
+        }
         assert_eq!(count(), 0, "the reason of an archived record is not kept");
         failed.fail("busy").wait().unwrap();
         assert_eq!(count(), 1);

@@ -61,6 +61,11 @@ impl BufferedRecordReader {
         Ok(records)
     }
 
+    /// Returns whether a read from `offset` would use the buffer instead of fetching.
+    pub(in crate::share) fn has_buffered(&self, offset: Offset) -> bool {
+        self.queue.is_some() && self.next_offset == offset
+    }
+
     /// Sets the isolation level of later reads, and discards records that were buffered at another level.
     pub(in crate::share) fn set_isolation_level(&mut self, level: IsolationLevel) {
         if self.level.replace(level) != Some(level) {

@@ -42,6 +42,7 @@ impl SharePartition {
             .into_iter()
             .chain(dead)
             .chain(state.other_groups_paused_until)
+            .chain(state.rate_limited_until)
             .chain(state.must_wake_members.then_some(0))
             .min()
             .map(|due| due.max(state.write_retry_at))
@@ -62,8 +63,15 @@ impl TimerTask for SharePartition {
             if has_pause_ended {
                 self.group.context.poison_record_isolation.request_wake_of_all_groups();
             }
-            self.queue_due_retries(&mut state) | std::mem::take(&mut state.must_wake_members) | has_pause_ended
+            let has_permit = state.rate_limited_until.take_if(|until| *until <= now).is_some();
+            self.queue_due_retries(&mut state)
+                | std::mem::take(&mut state.must_wake_members)
+                | has_pause_ended
+                | has_permit
         };
+        if let Some(queue) = &self.queue {
+            queue.controls.dispatch_events();
+        }
         if needs_wake {
             self.group.notify_available();
         }

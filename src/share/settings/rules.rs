@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::config::{AutoOffsetReset, IsolationLevel, ShareConsumerConfig, ShareOrder};
 use crate::error::{Error, Result};
 use crate::share::in_flight::StateAfterDelivery;
+use crate::share::queue::RateLimit;
 
 /// The settings on which all members of a group must agree.
 #[derive(Clone, Debug)]
@@ -14,6 +15,11 @@ pub(crate) struct GroupRules {
     pub(in crate::share) max_record_locks: usize,
     pub(in crate::share) max_waiting_records: usize,
     pub(in crate::share) is_ordered_by_key: bool,
+    pub(in crate::share) key_concurrency: usize,
+    pub(in crate::share) rate_limit: Option<RateLimit>,
+    pub(in crate::share) job_limits: JobLimits,
+    /// Whether the group belongs to a queue, which records each dead job even without a dead-letter topic.
+    pub(in crate::share) is_for_queue: bool,
     pub(in crate::share) isolation_level: IsolationLevel,
     pub(in crate::share) auto_offset_reset: AutoOffsetReset,
     pub(in crate::share) allows_renewal: bool,
@@ -29,6 +35,26 @@ pub(crate) struct GroupRules {
     pub(in crate::share) settings_as_key_values: Vec<(&'static str, String)>,
 }
 
+/// The settings of a queue that the jobs layer and the async workers apply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JobLimits {
+    pub(crate) outcome_retention: Duration,
+    pub(crate) max_result_bytes: usize,
+    pub(crate) max_unique_keys: usize,
+    pub(crate) cancel_grace: Duration,
+}
+
+impl JobLimits {
+    pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
+        JobLimits {
+            outcome_retention: config.get_queue_outcome_retention(),
+            max_result_bytes: config.get_queue_result_max_bytes(),
+            max_unique_keys: config.get_queue_unique_max_keys(),
+            cancel_grace: config.get_queue_cancel_grace(),
+        }
+    }
+}
+
 impl GroupRules {
     pub(in crate::share) fn new(config: &ShareConsumerConfig) -> Self {
         GroupRules {
@@ -36,6 +62,14 @@ impl GroupRules {
             max_record_locks: config.get_share_partition_max_record_locks(),
             max_waiting_records: config.get_share_partition_max_waiting_records(),
             is_ordered_by_key: config.get_share_order() == ShareOrder::Key,
+            key_concurrency: config.get_share_key_concurrency(),
+            rate_limit: RateLimit::new(
+                config.get_share_rate_limit_records(),
+                config.get_share_rate_limit_period(),
+                config.get_share_rate_limit_burst(),
+            ),
+            job_limits: JobLimits::new(config),
+            is_for_queue: false,
             isolation_level: config.get_share_isolation_level(),
             auto_offset_reset: config.get_share_auto_offset_reset(),
             allows_renewal: config.get_share_renew_acknowledge_enable(),
@@ -81,7 +115,11 @@ impl GroupRules {
 
     /// Returns the state that a rejected or exhausted record enters.
     pub(in crate::share) fn state_after_rejection(&self) -> StateAfterDelivery {
-        if self.dead_letter_topic.is_some() { StateAfterDelivery::Archiving } else { StateAfterDelivery::Archived }
+        if self.dead_letter_topic.is_some() || self.is_for_queue {
+            StateAfterDelivery::Archiving
+        } else {
+            StateAfterDelivery::Archived
+        }
     }
 
     /// Returns the retry backoff after `delivery_count` deliveries. `seed` selects the jitter, which spreads out records that

@@ -64,7 +64,7 @@ impl SharePartition {
         let mut actions = Vec::new();
         for (part, acks) in self.acquired_ranges_of(lock_owner, acks)? {
             match acks {
-                ACK_TYPE_RENEW => self.renew_lock(part, lock)?,
+                ACK_TYPE_RENEW => _ = self.renew_lock(part, lock)?,
                 ACK_TYPE_RELEASE => actions.push((part, AckAction::Release)),
                 ACK_TYPE_REJECT => actions.push((part, AckAction::Reject("the consumer rejected it".to_owned()))),
                 _ => actions.push((part, AckAction::Accept)), // or a gap: compaction removed the record before it was sent

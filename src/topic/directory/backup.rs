@@ -13,7 +13,7 @@ use crate::sys::{OpenMode, SyncPoint, write_redundant_copy};
 use crate::topic::partition::Partition;
 use crate::topic::topic::Topic;
 use crate::topic::topic_name::{
-    OFFSETS_TOPIC, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
+    JOBS_TOPIC, OFFSETS_TOPIC, SCHEDULE_TOPIC, SCHEMAS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC,
 };
 use crate::topic::topics::Topics;
 
@@ -25,6 +25,9 @@ impl Topics {
     /// and the visible range only grows, so none points past the end of a partition that is copied later. Schemas are
     /// copied last, because each exists before the records that refer to it. Transaction state is also copied last, so
     /// that it covers the producer epochs in the logs.
+    ///
+    /// Job outcomes are copied after share group state, so that each finished job has its outcome. They are copied before
+    /// the jobs, so that a replaced job has its successor, and a recurring job all occurrences that it counts as pushed.
     ///
     /// Scheduled records are copied before their destination topics. A record that is delivered between the two copies
     /// is then in both, whereas the opposite order would lose it.
@@ -60,11 +63,12 @@ impl Topics {
         let mut report = CheckpointReport::default();
         let copy_phase = |topic: &Topic| match &**topic.name() {
             OFFSETS_TOPIC | SHARE_STATE_TOPIC => 0,
-            SCHEDULE_TOPIC => 1,
-            SCHEMAS_TOPIC | TRANSACTION_STATE_TOPIC => 3,
-            _ => 2,
+            JOBS_TOPIC => 1,
+            SCHEDULE_TOPIC => 2,
+            SCHEMAS_TOPIC | TRANSACTION_STATE_TOPIC => 4,
+            _ => 3,
         };
-        for phase in 0..4 {
+        for phase in 0..5 {
             // List the topics again in each phase, because the broker can create topics during the backup. For example,
             // the share group state copied in an earlier phase may refer to a new dead-letter topic.
             for topic in self.all().iter().filter(|topic| copy_phase(topic) == phase) {

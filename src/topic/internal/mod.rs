@@ -1,5 +1,5 @@
 //! Internal topics, in which the engine stores its own state: committed offsets, share-group state, transactions, scheduled
-//! records, schemas and group settings.
+//! records, job outcomes, schemas and group settings.
 //!
 //! [`InternalTopic`] creates a topic on first use and finds its partitions. [`replay`] reads a partition back. The owner of each
 //! topic supplies the record format and the policy for corrupt records.

@@ -36,6 +36,12 @@ impl PendingWrite {
         PendingWrite { partition, end_offset, requirement: CompletionCondition::Durability(durability) }
     }
 
+    /// Returns the same write, which completes only once it has reached `durability`.
+    #[cfg(feature = "cron")]
+    pub(crate) fn requiring(self, durability: Durability) -> Self {
+        PendingWrite::with_durability(self.partition, self.end_offset, durability)
+    }
+
     pub(crate) fn partition(&self) -> &Arc<Partition> {
         &self.partition
     }

@@ -1,0 +1,104 @@
+//! The headers that precede the application's headers in the record of a job.
+//!
+//! | header | value |
+//! |---|---|
+//! | `__job.id` | the id, if the job came from the schedule or was redriven |
+//! | `__job.key` | `unique:<sequence>:<window in ms>:<key>` or `replace:<sequence>:0:<key>` |
+//! | `__job.recurring` | `<due time>:<number of occurrences that follow in the same push>:<name of the entry>` |
+//!
+//! A malformed header is ignored, because any producer can write to a queue's topic.
+
+use uuid::Uuid;
+
+use super::id::{JobId, QueueTag};
+use super::keys::KeyHash;
+use crate::record::{Headers, Record};
+use crate::share::{JOB_HEADER_PREFIX, JobLocation};
+use crate::types::{NO_TIMESTAMP, Timestamp};
+
+pub(super) const ID_HEADER: &str = "__job.id";
+pub(super) const KEY_HEADER: &str = "__job.key";
+#[cfg(feature = "cron")]
+pub(super) const RECURRING_HEADER: &str = "__job.recurring";
+
+/// What a push does if an unfinished job has the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyMode {
+    /// The push stores nothing. The job also holds its key for this many milliseconds after it is done.
+    Unique { window_ms: i64 },
+    /// The new job takes the place of the other one.
+    Replace,
+}
+
+/// The decoded value of [`KEY_HEADER`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct JobKey {
+    pub(super) hash: KeyHash,
+    pub(super) mode: KeyMode,
+    /// Orders the jobs with one key across partitions and the schedule.
+    pub(super) sequence: i64,
+}
+
+impl JobKey {
+    pub(super) fn encode(key: &[u8], mode: KeyMode, sequence: i64) -> Vec<u8> {
+        let prefix = match mode {
+            KeyMode::Unique { window_ms } => format!("unique:{sequence}:{window_ms}:"),
+            KeyMode::Replace => format!("replace:{sequence}:0:"),
+        };
+        [prefix.as_bytes(), key].concat()
+    }
+
+    /// Returns the key in the `headers` of a job of the queue with this topic id.
+    pub(super) fn find(queue: Uuid, headers: Headers<'_>) -> Option<Self> {
+        JobKey::decode(queue, job_header(headers, KEY_HEADER)?)
+    }
+
+    pub(super) fn decode(queue: Uuid, value: &[u8]) -> Option<Self> {
+        let mut fields = value.splitn(4, |byte| *byte == b':');
+        let (mode, sequence, window_ms) = (fields.next()?, number(fields.next()?)?, number(fields.next()?)?);
+        let mode = match mode {
+            b"unique" => KeyMode::Unique { window_ms },
+            b"replace" => KeyMode::Replace,
+            _ => return None,
+        };
+        Some(JobKey { hash: KeyHash::new(queue, fields.next()?), mode, sequence })
+    }
+
+    /// Returns for how many milliseconds the key stays held after the job is done, if at all.
+    pub(super) fn window_ms(self) -> Option<Timestamp> {
+        match self.mode {
+            KeyMode::Unique { window_ms } if 0 < window_ms => Some(window_ms),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn number(digits: &[u8]) -> Option<i64> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Returns the value of one of the leading job headers.
+pub(super) fn job_header<'a>(headers: Headers<'a>, name: &str) -> Option<&'a [u8]> {
+    let mut leading = headers.take_while(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()));
+    leading.find(|header| header.key_bytes() == name.as_bytes())?.value()
+}
+
+/// Returns `headers` without the leading job headers.
+pub(crate) fn application_headers(headers: Headers<'_>) -> Headers<'_> {
+    headers.skip_prefixed(JOB_HEADER_PREFIX)
+}
+
+impl JobId {
+    /// Returns the id of the job whose record is at `location`. An id header of another queue is ignored.
+    pub(crate) fn of_record(queue_topic_id: Uuid, location: JobLocation, record: &Record<'_>) -> JobId {
+        let queue = QueueTag::of(queue_topic_id);
+        let carried = job_header(record.headers(), ID_HEADER).and_then(JobId::parse).filter(|id| id.queue() == queue);
+        carried.unwrap_or_else(|| JobId::at(queue, location, record.timestamp()))
+    }
+
+    /// Like [`of_record`](JobId::of_record), for a caller that cannot prove that it has a record.
+    pub(crate) fn of_record_if_any(queue_topic_id: Uuid, location: JobLocation, record: Option<&Record<'_>>) -> JobId {
+        let without_record = || JobId::at(QueueTag::of(queue_topic_id), location, NO_TIMESTAMP);
+        record.map_or_else(without_record, |record| JobId::of_record(queue_topic_id, location, record))
+    }
+}

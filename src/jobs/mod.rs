@@ -1,0 +1,53 @@
+//! The state of jobs beyond their delivery: ids, outcomes, cancellation, unique keys, pausing and recurrence.
+//!
+//! [`Jobs`] has one [`Tracker`] for each queue. Most of what a tracker knows is derived from the jobs themselves:
+//!
+//! | fact | source |
+//! |---|---|
+//! | the [id](JobId) of a job | its position in its topic, or the header `__job.id` once it has moved |
+//! | whether it is waiting, running or retrying | the share group's delivery state |
+//! | which job holds a unique key | the header `__job.key` of the unfinished jobs |
+//! | that it is done | it is finished, and has no other outcome |
+//!
+//! The rest is in the compacted topic `__thalweg_jobs`, see [`store`]. That topic is created when it is first needed.
+//!
+//! # Invariants
+//!
+//! - A job's outcome is durable before its record is archived or accepted on account of it. A job that is finished without an
+//!   outcome has therefore succeeded.
+//! - A record is durable before an outcome cancels it, and so is the job that replaces it.
+//! - A record with a durable outcome other than `Dead` is not delivered again.
+//! - An outcome other than `Done` is deleted only once the queue has durably stopped answering for jobs of its age.
+//! - The occurrence of a recurring job is durable before the entry's progress passes it.
+//!
+//! # After a crash
+//!
+//! The broker rebuilds the index of each queue that has one, before any job is delivered, sent from the schedule, or
+//! deleted. That also completes interrupted replacements, and finds occurrences that an entry's progress does not cover.
+
+mod completion;
+mod headers;
+mod id;
+mod keys;
+mod push_ack;
+#[cfg(feature = "cron")]
+mod recurring;
+mod registry;
+mod status;
+mod store;
+mod tracker;
+
+pub use completion::JobCompletion;
+pub(crate) use headers::{KeyMode, application_headers};
+pub use id::JobId;
+pub(crate) use push_ack::PendingPush;
+pub use push_ack::{PushAck, Pushed};
+#[cfg(feature = "cron")]
+pub(crate) use recurring::Payload;
+#[cfg(feature = "cron")]
+pub use recurring::{MissedRuns, Recurrence, RecurringJob};
+pub(crate) use registry::Jobs;
+pub use status::JobStatus;
+#[cfg(feature = "_fuzzing")]
+pub(crate) use store::record::check_round_trip;
+pub(crate) use tracker::{ListedJob, NewJob, RedriveTicket, Tracker};

@@ -1,0 +1,139 @@
+//! The acknowledgement of a pushed job.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use super::id::JobId;
+use super::tracker::Tracker;
+use crate::error::{Error, Result};
+use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::topic::PendingWrite;
+use crate::wait::{Completion, CompletionFuture};
+
+/// The result of a push. It prints as the job's id, and the calls that take an id also accept it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pushed {
+    /// The id of the new job, or for a duplicate that of the job which holds the key.
+    pub id: JobId,
+    /// Whether nothing was stored, because another job holds the [unique](crate::queue::JobBuilder::unique) key.
+    pub is_duplicate: bool,
+}
+
+impl From<Pushed> for JobId {
+    fn from(pushed: Pushed) -> JobId {
+        pushed.id
+    }
+}
+
+impl fmt::Display for Pushed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.id.fmt(f)
+    }
+}
+
+/// The acknowledgement of a job that was [pushed](crate::queue::JobBuilder::push).
+///
+/// You can `await` it, [`wait`](PushAck::wait) for it, [check it](PushAck::try_wait) without blocking, or
+/// [`detach`](PushAck::detach) it. It resolves when the job is as durable as its queue requires. If the push has failed and
+/// you drop this without reading the result, the error is logged.
+#[derive(Debug)]
+#[must_use = "the push may have failed: await this acknowledgement, or call `wait` or `detach`"]
+pub struct PushAck {
+    state: Result<PendingPush>,
+    is_result_returned_to_caller: AtomicBool,
+}
+
+/// A job that is in a log, but may not be durable yet.
+#[derive(Debug)]
+pub(crate) struct PendingPush {
+    pushed: Pushed,
+    write: CompletionFuture<PendingWrite>,
+    tracker: Arc<Tracker>,
+    has_replaced_a_job: bool,
+}
+
+impl PendingPush {
+    pub(super) fn new(tracker: &Arc<Tracker>, pushed: Pushed, write: PendingWrite, has_replaced_a_job: bool) -> Self {
+        PendingPush { pushed, write: CompletionFuture::new(write), tracker: Arc::clone(tracker), has_replaced_a_job }
+    }
+
+    fn wait(&self) -> Result<Pushed> {
+        self.write.completion().wait()?;
+        if self.has_replaced_a_job {
+            let _ = self.tracker.complete_replacements(); // so that the new job can be taken now; the timer retries
+        }
+        Ok(self.pushed)
+    }
+}
+
+impl PushAck {
+    pub(crate) fn new(state: Result<PendingPush>) -> Self {
+        PushAck { state, is_result_returned_to_caller: AtomicBool::new(false) }
+    }
+
+    fn pending(&self) -> Result<&PendingPush> {
+        self.is_result_returned_to_caller.store(true, Ordering::Relaxed);
+        self.state.as_ref().map_err(Error::clone)
+    }
+
+    /// Blocks until the job is durable. The calling thread performs the fsync unless another thread is already syncing.
+    ///
+    /// # Errors
+    ///
+    /// The errors that [`push`](crate::queue::JobBuilder::push) lists.
+    pub fn wait(self) -> Result<Pushed> {
+        self.pending()?.wait()
+    }
+
+    /// Blocks like [`wait`](PushAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
+    ///
+    /// A timeout does not undo the push, and you can wait again.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`wait`](PushAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
+    pub fn wait_timeout(&self, timeout: Duration) -> Result<Pushed> {
+        let pending = self.pending()?;
+        let result = pending.write.completion().wait_timeout(timeout);
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout))).map(|()| pending.pushed)
+    }
+
+    /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
+    pub fn try_wait(&self) -> Option<Result<Pushed>> {
+        match self.pending() {
+            Ok(pending) => Some(pending.write.completion().try_get()?.map(|()| pending.pushed)),
+            Err(error) => Some(Err(error)),
+        }
+    }
+
+    /// Discards the acknowledgement. If the job was rejected, the error is logged.
+    pub fn detach(self) {}
+}
+
+/// The future does not block on an fsync. The broker's background thread performs it.
+impl Future for PushAck {
+    type Output = Result<Pushed>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.pending()?;
+        let pending = self.state.as_mut().map_err(|error| error.clone())?;
+        if !pending.tracker.has_background_threads() {
+            return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
+        }
+        Poll::Ready(ready!(Pin::new(&mut pending.write).poll(context)).map(|()| pending.pushed))
+    }
+}
+
+impl Drop for PushAck {
+    fn drop(&mut self) {
+        if let Err(error) = &self.state
+            && !self.is_result_returned_to_caller.load(Ordering::Relaxed)
+        {
+            tracing::warn!("a job was not pushed: {error}");
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! Recurring jobs: stored entries that push a job at each occurrence.
+//!
+//! An occurrence is appended to the queue and synced, and then the entry's progress is. No finished job is deleted in between.
+//! After a crash in between, the broker therefore finds the job by its header, and advances the progress past it.
+
+mod entry;
+mod recurrence;
+
+use std::time::Duration;
+
+pub(super) use self::entry::Entry;
+use self::entry::EntryRecord;
+pub(crate) use self::entry::Payload;
+pub use self::recurrence::{MissedRuns, Recurrence};
+use super::headers::{RECURRING_HEADER, job_header, number};
+use super::id::JobId;
+use super::store::record::{StoredKey, StoredValue};
+use super::tracker::{Tracker, Wakeups, is_missing};
+use crate::error::{Error, Result};
+use crate::log::OffsetSpec;
+use crate::record::Record;
+use crate::schedule::{check_record_fits_topic, read_skipping_corruption};
+use crate::share::JobLocation;
+use crate::sync::Arc;
+use crate::topic::PendingWrite;
+use crate::types::{Durability, Timestamp};
+
+/// A recurring job of a queue, from [`Queue::recurring_jobs`](crate::queue::Queue::recurring_jobs).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecurringJob {
+    /// The name with which it was declared.
+    pub name: String,
+    /// When and how it is pushed.
+    pub recurrence: Recurrence,
+    /// Whether it is [paused](crate::queue::Queue::pause_recurring).
+    pub is_paused: bool,
+    /// The next due time in milliseconds since the Unix epoch, or `None` if it is paused or has no more occurrences.
+    pub next_run: Option<Timestamp>,
+    /// The job that it pushed last.
+    pub last_job: Option<JobId>,
+}
+
+const MAX_NAME_BYTES: usize = 249;
+
+/// The size limit of a stored entry. The whole entry is rewritten at each occurrence.
+const MAX_ENTRY_BYTES: usize = 64 << 10;
+
+const MAX_ENTRIES_PER_QUEUE: usize = 10_000;
+
+/// How late an occurrence can be pushed without counting as missed.
+const ON_TIME_MS: Timestamp = 60_000;
+
+/// The longest interval between two checks of the wall clock, which can be set at any time.
+const CLOCK_CHECK_INTERVAL_MS: Timestamp = 1000;
+
+impl Tracker {
+    /// Creates or updates an entry, durably. An existing one keeps its progress and its pause.
+    pub(crate) fn declare_recurring(&self, name: &str, recurrence: Recurrence, payload: Payload) -> Result<()> {
+        if !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            let reason =
+                format!("the name of a recurring job has {} bytes, but must have 1 to {MAX_NAME_BYTES}", name.len());
+            return Err(Error::illegal_argument(reason));
+        }
+        let (calendar, now) = (recurrence.calendar()?, self.context().clock.now());
+        let header = occurrence_header(name, Timestamp::MAX, u16::MAX.into());
+        check_record_fits_topic(self.topic()?.config(), &payload.to_record((RECURRING_HEADER, &header)), now)?;
+        let next_due = calendar.next_after(now, now);
+        let mut record =
+            EntryRecord { recurrence, payload, is_paused: false, next_due, last_due: None, last_job: None };
+        encode(&record)?;
+        if next_due.is_none() && !self.lock_recurring().contains_key(name) {
+            return Err(Error::illegal_argument(format!(
+                "the recurring job {name:?} would never be due: check its times"
+            )));
+        }
+        self.topic_for(record.recurrence.priority)?;
+        self.context().store.create()?;
+        self.run_recurring(); // occurrences that are already due belong to the old declaration
+
+        let mut wakeups = Wakeups::default(); // dropped after the lock
+        let mut entries = self.lock_recurring();
+        if let Some(old) = entries.get_mut(name) {
+            self.write_entry(name, old, &mut wakeups)?;
+            let (before, after) = (&old.record.recurrence, &record.recurrence);
+            let has_same_times =
+                old.calendar.is_some() && (&before.times, &before.time_zone) == (&after.times, &after.time_zone);
+            let from = old.record.last_due.map_or(now, |last_due| last_due.max(now));
+            let next_due = if has_same_times { old.record.next_due } else { calendar.next_after(from, from) };
+            let EntryRecord { is_paused, last_due, last_job, .. } = old.record;
+            record = EntryRecord { is_paused, next_due, last_due, last_job, ..record };
+            if record == old.record && old.calendar.is_some() {
+                return Ok(());
+            }
+        } else if MAX_ENTRIES_PER_QUEUE <= entries.len() {
+            let reason =
+                format!("queue {} has {MAX_ENTRIES_PER_QUEUE} recurring jobs, which is the limit", self.name());
+            return Err(Error::illegal_state(reason));
+        }
+        self.append_entry(name, Some(&record), &mut wakeups)?;
+        entries.insert(name.to_owned(), Entry::new(record, Some(calendar)));
+        self.schedule_maintenance(Duration::ZERO);
+        self.sync_store()
+    }
+
+    pub(crate) fn list_recurring(&self) -> Vec<RecurringJob> {
+        let describe = |(name, entry): (&String, &Entry)| RecurringJob {
+            name: name.clone(),
+            recurrence: entry.record.recurrence.clone(),
+            is_paused: entry.record.is_paused,
+            next_run: next_run(entry),
+            last_job: entry.record.last_job,
+        };
+        self.lock_recurring().iter().map(describe).collect()
+    }
+
+    /// Removes an entry durably. Returns whether it existed.
+    pub(crate) fn remove_recurring(&self, name: &str) -> Result<bool> {
+        let mut wakeups = Wakeups::default();
+        let mut entries = self.lock_recurring();
+        if !entries.contains_key(name) {
+            return Ok(false);
+        }
+        self.append_entry(name, None, &mut wakeups)?;
+        entries.remove(name);
+        self.sync_store().map(|()| true)
+    }
+
+    /// Pauses or resumes an entry durably. The occurrences during a pause are skipped.
+    pub(crate) fn set_recurring_paused(&self, name: &str, is_paused: bool) -> Result<()> {
+        let mut wakeups = Wakeups::default();
+        let mut entries = self.lock_recurring();
+        let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
+        self.write_entry(name, entry, &mut wakeups)?;
+        let mut record = EntryRecord { is_paused, ..entry.record.clone() };
+        let now = self.context().clock.now();
+        if let Some((calendar, due)) = entry.calendar.as_ref().zip(record.next_due)
+            && entry.record.is_paused
+            && due <= now
+        {
+            record.next_due = calendar.next_after(now, due);
+        }
+        self.append_entry(name, Some(&record), &mut wakeups)?;
+        entry.record = record;
+        self.schedule_maintenance(Duration::ZERO);
+        self.sync_store()
+    }
+
+    /// Pushes the job of an entry now, durably and without changing its next occurrence.
+    pub(crate) fn trigger_recurring(&self, name: &str) -> Result<JobId> {
+        self.make_space(0)?;
+        let mut wakeups = Wakeups::default();
+        let mut entries = self.lock_recurring();
+        let entry = entries.get_mut(name).ok_or_else(|| self.unknown_entry_error(name))?;
+        // The due time -1 keeps recovery from taking this job for an occurrence.
+        let id =
+            self.push_occurrence(entry, &occurrence_header(name, -1, 0), self.context().clock.now(), &mut wakeups)?;
+        (entry.record.last_job, entry.is_unwritten) = (Some(id), true);
+        self.write_entry(name, entry, &mut wakeups).map(|()| id)
+    }
+
+    fn unknown_entry_error(&self, name: &str) -> Error {
+        Error::illegal_argument(format!("queue {} has no recurring job called {name:?}", self.name()))
+    }
+
+    /// Pushes the jobs that are due. Returns the delay until the next call, or `None` if no entry is active.
+    pub(super) fn run_recurring(&self) -> Option<Duration> {
+        let context = self.context();
+        let next_work = |entry: &Entry| if entry.is_unwritten { Some(0) } else { next_run(entry) };
+        let earliest = || self.lock_recurring().values().filter_map(next_work).min();
+        if earliest()? <= context.clock.now() {
+            let has_space = self.make_space(0);
+            let mut wakeups = Wakeups::default(); // dropped last
+            let _retained = context.shares.retain_finished_records();
+            let mut entries = self.lock_recurring();
+            let mut has_failed = false;
+            for (name, entry) in entries.iter_mut().filter(|_| self.topic().is_ok()) {
+                let pushed = self.push_due(name, entry, &has_space, &mut wakeups);
+                let result = pushed.and(self.write_entry(name, entry, &mut wakeups));
+                if let Some(error) = result.as_ref().err().filter(|_| !entry.has_logged_error) {
+                    tracing::error!(
+                        queue = &**self.name(),
+                        name,
+                        "cannot push a recurring job; retrying every second: {error}"
+                    );
+                }
+                entry.has_logged_error = result.is_err();
+                has_failed |= result.is_err();
+            }
+            if has_failed {
+                return Some(Duration::from_secs(1));
+            }
+        }
+        let delay = earliest()?.saturating_sub(context.clock.now()).clamp(0, CLOCK_CHECK_INTERVAL_MS);
+        Some(Duration::from_millis(delay.unsigned_abs()))
+    }
+
+    /// Appends the jobs of an entry that are due, and advances its progress in memory.
+    fn push_due(&self, name: &str, entry: &mut Entry, has_space: &Result<()>, wakeups: &mut Wakeups) -> Result<()> {
+        let now = self.context().clock.now();
+        let Some((first, calendar)) = next_run(entry).filter(|due| *due <= now).zip(entry.calendar.as_ref()) else {
+            return Ok(());
+        };
+        let recurrence = &entry.record.recurrence;
+        let count = if let MissedRuns::UpTo(count) = recurrence.missed_runs { count.into() } else { 1 };
+        let occurrences = calendar.latest_occurrences(first, now, count);
+        let latest = occurrences.last().copied().unwrap_or(first);
+        let is_missed = first < latest || first < self.context().opened_at || ON_TIME_MS < now.saturating_sub(first);
+        let previous = entry.record.last_job.filter(|_| !recurrence.allows_overlap);
+        let is_overlapping = previous.map_or(Ok(false), |previous| self.is_unfinished(previous))?;
+        if is_overlapping || is_missed && recurrence.missed_runs == MissedRuns::Skip {
+            tracing::debug!(queue = &**self.name(), name, is_overlapping, "skipping the due runs of a recurring job");
+            entry.advance_past(latest);
+            return Ok(());
+        }
+        has_space.clone()?;
+        for (following, due) in occurrences.iter().rev().enumerate().rev() {
+            let id = self.push_occurrence(entry, &occurrence_header(name, *due, following), *due, wakeups)?;
+            record_occurrence(entry, *due, following == 0, id);
+        }
+        Ok(())
+    }
+
+    fn push_occurrence(
+        &self,
+        entry: &mut Entry,
+        header: &[u8],
+        due: Timestamp,
+        wakeups: &mut Wakeups,
+    ) -> Result<JobId> {
+        // Creating a topic could wait for a backup, so use the queue's own topic if that of the priority was deleted.
+        let topic = match self.context().topics.get(&entry.record.recurrence.priority.topic_of(self.name())) {
+            Err(error) if is_missing(&error) => self.topic()?,
+            topic => topic?,
+        };
+        let (id, write) =
+            self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, wakeups)?;
+        entry.unsynced_jobs.push(write.requiring(Durability::Fsync));
+        Ok(id)
+    }
+
+    /// Syncs the jobs that an entry has pushed, and then stores its progress durably.
+    fn write_entry(&self, name: &str, entry: &mut Entry, wakeups: &mut Wakeups) -> Result<()> {
+        if !entry.is_unwritten {
+            return Ok(());
+        }
+        while let Some(write) = entry.unsynced_jobs.last() {
+            wakeups.wake_partition(write.partition());
+            match write.wait_under_lock() {
+                Err(error) if !is_missing(&error) => return Err(error),
+                _ => entry.unsynced_jobs.pop(),
+            };
+        }
+        self.append_entry(name, Some(&entry.record), wakeups)?;
+        self.sync_store()?;
+        entry.is_unwritten = false;
+        Ok(())
+    }
+
+    fn append_entry(&self, name: &str, record: Option<&EntryRecord>, wakeups: &mut Wakeups) -> Result<()> {
+        let (context, bytes) = (self.context(), record.map(encode).transpose()?);
+        let record = (StoredKey::Recurring(name), bytes.as_deref().map(StoredValue::Recurring));
+        wakeups.wake_partition(context.store.partition()?);
+        context.store.append(self.topic_id(), &[record], context.clock.now()).map(drop)
+    }
+
+    fn sync_store(&self) -> Result<()> {
+        self.context().store.pending_write()?.wait_under_lock()
+    }
+
+    /// Advances each entry past the occurrences that are in the queue, although its stored progress does not cover them.
+    pub(super) fn recover_recurring(&self) -> Result<()> {
+        let mut wakeups = Wakeups::default();
+        let mut entries = self.lock_recurring();
+        let Some(earliest) = entries.values().filter_map(next_run).min() else { return Ok(()) };
+        let mut found = Vec::new();
+        for (first, partition) in self.partitions().unwrap_or_default().iter().filter(|(_, found)| found.log().is_ok())
+        {
+            let write = PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync);
+            match write.wait_under_lock() {
+                Err(error) if error.is_retriable() => return Err(error),
+                _ => {}
+            }
+            let end = partition.high_watermark()?;
+            let mut offset = match partition.list_offset(OffsetSpec::Timestamp(earliest)) {
+                Ok(found) => found.map_or(end, |found| found.offset),
+                Err(_) => partition.log_start()?,
+            };
+            while offset < end {
+                let records = read_skipping_corruption(partition, offset)?;
+                for record in &records {
+                    let id =
+                        JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..*first }, &record);
+                    let occurrence = parse_occurrence(&record).filter(|(name, ..)| entries.contains_key(*name));
+                    found.extend(occurrence.map(|(name, due, is_last)| (due, name.to_owned(), is_last, id)));
+                }
+                offset = records.next_offset().max(offset + 1);
+            }
+        }
+        found.sort_unstable();
+        for (due, name, is_last, id) in found {
+            if let Some(entry) = entries.get_mut(&name).filter(|entry| next_run(entry).is_some_and(|next| next <= due))
+            {
+                record_occurrence(entry, due, is_last, id);
+            }
+        }
+        for (name, entry) in entries.iter_mut() {
+            let _ = self.write_entry(name, entry, &mut wakeups); // the timer retries
+        }
+        Ok(())
+    }
+}
+
+fn next_run(entry: &Entry) -> Option<Timestamp> {
+    entry.record.next_due.filter(|_| !entry.record.is_paused && entry.calendar.is_some())
+}
+
+/// Records a pushed occurrence. Only the last job of a catch-up counts as the previous job, so that an interrupted catch-up
+/// continues.
+fn record_occurrence(entry: &mut Entry, due: Timestamp, is_last: bool, id: JobId) {
+    entry.advance_past(due);
+    if is_last {
+        entry.record.last_job = Some(id);
+    }
+}
+
+fn occurrence_header(name: &str, due: Timestamp, following: usize) -> Vec<u8> {
+    format!("{due}:{following}:{name}").into_bytes()
+}
+
+/// Returns the entry's name, the due time, and whether it was the last job of its push.
+fn parse_occurrence<'a>(record: &Record<'a>) -> Option<(&'a str, Timestamp, bool)> {
+    let mut fields = job_header(record.headers(), RECURRING_HEADER)?.splitn(3, |byte| *byte == b':');
+    let (due, following) = (number(fields.next()?)?, number(fields.next()?)?);
+    Some((str::from_utf8(fields.next()?).ok()?, due, following == 0))
+}
+
+fn encode(record: &EntryRecord) -> Result<Vec<u8>> {
+    // The limit leaves out the job id, which is added when the entry first runs.
+    let len_max = MAX_ENTRY_BYTES + if record.last_job.is_some() { 18 } else { 0 };
+    record.encode().ok().filter(|bytes| bytes.len() <= len_max).ok_or_else(|| {
+        Error::illegal_argument(
+            "a recurring job must have at most 64 KiB, including its payload: push a reference to larger data",
+        )
+    })
+}

@@ -1,0 +1,225 @@
+//! The trackers of all queues, and the calls that reach them from share groups and from the schedule.
+
+use std::collections::HashMap;
+
+use uuid::Uuid;
+
+use super::store::{JobStore, StoredQueue};
+use super::tracker::Tracker;
+use crate::client::ProducerRecord;
+use crate::clock::Clock;
+use crate::error::{Error, ErrorKind, Result};
+use crate::record::{Headers, Record};
+use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
+use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, ShareGroups};
+use crate::sync::{Arc, AtomicBool, Ordering, RwLock, Weak};
+use crate::topic::{Partition, Topic, Topics};
+use crate::types::{Offset, Timestamp};
+use crate::wait::Timer;
+
+/// The job state of a broker.
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    context: Arc<JobsContext>,
+    /// The trackers by the id of their queue's topic. No other lock is taken while this one is held, except to create
+    /// a tracker.
+    trackers: RwLock<HashMap<Uuid, Arc<Tracker>>>,
+}
+
+/// The services that all trackers use.
+#[derive(Debug)]
+pub(super) struct JobsContext {
+    pub(super) topics: Arc<Topics>,
+    pub(super) shares: Arc<ShareGroups>,
+    pub(super) schedule: Arc<Schedule>,
+    pub(super) clock: Arc<dyn Clock>,
+    /// The timer for tasks that may block on disk I/O.
+    pub(super) timer: Arc<Timer>,
+    pub(super) store: JobStore,
+    /// When the broker was opened.
+    pub(super) opened_at: Timestamp,
+    /// Whether the store was corrupt at that time, so that the outcomes of earlier jobs are unknown.
+    pub(super) has_lost_outcomes: bool,
+    /// Set once, before the waiters are woken.
+    closed: AtomicBool,
+}
+
+impl JobsContext {
+    pub(super) fn check_open(&self) -> Result<()> {
+        if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
+    }
+}
+
+impl Jobs {
+    /// Loads the state of all queues. The schedule must not have started, and no finished job may be deleted meanwhile.
+    /// Also returns the corruption that was found in the stored state, if any.
+    ///
+    /// # Errors
+    ///
+    /// An I/O error, or a full disk while outcomes of lost records are deleted. The broker must not accept appends then.
+    pub(crate) fn open(
+        topics: &Arc<Topics>,
+        shares: &Arc<ShareGroups>,
+        schedule: &Arc<Schedule>,
+        clock: &Arc<dyn Clock>,
+        timer: &Arc<Timer>,
+    ) -> Result<(Arc<Self>, Option<Error>)> {
+        let (store, mut loaded) = JobStore::open(topics)?;
+        if let Some(error) = &loaded.corruption {
+            tracing::error!(
+                "stored job state is lost: cancelled jobs may run, paused queues may resume, and recurring jobs may \
+                 have to be declared again: {error}"
+            );
+        }
+        let context = Arc::new(JobsContext {
+            topics: Arc::clone(topics),
+            shares: Arc::clone(shares),
+            schedule: Arc::clone(schedule),
+            clock: Arc::clone(clock),
+            timer: Arc::clone(timer),
+            store,
+            opened_at: clock.now(),
+            has_lost_outcomes: loaded.corruption.is_some(),
+            closed: AtomicBool::new(false),
+        });
+        let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
+        let weak: Weak<Jobs> = Arc::downgrade(&jobs);
+        shares.set_queue_observer(weak.clone());
+        schedule.set_observer(weak);
+        for topic in topics.all() {
+            if let Some(stored) = loaded.queues.remove(&topic.id()) {
+                let tracker = Tracker::new(&jobs.context, &topic, stored);
+                jobs.trackers.write().insert(topic.id(), Arc::clone(&tracker));
+                tracker.recover()?;
+            }
+        }
+        for (queue, stored) in loaded.queues.iter().filter(|_| topics.are_all_readable()) {
+            let _ = jobs.context.store.delete(*queue, &stored.keys(), clock.now()); // the next open tries again
+        }
+        Ok((jobs, loaded.corruption))
+    }
+
+    /// Returns the tracker of the queue `name`.
+    ///
+    /// # Errors
+    ///
+    /// `UnknownTopicOrPartition` if the queue's topic was deleted, and `Closed`.
+    pub(crate) fn tracker(&self, name: &str) -> Result<Arc<Tracker>> {
+        self.context.check_open()?;
+        Ok(self.tracker_for(&*self.context.topics.get(name)?))
+    }
+
+    fn tracker_for(&self, topic: &Topic) -> Arc<Tracker> {
+        self.existing_tracker(topic.id()).unwrap_or_else(|| {
+            let create = || Tracker::new(&self.context, topic, StoredQueue::default());
+            Arc::clone(self.trackers.write().entry(topic.id()).or_insert_with(create))
+        })
+    }
+
+    fn existing_tracker(&self, topic_id: Uuid) -> Option<Arc<Tracker>> {
+        self.trackers.read().get(&topic_id).cloned()
+    }
+
+    fn all_trackers(&self) -> Vec<Arc<Tracker>> {
+        let mut trackers: Vec<_> = self.trackers.read().values().cloned().collect();
+        trackers.sort_unstable_by(|a, b| a.name().cmp(b.name())); // so that simulations are repeatable
+        trackers
+    }
+
+    /// Returns the tracker of a queue, unless the queue was deleted.
+    pub(crate) fn tracker_of_controls(&self, queue: &QueueControls) -> Option<Arc<Tracker>> {
+        self.existing_tracker(queue.topic_id()).or_else(|| {
+            let topic = self.context.topics.get(queue.name()).ok().filter(|topic| topic.id() == queue.topic_id())?;
+            Some(self.tracker_for(&topic))
+        })
+    }
+
+    /// Returns the tracker of the queue whose jobs the topic `name` stores, if there is such a queue.
+    pub(crate) fn tracker_of_topic(&self, name: &str) -> Option<Arc<Tracker>> {
+        let (queue, _) = Priority::split_topic(name);
+        let topic = self.context.topics.get(queue).ok()?;
+        let is_queue = || topic.config().get_retention_share_hold() && self.context.shares.is_share_group(queue);
+        self.existing_tracker(topic.id()).or_else(|| is_queue().then(|| self.tracker_for(&topic)))
+    }
+
+    /// Schedules a record for any topic, like [`Schedule::add`].
+    pub(crate) fn schedule(
+        &self,
+        record: &ProducerRecord<'_>,
+        partition: Option<i32>,
+        at: Timestamp,
+    ) -> Result<ScheduleAck> {
+        match self.tracker_of_topic(record.get_topic()) {
+            Some(tracker) => tracker.schedule_record(record, partition, at),
+            None => self.context.schedule.add(record, partition, at),
+        }
+    }
+
+    /// Cancels a scheduled record of any topic, like [`Schedule::cancel`].
+    pub(crate) fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
+        let is_cancelled = self.context.schedule.cancel(id)?;
+        if is_cancelled {
+            self.all_trackers().iter().try_for_each(|tracker| tracker.on_schedule_cancelled(id))?;
+        }
+        Ok(is_cancelled)
+    }
+
+    /// Updates the trackers after the deletion of the topic `name`. The caller must not hold a lock.
+    pub(crate) fn on_topic_deleted(&self, name: &str) {
+        let (queue, _) = Priority::split_topic(name);
+        for tracker in self.all_trackers().iter().filter(|tracker| **tracker.name() == *queue) {
+            if tracker.is_deleted() {
+                self.trackers.write().remove(&tracker.topic_id());
+                tracker.delete_state();
+            } else if queue != name {
+                tracker.on_jobs_lost();
+            }
+        }
+    }
+
+    /// Stops the background work, and fails all waits for jobs.
+    pub(crate) fn close(&self) {
+        self.context.closed.store(true, Ordering::Release);
+        for tracker in self.all_trackers() {
+            tracker.close();
+        }
+    }
+}
+
+impl QueueObserver for Jobs {
+    fn admit(&self, queue: &QueueControls, location: JobLocation, record: &Record<'_>) -> Admission {
+        self.existing_tracker(queue.topic_id()).map_or(Admission::Deliver, |tracker| tracker.admit(location, record))
+    }
+
+    fn on_events(&self, queue: &QueueControls) {
+        if let Some(tracker) = self.tracker_of_controls(queue) {
+            tracker.on_events();
+        }
+    }
+
+    fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()> {
+        self.existing_tracker(queue.topic_id()).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
+    }
+
+    fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord> {
+        self.tracker_of_controls(queue).map_or(Ok(DeathRecord::default()), |tracker| tracker.record_death(&job))
+    }
+}
+
+impl ScheduleObserver for Jobs {
+    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision {
+        self.tracker_of_topic(topic).map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers))
+    }
+
+    fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {
+        if let Some(tracker) = self.tracker_of_topic(partition.name().topic()) {
+            tracker.on_scheduled_sent(partition, base_offset, ids);
+        }
+    }
+
+    fn on_records_lost(&self) {
+        for tracker in self.all_trackers() {
+            tracker.on_jobs_lost();
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The internal topic `__thalweg_jobs`: one compacted partition, whose records are defined in [`record`].
+//!
+//! Appends are synced within a second. A caller that depends on a record waits for its sync.
+
+pub(super) mod record;
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use self::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
+use super::id::JobId;
+use super::keys::{Holder, KeyHash};
+use crate::config::{CleanupPolicy, TopicConfig};
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::Fetched;
+use crate::record::{BatchBuilder, Compression, Record};
+use crate::sync::{Arc, OnceLock};
+use crate::topic::{FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
+use crate::types::{Durability, Offset, Timestamp};
+
+/// The log of job state of all queues.
+#[derive(Debug)]
+pub(super) struct JobStore {
+    topic: InternalTopic,
+    partition: OnceLock<Arc<Partition>>,
+}
+
+/// What the log holds for one queue.
+#[derive(Debug, Default)]
+pub(super) struct StoredQueue {
+    pub(super) record: Option<QueueRecord>,
+    pub(super) outcomes: BTreeMap<JobId, OutcomeEntry>,
+    pub(super) windows: BTreeMap<KeyHash, Holder>,
+    /// The encoded recurring jobs, by name.
+    pub(super) recurring: BTreeMap<String, Vec<u8>>,
+}
+
+/// The part of an [`Outcome`] that is kept in memory. Results and failure reasons are read from the log on demand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct OutcomeEntry {
+    pub(super) kind: OutcomeKind,
+    pub(super) ended_at: Timestamp,
+    pub(super) store_offset: Offset,
+}
+
+impl StoredQueue {
+    pub(super) fn keys(&self) -> Vec<StoredKey<'_>> {
+        let outcomes = self.outcomes.keys().map(|id| StoredKey::Outcome(*id));
+        let windows = self.windows.keys().map(|hash| StoredKey::Window(*hash));
+        let recurring = self.recurring.keys().map(|name| StoredKey::Recurring(name));
+        outcomes.chain(windows).chain(recurring).chain(self.record.map(|_| StoredKey::Queue)).collect()
+    }
+}
+
+/// The result of reading the log.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    pub(super) queues: HashMap<Uuid, StoredQueue>,
+    /// The first corruption. Any record may have been lost to it.
+    pub(super) corruption: Option<Error>,
+}
+
+impl Replay for Loaded {
+    fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
+        let invalid = |malformed| format!("a record of job state has {malformed}");
+        let Some((queue, key)) = StoredKey::decode(record.key().unwrap_or_default()).map_err(invalid)? else {
+            return Ok(());
+        };
+        let value = record.value().map(|value| StoredValue::decode(queue, key, value)).transpose().map_err(invalid)?;
+        let stored = self.queues.entry(queue).or_default();
+        match (key, value) {
+            (StoredKey::Queue, Some(StoredValue::Queue(record))) => stored.record = Some(record),
+            (StoredKey::Queue, _) => stored.record = None,
+            (StoredKey::Outcome(id), Some(StoredValue::Outcome(Outcome { kind, ended_at, .. }))) => {
+                stored.outcomes.insert(id, OutcomeEntry { kind, ended_at, store_offset: record.offset() });
+            }
+            (StoredKey::Outcome(id), _) => _ = stored.outcomes.remove(&id),
+            (StoredKey::Window(hash), Some(StoredValue::Window(holder))) => _ = stored.windows.insert(hash, holder),
+            (StoredKey::Window(hash), _) => _ = stored.windows.remove(&hash),
+            (StoredKey::Recurring(name), Some(StoredValue::Recurring(entry))) => {
+                stored.recurring.insert(name.to_owned(), entry.to_vec());
+            }
+            (StoredKey::Recurring(name), _) => _ = stored.recurring.remove(name),
+        }
+        Ok(())
+    }
+
+    /// Fetches one batch at a time, so that a corrupt batch does not hide its neighbours.
+    fn fetch(&self, partition: &Partition, offset: Offset) -> Result<Fetched> {
+        partition.fetch(offset, &FetchOptions::new().max_bytes(1))
+    }
+
+    fn on_corruption(&mut self, error: Error) -> Result<()> {
+        self.corruption.get_or_insert(error);
+        Ok(())
+    }
+}
+
+/// The maximum number of tombstones in one batch.
+const TOMBSTONES_PER_BATCH: usize = 1000;
+
+impl JobStore {
+    /// Opens the log and reads it, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// An I/O error. Corruption is part of the result instead.
+    pub(super) fn open(topics: &Arc<Topics>) -> Result<(Self, Loaded)> {
+        let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(16 << 20);
+        let config =
+            config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
+        let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);
+        let (store, mut loaded) = (JobStore { topic, partition: OnceLock::new() }, Loaded::default());
+        let read = store.topic.get_if_exists().and_then(|topic| {
+            let Some(topic) = topic else { return Ok(()) };
+            store.topic.apply_own_config();
+            let partition = topic.partition(0)?;
+            if partition.has_directory() {
+                let _ = store.partition.set(Arc::clone(partition));
+            }
+            replay(partition, &mut 0, &mut loaded)?;
+            partition.check_can_receive_records()
+        });
+        match read {
+            Err(error) if matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => return Err(error),
+            Err(error) => _ = loaded.corruption.get_or_insert(error),
+            Ok(()) => {}
+        }
+        Ok((store, loaded))
+    }
+
+    pub(super) fn exists(&self) -> bool {
+        self.partition.get().is_some()
+    }
+
+    /// Durably creates the log, unless it exists. This can wake tasks, so the caller must not hold a lock.
+    pub(super) fn create(&self) -> Result<()> {
+        if !self.exists() {
+            let _ = self.partition.set(self.topic.partition(0)?);
+        }
+        Ok(())
+    }
+
+    pub(super) fn partition(&self) -> Result<&Arc<Partition>> {
+        self.partition.get().ok_or_else(|| Error::storage("the topic __thalweg_jobs could not be created"))
+    }
+
+    /// Appends records atomically, and returns the offset of the first. A value of `None` deletes its key. The caller
+    /// must wake the partition's waiters after releasing its locks.
+    pub(super) fn append(
+        &self,
+        queue: Uuid,
+        records: &[(StoredKey<'_>, Option<StoredValue<'_>>)],
+        now: Timestamp,
+    ) -> Result<Offset> {
+        let mut batch = BatchBuilder::new();
+        for (key, value) in records {
+            let value = value.as_ref().map(StoredValue::encode);
+            batch.push(now, Some(&key.encode(queue)), value.as_deref(), std::iter::empty());
+        }
+        let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
+        Ok(self.partition()?.append(batch, Durability::Interval, false)?.base_offset)
+    }
+
+    /// Appends tombstones for any number of keys, like [`append`](JobStore::append) but not atomically.
+    pub(super) fn delete(&self, queue: Uuid, keys: &[StoredKey<'_>], now: Timestamp) -> Result<()> {
+        keys.chunks(TOMBSTONES_PER_BATCH).try_for_each(|keys| {
+            self.append(queue, &keys.iter().map(|key| (*key, None)).collect::<Vec<_>>(), now).map(drop)
+        })
+    }
+
+    /// Returns the write that completes when everything that was appended so far is durable.
+    pub(super) fn pending_write(&self) -> Result<PendingWrite> {
+        let partition = self.partition()?;
+        Ok(PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync))
+    }
+
+    pub(super) fn is_durable(&self, entry: OutcomeEntry) -> bool {
+        self.partition.get().is_some_and(|partition| entry.store_offset < partition.durable_end_offset())
+    }
+
+    /// Reads the outcome of `id`, and passes it to `convert`. The caller must keep it from being replaced meanwhile.
+    pub(super) fn read_outcome<T>(
+        &self,
+        queue: Uuid,
+        id: JobId,
+        entry: OutcomeEntry,
+        convert: impl FnOnce(Outcome<'_>) -> T,
+    ) -> Result<T> {
+        let (partition, offset) = (self.partition()?, entry.store_offset);
+        let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?.decode(true)?;
+        let value = records.iter().next().filter(|record| record.offset() == offset).and_then(|record| record.value());
+        match value.map(|value| StoredValue::decode(queue, StoredKey::Outcome(id), value)) {
+            Some(Ok(StoredValue::Outcome(outcome))) => Ok(convert(outcome)),
+            _ => {
+                let reason = format!("the outcome of job {id} is missing");
+                Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name()))
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The changes that a delivery causes: admission, progress, success and death.
+
+use std::time::Duration;
+
+use super::{Locked, Tracker, WatchedJob};
+use crate::error::Result;
+use crate::jobs::headers::JobKey;
+use crate::jobs::id::JobId;
+use crate::jobs::keys::Holder;
+use crate::jobs::store::record::{OutcomeKind, StoredKey, StoredValue};
+use crate::record::Record;
+use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, QueueEvent};
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition, PendingWrite};
+use crate::types::{Offset, Timestamp};
+
+impl Tracker {
+    /// Implements [`QueueObserver::admit`](crate::share::QueueObserver::admit). It causes no wake-up.
+    pub(in crate::jobs) fn admit(&self, location: JobLocation, record: &Record<'_>) -> Admission {
+        let job = self.identify(location, record);
+        let mut locked = self.lock();
+        if let Some(index) = &mut locked.state.index {
+            index.record_arrival(job.id, location); // a worker can be faster than the schedule's report
+        }
+        locked.watch(location, job);
+        if locked.binding_outcome(job.id).is_some() {
+            Admission::Withdraw
+        } else if job.key.is_some_and(|key| locked.state.keys.predecessors_of(key.hash).next().is_some()) {
+            Admission::Defer
+        } else {
+            Admission::Deliver
+        }
+    }
+
+    pub(in crate::jobs) fn on_events(&self) {
+        self.lock().apply_events();
+    }
+
+    /// Stores the progress of a delivery, unless a later delivery of the job has stored its own.
+    pub(crate) fn set_progress(&self, id: JobId, delivery_id: u64, text: String) {
+        let progress = &mut self.state.lock().progress;
+        if progress.get(&id).is_none_or(|(setter, _)| *setter <= delivery_id) {
+            progress.insert(id, (delivery_id, text));
+        }
+    }
+
+    pub(crate) fn clear_progress(&self, id: JobId, delivery_id: u64) {
+        let progress = &mut self.state.lock().progress;
+        if progress.get(&id).is_some_and(|(setter, _)| *setter == delivery_id) {
+            progress.remove(&id);
+        }
+    }
+
+    /// Returns whether the success of the job at `location` must be stored even if it has no result.
+    pub(crate) fn must_record_success(&self, location: JobLocation) -> bool {
+        let state = self.state.lock();
+        state.watched.get(&location).is_some_and(|job| {
+            job.key.is_some_and(|key| key.window_ms().is_some())
+                || state.outcomes.get(&job.id).is_some_and(|outcome| outcome.kind.is_final())
+        })
+    }
+
+    /// Returns whether [`record_success`](Tracker::record_success) would have to create the store, which syncs.
+    pub(crate) fn lacks_store(&self) -> bool {
+        !self.context.store.exists()
+    }
+
+    /// Appends the result of a job and the start of its window, and overrides a cancellation. The caller must wait for the
+    /// returned write before it accepts the record.
+    pub(crate) fn record_success(
+        &self,
+        id: JobId,
+        location: JobLocation,
+        result: Option<&[u8]>,
+    ) -> Result<PendingWrite> {
+        self.context.store.create()?;
+        let mut locked = self.lock();
+        let key = locked.state.watched.get(&location).and_then(|job| job.key);
+        key.map_or(Ok(()), |key| locked.start_window(id, key))?; // first, so that no crash leaves a job done without it
+        match locked.state.outcomes.get(&id).map(|outcome| outcome.kind) {
+            Some(OutcomeKind::Done) => {}
+            None if result.is_none() => {}
+            _ => locked.write_outcome(id, OutcomeKind::Done, 0, result)?,
+        }
+        self.context.store.pending_write()
+    }
+
+    /// Implements [`QueueObserver::record_death`](crate::share::QueueObserver::record_death).
+    pub(in crate::jobs) fn record_death(&self, dead: &DeadJob<'_>) -> Result<DeathRecord> {
+        let store = &self.context.store;
+        let created = store.create();
+        let mut locked = self.lock();
+        let Some(job) = dead.record.map(|record| self.identify(dead.location, record)) else {
+            locked.on_jobs_lost(); // the id of a corrupt job is unknown
+            return Ok(DeathRecord::default());
+        };
+        if locked.state.index.is_some() {
+            locked.watch(dead.location, job);
+        }
+        let has_other_outcome = locked.state.outcomes.get(&job.id).is_some_and(|outcome| outcome.kind.is_final());
+        let is_repeated =
+            locked.state.last_death == Some((job.id, dead.location)) && locked.state.outcomes.contains_key(&job.id);
+        let written = created.and_then(|()| {
+            if !has_other_outcome && !is_repeated {
+                locked.write_outcome(job.id, OutcomeKind::Dead, dead.attempts, Some(dead.reason.as_bytes()))?;
+                locked.state.last_death = Some((job.id, dead.location));
+            }
+            let partition = store.partition()?;
+            Ok((Arc::clone(partition), partition.log_end()?))
+        });
+        let write = match written {
+            Err(error) if error.is_retriable() => return Err(error),
+            Err(error) => {
+                tracing::warn!(queue = &**self.name(), job.id = %job.id, "cannot store that a job is dead: {error}");
+                locked.forget_jobs_before(job.id.timestamp().saturating_add(1));
+                None
+            }
+            Ok(write) => Some(write),
+        };
+        Ok(DeathRecord { has_other_outcome, id: Some(job.id.to_string()), write })
+    }
+}
+
+impl Locked<'_> {
+    /// Subscribes to the end of an unfinished record. Finished records must be reported since before the caller found it
+    /// unfinished, unless it cannot finish concurrently.
+    pub(super) fn watch(&mut self, location: JobLocation, job: WatchedJob) {
+        self.state.watched.insert(location, job);
+        self.tracker.controls.set_reports_finished(true);
+    }
+
+    /// Applies the events that the queue's share-partitions have reported.
+    pub(super) fn apply_events(&mut self) {
+        for event in self.tracker.controls.take_events() {
+            match event {
+                QueueEvent::Finished { first, last, is_accepted } => {
+                    let range = first..=JobLocation { offset: last, ..first };
+                    while let Some((&location, &job)) = self.state.watched.range(range.clone()).next() {
+                        self.state.watched.remove(&location);
+                        self.on_finished(location, job, is_accepted);
+                    }
+                }
+                QueueEvent::Skipped { partition, start } => {
+                    let until = timestamp_at(&partition, start).unwrap_or(Timestamp::MAX).min(self.now());
+                    self.forget_jobs_before(until.saturating_add(1));
+                    self.request_index_rebuild();
+                }
+            }
+        }
+        self.tracker.controls.set_reports_finished(!self.state.watched.is_empty());
+    }
+
+    fn on_finished(&mut self, location: JobLocation, WatchedJob { id, key }: WatchedJob, is_accepted: bool) {
+        if let Some(index) = &mut self.state.index {
+            index.remove_if_at(id, location);
+        }
+        // A handler in this process has stored all of this before it accepted the job, unless it raced with a
+        // cancellation. Kafka's share consumers have not. The record is finished already, so errors change nothing.
+        if is_accepted {
+            let _ = key.map(|key| self.start_window(id, key));
+            let kind = self.state.outcomes.get(&id).map(|outcome| outcome.kind);
+            if kind.map_or(!self.is_remembered(id), |kind| kind != OutcomeKind::Done) {
+                let _ = self.write_outcome(id, OutcomeKind::Done, 0, None);
+            }
+        }
+        if let Some(key) = key {
+            self.release_key_if_finished(key.hash, id);
+        }
+        self.wake_waiters_of(id);
+    }
+
+    /// Lets a job that has succeeded keep its key for its window, if it has one and still holds the key.
+    fn start_window(&mut self, id: JobId, key: JobKey) -> Result<()> {
+        let is_holder = self.state.keys.holder(key.hash) == Some(Holder { id, held_until: None });
+        let Some(window_ms) = key.window_ms().filter(|_| is_holder) else { return Ok(()) };
+        let holder = Holder { id, held_until: Some(self.now().saturating_add(window_ms)) };
+        self.append(&[(StoredKey::Window(key.hash), Some(StoredValue::Window(holder)))])?;
+        let next_end = self.state.keys.next_window_end();
+        self.state.keys.insert(key.hash, holder);
+        if next_end != self.state.keys.next_window_end() {
+            self.tracker.schedule_maintenance(Duration::from_secs(1));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the timestamp of the first readable record at or after `offset`.
+pub(super) fn timestamp_at(partition: &Partition, offset: Offset) -> Option<Timestamp> {
+    let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
+    Some(records.iter().next()?.timestamp())
+}

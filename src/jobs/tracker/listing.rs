@@ -1,0 +1,93 @@
+//! Listing the scheduled and the unfinished jobs of a queue.
+
+use std::collections::BTreeMap;
+
+use super::Tracker;
+use crate::error::Result;
+use crate::jobs::headers::application_headers;
+use crate::jobs::id::JobId;
+use crate::jobs::status::JobStatus;
+use crate::record::Headers;
+use crate::schedule::{StoredEntry, read_skipping_corruption};
+use crate::share::{JobLocation, Priority};
+
+/// A job in a listing. It borrows from the log.
+#[derive(Debug)]
+pub(crate) struct ListedJob<'a> {
+    pub(crate) id: JobId,
+    pub(crate) status: JobStatus,
+    pub(crate) priority: Priority,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: &'a [u8],
+    pub(crate) headers: Headers<'a>,
+}
+
+impl Tracker {
+    /// Converts the first `max` scheduled jobs, earliest first. No lock is held while `convert` runs.
+    pub(crate) fn list_scheduled<T>(&self, max: usize, convert: impl Fn(ListedJob<'_>) -> Result<T>) -> Result<Vec<T>> {
+        self.topic()?;
+        let schedule = &self.context.schedule;
+        if !schedule.has_topic()? {
+            return Ok(Vec::new());
+        }
+        self.ensure_index_if(true)?;
+        let ids: Vec<_> = {
+            let locked = self.lock();
+            let is_wanted =
+                |id: &JobId| !locked.state.outcomes.contains_key(id) && !locked.state.keys.is_being_replaced(*id);
+            let ids = locked.state.index.iter().flat_map(|index| index.scheduled()).filter(is_wanted);
+            ids.filter_map(JobId::scheduled_id).take(max).collect()
+        };
+        let convert = |entry: StoredEntry<'_>| {
+            convert(ListedJob {
+                id: JobId::scheduled(self.tag(), entry.id),
+                status: JobStatus::Scheduled { due_at: entry.id.at() },
+                priority: Priority::split_topic(entry.topic).1,
+                key: entry.key,
+                value: entry.value.unwrap_or_default(),
+                headers: application_headers(entry.headers),
+            })
+        };
+        let found = ids.into_iter().map(|id| Ok((id, schedule.read_unmoved(id, convert)?)));
+        let mut found: BTreeMap<_, _> = found.collect::<Result<_>>()?;
+        if found.values().any(Option::is_none) {
+            schedule.scan(|entry| {
+                if let Some(job @ None) = found.get_mut(&entry.id) {
+                    *job = Some(convert(entry));
+                }
+            })?;
+        }
+        found.into_values().flatten().collect()
+    }
+
+    /// Converts the first `max` jobs that are waiting, running or retrying, by priority and then in the order of arrival.
+    pub(crate) fn list_unfinished<T>(
+        &self,
+        max: usize,
+        convert: impl Fn(ListedJob<'_>) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut found = Vec::new();
+        for (first, partition) in self.partitions()? {
+            let share = self.context.shares.share_partition(self.name(), &partition)?;
+            let next_unfinished = |from| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from));
+            let (mut offset, end) = (next_unfinished(partition.log_start()?), partition.high_watermark()?);
+            while offset < end && found.len() < max {
+                let records = read_skipping_corruption(&partition, offset)?;
+                for record in records.iter().filter(|record| next_unfinished(record.offset()) == record.offset()) {
+                    if found.len() == max {
+                        break;
+                    }
+                    let id = self.identify(JobLocation { offset: record.offset(), ..first }, &record).id;
+                    let status = self.status(id)?;
+                    if !status.is_finished() {
+                        let (key, value) = (record.key(), record.value().unwrap_or_default());
+                        let headers = application_headers(record.headers());
+                        found.push(convert(ListedJob { id, status, priority: first.priority, key, value, headers })?);
+                    }
+                }
+                offset = next_unfinished(records.next_offset().max(offset + 1));
+            }
+        }
+        Ok(found)
+    }
+}

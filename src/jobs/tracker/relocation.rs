@@ -1,0 +1,170 @@
+//! Jobs that enter the queue at another position than their id names: scheduled jobs, and redriven dead letters.
+
+use super::{Locked, Tracker};
+use crate::error::Result;
+use crate::jobs::headers::{ID_HEADER, JobKey, KEY_HEADER};
+use crate::jobs::id::JobId;
+use crate::jobs::store::OutcomeEntry;
+use crate::jobs::store::record::{OutcomeKind, StoredKey};
+use crate::record::Headers;
+use crate::schedule::{ScheduledId, SendDecision};
+use crate::share::{JobLocation, Priority};
+use crate::sync::{Arc, Ordering};
+use crate::topic::{Partition, PendingWrite};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
+
+/// The reservation of a dead job's id and key, while its record is appended to the queue again. Dropping it without
+/// [`arrived`](RedriveTicket::arrived) leaves the job dead.
+#[derive(Debug)]
+pub(crate) struct RedriveTicket {
+    tracker: Arc<Tracker>,
+    id: JobId,
+    key: Option<JobKey>,
+    /// The outcome that the redrive supersedes.
+    death: Option<OutcomeEntry>,
+    /// The location of another copy of the job, which a crash can have left.
+    other_copy: Option<JobLocation>,
+}
+
+impl Tracker {
+    /// Implements [`ScheduleObserver::before_send`](crate::schedule::ScheduleObserver::before_send).
+    pub(in crate::jobs) fn before_scheduled_send(&self, scheduled: ScheduledId, headers: Headers<'_>) -> SendDecision {
+        let id = JobId::scheduled(self.tag(), scheduled);
+        let mut locked = self.lock();
+        let has_ended = locked.binding_outcome(id).is_some();
+        let Some(index) = &mut locked.state.index else {
+            return if has_ended {
+                SendDecision::Skip
+            } else {
+                SendDecision::SendWithHeader(ID_HEADER, id.to_string())
+            };
+        };
+        if !index.take_already_sent(id) && !has_ended {
+            return SendDecision::SendWithHeader(ID_HEADER, id.to_string());
+        }
+        if has_ended {
+            index.remove_if_on_its_way(id);
+        }
+        if let Some(key) = JobKey::find(self.topic_id(), headers) {
+            locked.release_key_if_finished(key.hash, id);
+        }
+        SendDecision::Skip
+    }
+
+    /// Implements [`ScheduleObserver::on_sent`](crate::schedule::ScheduleObserver::on_sent).
+    pub(in crate::jobs) fn on_scheduled_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {
+        let mut locked = self.lock();
+        for (scheduled, offset) in ids.iter().zip(base_offset..) {
+            locked.record_arrival(JobId::scheduled(self.tag(), *scheduled), location_in(partition.name(), offset));
+        }
+    }
+
+    /// Records that the schedule has cancelled a record, if it is a job that this queue keeps track of.
+    pub(in crate::jobs) fn on_schedule_cancelled(&self, scheduled: ScheduledId) -> Result<()> {
+        let id = JobId::scheduled(self.tag(), scheduled);
+        if self.lock().state.index.as_ref().is_none_or(|index| index.location_of(id) != Some(None)) {
+            return Ok(());
+        }
+        self.begin_cancel(id)?.as_ref().map_or(Ok(()), PendingWrite::wait)?;
+        let mut locked = self.lock();
+        locked.enforce_outcome(id)?;
+        if let Some(index) = &mut locked.state.index {
+            index.remove_if_on_its_way(id);
+        }
+        Ok(())
+    }
+
+    /// Returns whether `id` is that of a job of this queue.
+    pub(crate) fn owns_id(&self, id: JobId) -> bool {
+        id.queue() == self.tag()
+    }
+
+    /// Reserves the id and the key of a dead job, whose record is `record`. Returns `None` if another job holds the key.
+    pub(crate) fn begin_redrive(self: &Arc<Self>, id: JobId, record: &ConsumedRecord) -> Result<Option<RedriveTicket>> {
+        self.ensure_index_if(true)?;
+        let header = record.headers.iter().find(|(name, _)| name == KEY_HEADER).and_then(|(_, value)| value.as_deref());
+        let key = header.and_then(|header| JobKey::decode(self.topic_id(), header));
+        let mut locked = self.lock();
+        if let Some(key) = key
+            && locked.current_holder(key.hash)?.is_some_and(|holder| holder.id != id)
+        {
+            return Ok(None);
+        }
+        if locked.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final()) {
+            // A crash has duplicated the dead letter, and the other copy has ended. The caller asks for one more run.
+            locked.delete(&[StoredKey::Outcome(id)])?;
+            locked.state.outcomes.remove(&id);
+        }
+        let other_copy = locked.state.index.as_mut().and_then(|index| index.insert_on_its_way(id));
+        if let Some(key) = key {
+            self.last_key_sequence.fetch_max(key.sequence, Ordering::Relaxed);
+            locked.assign_key(key.hash, id, None);
+        }
+        locked.state.redrives_in_progress += 1;
+        let death = locked.state.outcomes.get(&id).copied();
+        Ok(Some(RedriveTicket { tracker: Arc::clone(self), id, key, death, other_copy }))
+    }
+}
+
+fn location_in(partition: &TopicPartition, offset: Offset) -> JobLocation {
+    JobLocation { priority: Priority::split_topic(partition.topic()).1, partition: partition.partition(), offset }
+}
+
+impl RedriveTicket {
+    /// Returns the header that must come first in the job's new record.
+    pub(crate) fn id_header(&self) -> (&'static str, String) {
+        (ID_HEADER, self.id.to_string())
+    }
+
+    /// Records where the job's new record was appended.
+    pub(crate) fn arrived(&self, partition: &TopicPartition, offset: Offset) {
+        self.tracker.lock().record_arrival(self.id, location_in(partition, offset));
+    }
+
+    /// Deletes the record of the job's death, once its new record is durable. Returns the write to wait for.
+    pub(crate) fn complete(self) -> Result<PendingWrite> {
+        let mut locked = self.tracker.lock();
+        let is_superseded = self.death.is_some_and(|death| death.kind == OutcomeKind::Dead);
+        if is_superseded && locked.state.outcomes.get(&self.id).copied() == self.death {
+            locked.delete(&[StoredKey::Outcome(self.id)])?;
+            locked.state.outcomes.remove(&self.id);
+        }
+        self.tracker.context.store.pending_write()
+    }
+}
+
+impl Drop for RedriveTicket {
+    fn drop(&mut self) {
+        let mut locked = self.tracker.lock();
+        locked.state.redrives_in_progress -= 1;
+        let Some(index) = locked.state.index.as_mut().filter(|index| index.location_of(self.id) == Some(None)) else {
+            return;
+        };
+        match self.other_copy {
+            Some(location) => index.record_arrival(self.id, location),
+            None => index.remove_if_on_its_way(self.id),
+        }
+        if let Some(key) = self.key {
+            locked.release_key_if_finished(key.hash, self.id);
+        }
+        locked.wake_waiters_of(self.id);
+    }
+}
+
+impl Locked<'_> {
+    /// Adds a record that was just scheduled to the index, if there is one, and returns its job id.
+    pub(super) fn register_scheduled(&mut self, scheduled: ScheduledId) -> JobId {
+        let id = JobId::scheduled(self.tracker.tag(), scheduled);
+        if let Some(index) = &mut self.state.index {
+            index.insert_on_its_way(id);
+        }
+        id
+    }
+
+    fn record_arrival(&mut self, id: JobId, location: JobLocation) {
+        if let Some(index) = &mut self.state.index {
+            index.record_arrival(id, location);
+        }
+        let _ = self.enforce_outcome(id); // admission withdraws it otherwise
+    }
+}

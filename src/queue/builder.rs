@@ -1,0 +1,166 @@
+//! The builder for a job with options.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::queue::Queue;
+use crate::client::{OwnedRecord, ProducerRecord};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
+use crate::jobs::{KeyMode, NewJob, PendingPush, PushAck};
+use crate::share::Priority;
+use crate::types::Timestamp;
+
+/// The name of the header with a W3C trace context.
+pub(super) const TRACEPARENT_HEADER: &str = "traceparent";
+
+/// A job with its options, from [`Queue::job`]. Nothing is stored until [`push`](JobBuilder::push).
+///
+/// ```
+/// use std::time::Duration;
+/// use thalweg::queue::Priority;
+///
+/// # fn main() -> thalweg::Result<()> {
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let broker = thalweg::Broker::open(dir.path())?;
+/// let mails = broker.queue("mails")?;
+/// let first = mails.job("to: ann").unique("welcome:42").priority(Priority::High).push().wait()?;
+/// let second = mails.job("to: ann").unique("welcome:42").push().wait()?;
+/// assert!(second.is_duplicate && second.id == first.id);
+///
+/// // Reindexes once, five seconds after the last edit.
+/// mails.job("document 7").replace("reindex:7").delay(Duration::from_secs(5)).push().wait()?;
+/// # broker.close()
+/// # }
+/// ```
+#[must_use = "a job is not stored until you call `push`"]
+pub struct JobBuilder<'a> {
+    queue: &'a Queue,
+    /// The record, or the error of its serializer.
+    record: Result<OwnedRecord>,
+    priority: Priority,
+    due_at: Option<Timestamp>,
+    job_key: Option<(Vec<u8>, KeyMode)>,
+}
+
+impl Queue {
+    /// Starts a job with options, such as a delay, a priority or a unique key. Its push returns the job's id.
+    pub fn job(&self, payload: impl AsRef<[u8]>) -> JobBuilder<'_> {
+        JobBuilder::new(self, Ok(OwnedRecord::from(&ProducerRecord::new("", &payload))))
+    }
+}
+
+impl<'a> JobBuilder<'a> {
+    pub(crate) fn new(queue: &'a Queue, record: Result<OwnedRecord>) -> Self {
+        JobBuilder { queue, record, priority: Priority::Normal, due_at: None, job_key: None }
+    }
+
+    /// Sets the record's key, which [`one_at_a_time_by_key`](super::QueueConfig::one_at_a_time_by_key) and
+    /// [`concurrency_per_key`](super::QueueConfig::concurrency_per_key) use. It does not make the job unique.
+    pub fn key(mut self, key: impl AsRef<[u8]>) -> Self {
+        if let Ok(record) = &mut self.record {
+            record.key = Some(key.as_ref().to_vec());
+        }
+        self
+    }
+
+    /// Adds a header. Names that start with `__job.` or `__schedule.` are reserved.
+    pub fn header(mut self, name: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
+        if let Ok(record) = &mut self.record {
+            record.headers.push((name.into(), Some(value.as_ref().to_vec())));
+        }
+        self
+    }
+
+    /// Adds a W3C trace context as the header `traceparent`. The handler gets it from
+    /// [`traceparent`](super::JobRecord::traceparent), and the job's span has it as a field.
+    pub fn traceparent(self, context: impl AsRef<str>) -> Self {
+        self.header(TRACEPARENT_HEADER, context.as_ref())
+    }
+
+    /// Sets the priority. The default is [`Normal`](Priority::Normal).
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Schedules the job for `delay` from now.
+    pub fn delay(self, delay: Duration) -> Self {
+        let due_at = self.queue.timestamp_after_delay(delay);
+        self.at(due_at)
+    }
+
+    /// Schedules the job for `time`, in milliseconds since the Unix epoch. A time in the past is due immediately.
+    pub fn at(mut self, time: Timestamp) -> Self {
+        self.due_at = Some(time);
+        self
+    }
+
+    /// Stores nothing if a scheduled, waiting, running or retrying job has this key, of 1 to 1024 bytes.
+    ///
+    /// The push then returns the id of that job as a [duplicate](super::Pushed::is_duplicate), once that job is durable.
+    pub fn unique(self, key: impl AsRef<[u8]>) -> Self {
+        self.unique_for(key, Duration::ZERO)
+    }
+
+    /// Makes the job [unique](JobBuilder::unique), and lets it hold its key for `window` after it is done. A job that is
+    /// dead or cancelled frees its key at once.
+    pub fn unique_for(mut self, key: impl AsRef<[u8]>, window: Duration) -> Self {
+        let window_ms = i64::try_from(window.as_millis()).unwrap_or(i64::MAX);
+        self.job_key = Some((key.as_ref().to_vec(), KeyMode::Unique { window_ms }));
+        self
+    }
+
+    /// Cancels the job that has this key, of 1 to 1024 bytes, and takes its place. With a [delay](JobBuilder::delay), this
+    /// is debouncing.
+    ///
+    /// If that job is running, it is not interrupted, but it is not retried either. This job starts after it has ended.
+    /// The keys are the same as those of [`unique`](JobBuilder::unique). A job has one, so the last call wins.
+    pub fn replace(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.job_key = Some((key.as_ref().to_vec(), KeyMode::Replace));
+        self
+    }
+
+    /// Appends the job, and returns its acknowledgement. `await` that, or call [`wait`](PushAck::wait) on it.
+    ///
+    /// The call waits for the disk only when a feature is first used: a priority, a key, or an hour of the schedule. It
+    /// does not wait for space in a full store, even if `store.full.policy` is `block`.
+    ///
+    /// # Errors
+    ///
+    /// The acknowledgement reports all errors. After these, no job was stored:
+    ///
+    /// - [`IllegalArgument`](ErrorKind::IllegalArgument) for an empty or oversized key, a reserved header, or a negative time.
+    /// - [`IllegalState`](ErrorKind::IllegalState) for a new key if the queue holds `queue.unique.max.keys` keys.
+    /// - [`InvalidTopic`](ErrorKind::InvalidTopic) for a priority if the queue's name has more than 233 characters.
+    /// - [`Serialization`](ErrorKind::Serialization) or [`RecordTooLarge`](ErrorKind::RecordTooLarge).
+    /// - [`StorageFull`](ErrorKind::StorageFull), [`StoreFull`](ErrorKind::StoreFull), [`Closed`](ErrorKind::Closed), or
+    ///   [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted.
+    ///
+    /// After [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io), the job may be stored.
+    pub fn push(self) -> PushAck {
+        PushAck::new(self.append())
+    }
+
+    fn append(self) -> Result<PendingPush> {
+        let JobBuilder { queue, record, priority, due_at, job_key } = self;
+        let (record, tracker) = (record?, queue.tracker()?);
+        if record.key.is_some() {
+            queue.producer().write_open_batches(); // an earlier `push_with_key` must not be overtaken
+        }
+        let key = job_key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
+        tracker.push(NewJob { record: record.as_record(), priority, due_at, key })
+    }
+}
+
+/// Prints the options, but not the payload.
+impl fmt::Debug for JobBuilder<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobBuilder")
+            .field("queue", &self.queue.name())
+            .field("priority", &self.priority)
+            .field("due_at", &self.due_at)
+            .finish_non_exhaustive()
+    }
+}

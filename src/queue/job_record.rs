@@ -1,0 +1,108 @@
+//! The record of a job.
+
+use std::fmt;
+
+use super::builder::TRACEPARENT_HEADER;
+use crate::consumer::ConsumerRecord;
+use crate::jobs::application_headers;
+use crate::log::Records;
+use crate::record::{Headers, Record};
+use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
+
+/// The record of a job. It keeps the log's bytes alive without copying them.
+#[derive(Clone)]
+pub struct JobRecord {
+    records: Records,
+}
+
+impl JobRecord {
+    pub(super) fn new(records: Records) -> Self {
+        JobRecord { records }
+    }
+
+    pub(super) fn record(&self) -> Option<Record<'_>> {
+        self.records.iter().next() // there is exactly one
+    }
+
+    /// Returns the record's topic and partition.
+    pub fn topic_partition(&self) -> &TopicPartition {
+        self.records.partition()
+    }
+
+    /// Returns the record's topic.
+    pub fn topic(&self) -> &str {
+        self.records.partition().topic()
+    }
+
+    /// Returns the record's offset. Unlike the job's [id](super::Delivery::id), it changes with a redrive.
+    pub fn offset(&self) -> Offset {
+        self.record().map_or(-1, |record| record.offset())
+    }
+
+    /// Returns when the job was sent, or the time for which it was scheduled, in milliseconds since the Unix epoch.
+    pub fn timestamp(&self) -> Timestamp {
+        self.record().map_or(-1, |record| record.timestamp())
+    }
+
+    /// Returns the key, or `None` if the record has none.
+    pub fn key(&self) -> Option<&[u8]> {
+        self.record()?.key()
+    }
+
+    /// Returns the value, or an empty slice if the value is null.
+    pub fn value(&self) -> &[u8] {
+        self.record().and_then(|record| record.value()).unwrap_or_default()
+    }
+
+    /// Returns the value as text. Invalid UTF-8 is replaced with U+FFFD.
+    pub fn text(&self) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(self.value())
+    }
+
+    /// Returns whether the value is not null.
+    pub fn has_value(&self) -> bool {
+        self.record().is_some_and(|record| record.value().is_some())
+    }
+
+    /// Returns the headers with which the job was pushed, in order.
+    pub fn headers(&self) -> Headers<'_> {
+        self.record().map_or_else(Headers::default, |record| application_headers(record.headers()))
+    }
+
+    /// Returns the W3C trace context in the header `traceparent`, if the job was pushed with one.
+    pub fn traceparent(&self) -> Option<&str> {
+        str::from_utf8(self.headers().get(TRACEPARENT_HEADER)?.value()?).ok()
+    }
+
+    /// Returns an owned copy of the record, for example for
+    /// [`ProducerRecord::forward`](crate::ProducerRecord::forward).
+    pub fn to_consumed(&self) -> ConsumedRecord {
+        match self.record() {
+            Some(record) => ConsumedRecord {
+                headers: owned_headers(self.headers()),
+                ..to_consumed_record(self.topic_partition(), &record)
+            },
+            None => ConsumedRecord::new(self.topic_partition().clone(), -1),
+        }
+    }
+}
+
+/// Copies a record into an owned [`ConsumedRecord`].
+pub(super) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>) -> ConsumedRecord {
+    ConsumerRecord::new(partition, *record).into()
+}
+
+pub(super) fn owned_headers(headers: Headers<'_>) -> Vec<(String, Option<Vec<u8>>)> {
+    headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect()
+}
+
+/// Prints the record's position and size, but not its content.
+impl fmt::Debug for JobRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobRecord")
+            .field("partition", &format_args!("{}", self.topic_partition()))
+            .field("offset", &self.offset())
+            .field("value_len", &self.value().len())
+            .finish_non_exhaustive()
+    }
+}

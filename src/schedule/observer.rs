@@ -1,0 +1,137 @@
+//! The calls through which the jobs layer follows scheduled records, and reads those that are still stored.
+
+use std::collections::HashSet;
+
+use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry};
+use super::id::ScheduledId;
+use super::overdue::read_skipping_corruption;
+use super::schedule::{Schedule, single_batch_fetch_options};
+use super::slot::wheel_slot_of_hour;
+use super::wheel::processed_entries_end_offset;
+use crate::error::{ErrorKind, Result};
+use crate::record::{Headers, Record};
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::Offset;
+
+/// The calls that the timing wheel makes into the jobs layer. It holds no lock during them.
+pub(crate) trait ScheduleObserver: Send + Sync {
+    /// Decides what happens to a due record for `topic`. `headers` are those with which it was scheduled.
+    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision;
+
+    /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
+    fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]);
+
+    /// Reports that records were dropped because they are corrupt, or because their topic rejected them.
+    fn on_records_lost(&self);
+}
+
+/// What happens to a due record.
+#[derive(Debug)]
+pub(crate) enum SendDecision {
+    Send,
+    /// The record is sent with this header before its own.
+    SendWithHeader(&'static str, String),
+    /// The record counts as sent, but is not appended.
+    Skip,
+}
+
+/// A scheduled record as the schedule stores it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoredEntry<'a> {
+    pub(crate) id: ScheduledId,
+    pub(crate) topic: &'a str,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+    /// The record's own headers.
+    pub(crate) headers: Headers<'a>,
+    /// Whether this entry is known to have been sent, or to have been copied to another slot.
+    pub(crate) is_sent: bool,
+}
+
+impl<'a> StoredEntry<'a> {
+    fn decode(entry: &Record<'a>, slot: i32, is_sent: bool) -> Option<Self> {
+        let ScheduledEntry { topic, id, .. } = ScheduledEntry::decode(entry, slot)?;
+        let headers = entry.headers().skip_prefixed(HEADER_PREFIX);
+        Some(StoredEntry { id, topic, key: entry.key(), value: entry.value(), headers, is_sent })
+    }
+}
+
+impl Schedule {
+    /// Returns whether any record was ever scheduled.
+    pub(crate) fn has_topic(&self) -> Result<bool> {
+        Ok(self.topic()?.is_some())
+    }
+
+    /// Returns the slot that first stored the record `id`.
+    pub(crate) fn first_slot_of(&self, id: ScheduledId) -> Result<Option<Arc<Partition>>> {
+        Ok(self.topic()?.and_then(|topic| topic.partition(id.wheel_slot()).ok().cloned()))
+    }
+
+    /// Converts the record `id`, if it can be read where it was first stored.
+    pub(crate) fn read_unmoved<T>(
+        &self,
+        id: ScheduledId,
+        convert: impl FnOnce(StoredEntry<'_>) -> T,
+    ) -> Result<Option<T>> {
+        let Some(slot) = self.first_slot_of(id)? else { return Ok(None) };
+        let entries =
+            match slot.fetch(id.offset(), &single_batch_fetch_options()).and_then(|fetched| fetched.decode(true)) {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
+                {
+                    return Ok(None);
+                }
+                entries => entries?,
+            };
+        let entry = entries.iter().next().filter(|entry| entry.offset() == id.offset() && is_original_entry(entry, id));
+        Ok(entry.and_then(|entry| StoredEntry::decode(&entry, id.wheel_slot(), false)).map(convert))
+    }
+
+    /// Returns the topic for which the record `id` was scheduled, if that can still be read.
+    pub(crate) fn target_of(&self, id: ScheduledId) -> Result<Option<String>> {
+        self.read_unmoved(id, |entry| entry.topic.to_owned())
+    }
+
+    /// Syncs the schedule and visits each stored record whose topic exists. Returns the ids of the cancelled records.
+    ///
+    /// A record that moves meanwhile is visited at least once. The call wakes no task, and holds no lock during a visit.
+    pub(crate) fn scan(&self, mut visit: impl FnMut(StoredEntry<'_>)) -> Result<HashSet<ScheduledId>> {
+        let mut cancelled = HashSet::new();
+        let Some(topic) = self.topic()? else { return Ok(cancelled) };
+        let progress = self.overdue.lock().wheel_progress();
+        let mut slots: Vec<_> =
+            topic.partitions().iter().filter(|slot| slot.log().is_ok()).map(|slot| (slot, 0)).collect();
+        // The second pass finds the records that were copied to a slot which the first pass had already read.
+        for _ in 0..2 {
+            for (slot, offset) in &mut slots {
+                *offset = slot.log_start()?.max(*offset);
+                let (number, end) = (slot.name().partition(), slot.log_end()?);
+                if end <= *offset {
+                    continue;
+                }
+                match slot.sync_to_with_callback(end, Partition::handle_sync_result_under_lock) {
+                    Err(error) if error.is_retriable() => return Err(error),
+                    _ => {} // the unsynced records of a failed slot were not acknowledged
+                }
+                let (end, processed_end) = (end.min(slot.high_watermark()?), processed_entries_end_offset(self, slot));
+                while *offset < end {
+                    let entries = read_skipping_corruption(slot, *offset)?;
+                    for entry in &entries {
+                        cancelled.extend(cancelled_id(&entry));
+                        let is_sent = entry.offset() < processed_end
+                            || number == wheel_slot_of_hour(progress.hour)
+                                && progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
+                        if let Some(stored) = StoredEntry::decode(&entry, number, is_sent)
+                            && self.target_topic(stored.topic, number, entry.offset()).is_ok()
+                        {
+                            visit(stored);
+                        }
+                    }
+                    *offset = entries.next_offset().max(*offset + 1);
+                }
+            }
+        }
+        Ok(cancelled)
+    }
+}

@@ -1,0 +1,195 @@
+//! Withdrawn records, which belong to cancelled jobs and are never delivered again, and the state of a single record.
+//!
+//! A withdrawn record is archived at once if it waits below the end offset. Otherwise it is archived when its delivery
+//! ends without success, or when it would be delivered next. The state log does not store the mark.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::runs::{AcquiredOffsetRun, PendingChange};
+use super::{ClockReading, DeliveryRange, InFlightRecords, Micros, ReadPlan, StateAfterDelivery, StateChange};
+use crate::types::{Offset, Timestamp};
+
+/// Marks on single unfinished records.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RecordMarks {
+    /// The withdrawn records, each with whether a running handler is asked to stop.
+    withdrawn: BTreeMap<Offset, bool>,
+    /// The records that were delayed without a delivery, because another job had to end first.
+    deferred: BTreeSet<Offset>,
+}
+
+impl RecordMarks {
+    pub(super) fn mark_deferred(&mut self, offset: Offset) {
+        self.deferred.insert(offset);
+    }
+
+    /// Drops the marks of the records from `first` to `last`.
+    pub(super) fn remove_range(&mut self, first: Offset, last: Offset) {
+        while let Some((&offset, _)) = self.withdrawn.range(first..).next().filter(|(offset, _)| **offset <= last) {
+            self.withdrawn.remove(&offset);
+        }
+        while let Some(&offset) = self.deferred.range(first..).next().filter(|offset| **offset <= last) {
+            self.deferred.remove(&offset);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.withdrawn.is_empty() && self.deferred.is_empty()
+    }
+}
+
+/// The delivery state of one record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RecordProgress {
+    /// The record has not used an attempt, and can be delivered when its turn comes.
+    Waiting,
+    Retrying {
+        attempts: i16,
+        due_at: Timestamp,
+        reason: Option<String>,
+    },
+    Acquired {
+        delivery_id: u64,
+        attempt: i16,
+        since: Timestamp,
+    },
+    /// The record was rejected or has no attempts left, and its dead letter is not stored yet.
+    Archiving {
+        attempts: i16,
+        reason: Option<String>,
+    },
+    Finished,
+}
+
+impl InFlightRecords {
+    /// Withdraws an unfinished record. If it can be archived now, returns the change to write.
+    pub(in crate::share) fn withdraw(&mut self, offset: Offset, signals_handler: bool) -> Option<StateChange> {
+        self.mark_withdrawn(offset, signals_handler);
+        if offset == self.end {
+            let last = self.last_of_withdrawn_run(offset, Offset::MAX);
+            self.end = last + 1;
+            return Some(self.archive(offset, last, 0, StateAfterDelivery::Archived));
+        }
+        let count = self.delivery_count_of_waiting_record(offset)?;
+        self.remove_delayed_and_available(offset, offset);
+        Some(self.archive(offset, offset, count, StateAfterDelivery::Archived))
+    }
+
+    /// Withdraws a record without archiving it yet, unless it is finished.
+    pub(in crate::share) fn mark_withdrawn(&mut self, offset: Offset, signals_handler: bool) {
+        if !self.is_finished(offset) {
+            *self.marks.withdrawn.entry(offset).or_default() |= signals_handler;
+        }
+    }
+
+    /// Returns the first withdrawn offset from `first` to `last`.
+    pub(in crate::share) fn first_withdrawn(&self, first: Offset, last: Offset) -> Option<Offset> {
+        if self.marks.withdrawn.is_empty() {
+            return None;
+        }
+        self.marks.withdrawn.range(first..).next().map(|(offset, _)| *offset).filter(|offset| *offset <= last)
+    }
+
+    /// Returns whether the handler of the record at `offset` is asked to stop.
+    pub(in crate::share) fn is_handler_signalled(&self, offset: Offset) -> bool {
+        self.marks.withdrawn.get(&offset) == Some(&true)
+    }
+
+    /// Shortens `plan` so that it ends before the first withdrawn record. If it starts with withdrawn records, starts to
+    /// archive those instead, and returns the change to write.
+    pub(in crate::share) fn exclude_withdrawn(&mut self, plan: &mut ReadPlan) -> Option<StateChange> {
+        let first = self.first_withdrawn(plan.first, plan.last)?;
+        if plan.first < first {
+            plan.last = first - 1;
+            return None;
+        }
+        let last = self.last_of_withdrawn_run(first, plan.last);
+        self.remove_planned_offsets(plan, last + 1);
+        Some(self.archive(first, last, plan.delivery_count, StateAfterDelivery::Archived))
+    }
+
+    fn last_of_withdrawn_run(&self, first: Offset, limit: Offset) -> Offset {
+        let offsets = self.marks.withdrawn.range(first..=limit).map(|(offset, _)| *offset);
+        offsets.zip(first..).take_while(|(offset, expected)| offset == expected).last().map_or(first, |(last, _)| last)
+    }
+
+    /// Splits an acquired range into parts that are either one withdrawn record, or have none. The flag marks the former.
+    pub(in crate::share) fn split_at_withdrawn(&self, range: DeliveryRange) -> Vec<(DeliveryRange, bool)> {
+        let part = |first, last| DeliveryRange { first, last, record_count: last - first + 1, ..range };
+        let mut parts = Vec::new();
+        let runs = self.acquired.runs_overlapping(range.first, range.last);
+        for (first, run) in runs.filter(|(_, run)| run.delivery_id == range.delivery_id) {
+            let (mut next, last) = (first.max(range.first), run.last.min(range.last));
+            while let Some(offset) = self.first_withdrawn(next, last) {
+                parts.extend((next < offset).then(|| (part(next, offset - 1), false)));
+                parts.push((part(offset, offset), true));
+                next = offset + 1;
+            }
+            parts.extend((next <= last).then(|| (part(next, last), false)));
+        }
+        parts
+    }
+
+    /// Returns the number of withdrawn records that are neither acquired nor being archived.
+    pub(super) fn idle_withdrawn_count(&self) -> i64 {
+        if self.marks.withdrawn.is_empty() {
+            return 0;
+        }
+        let acquired = self.acquired.iter().map(|(first, run)| first..=run.last);
+        let busy = acquired.chain(self.archiving.iter().map(|(first, run)| first..=run.last));
+        let busy_count: usize = busy.map(|offsets| self.marks.withdrawn.range(offsets).count()).sum();
+        i64::try_from(self.marks.withdrawn.len() - busy_count).unwrap_or(0)
+    }
+
+    /// Makes a deferred record available before its delay has ended. Returns whether it did.
+    pub(in crate::share) fn end_deferral(&mut self, offset: Offset) -> bool {
+        let until = self.delayed.find(offset).filter(|_| self.marks.deferred.contains(&offset));
+        until.is_some_and(|(_, run)| self.make_deferred_record_available(offset, run.available_at))
+    }
+
+    /// Returns the state of the record at `offset`, in logarithmic time.
+    pub(in crate::share) fn progress_of(&self, offset: Offset, now: ClockReading) -> RecordProgress {
+        let reason = || self.annotations.failure_reason(offset).map(|reason| reason.to_string());
+        let wall_time = |at: Micros| match at.checked_sub(now.monotonic) {
+            Some(ahead) => now.wall.saturating_add_unsigned(ahead / 1000),
+            None => now.wall.saturating_sub_unsigned((now.monotonic - at) / 1000),
+        };
+        if let Some((_, run)) = self.acquired.find(offset) {
+            let (delivery_id, attempt) = (run.delivery_id, run.delivery_count);
+            return match run {
+                AcquiredOffsetRun { member: 0, acquired_at: 0, pending_change: PendingChange::Updating, .. } => {
+                    RecordProgress::Archiving { attempts: attempt, reason: reason() }
+                }
+                AcquiredOffsetRun { member: 0, acquired_at: 0, .. } => RecordProgress::Waiting, // archived without a delivery
+                _ => RecordProgress::Acquired { delivery_id, attempt, since: wall_time(run.acquired_at) },
+            };
+        }
+        if let Some((_, run)) = self.archiving.find(offset) {
+            return RecordProgress::Archiving { attempts: run.delivery_count, reason: reason() };
+        }
+        if self.is_finished(offset) {
+            return RecordProgress::Finished;
+        }
+        let blocked = || self.key_ordering.blocked().find(offset).map(|(_, run)| run.delivery_count);
+        let attempts = self.delivery_count_of_waiting_record(offset).or_else(blocked).unwrap_or(0);
+        let queued = || self.due_retries_and_unblocked.runs().find(offset).map(|(_, run)| run.due_at);
+        let due_at = self.delayed.find(offset).map(|(_, run)| wall_time(run.available_at)).or_else(queued);
+        match due_at.filter(|due_at| 0 < *due_at && !self.marks.deferred.contains(&offset)) {
+            None if attempts == 0 => RecordProgress::Waiting,
+            due_at => RecordProgress::Retrying { attempts, due_at: due_at.unwrap_or(now.wall), reason: reason() },
+        }
+    }
+
+    /// Drops the mark that says that the record at `offset` was deferred, because it is being delivered.
+    pub(super) fn clear_deferral(&mut self, offset: Offset) {
+        if !self.marks.deferred.is_empty() {
+            self.marks.deferred.remove(&offset);
+        }
+    }
+
+    /// Returns whether a handler whose lock has expired can still accept its record. See
+    /// [`reacquire_expired`](InFlightRecords::reacquire_expired).
+    pub(in crate::share) fn can_reacquire_expired(&self, range: DeliveryRange, delivery_count: i16) -> bool {
+        self.delivery_count_of_waiting_record(range.first) == Some(delivery_count)
+    }
+}

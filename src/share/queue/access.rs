@@ -1,0 +1,72 @@
+//! The lookups through which the jobs layer reaches the share group of a queue.
+
+use super::{QueueControls, QueueObserver};
+use crate::config::ShareConsumerConfig;
+use crate::error::Result;
+use crate::share::groups::ShareGroups;
+use crate::share::partition::SharePartition;
+use crate::share::settings::queue::decode;
+use crate::share::settings::rules::JobLimits;
+use crate::share::wakeups::DeferredWakeups;
+use crate::sync::{Arc, Weak};
+use crate::topic::{Partition, Topic};
+
+impl ShareGroups {
+    /// Connects the jobs layer. It must be called before a member joins a group.
+    pub(crate) fn set_queue_observer(&self, observer: Weak<dyn QueueObserver>) {
+        self.context.queues.set_observer(observer);
+    }
+
+    /// Returns the controls of the queue whose own topic is `topic`.
+    pub(crate) fn queue_controls(&self, topic: &Topic) -> Arc<QueueControls> {
+        self.context.queues.controls(topic)
+    }
+
+    /// Passes all further acquisitions of records with job headers through [`QueueObserver::admit`], and waits for the
+    /// acquisitions that are in progress. The caller must not hold a lock that `admit` takes.
+    pub(crate) fn start_inspecting_jobs(&self, queue: &QueueControls) {
+        queue.start_inspecting_jobs();
+        for share in self.find(queue.name()).iter().flat_map(|group| group.share_partitions()) {
+            share.wait_for_acquisition();
+        }
+    }
+
+    /// Returns the state of a group for one partition, or `None` if the group has not started to consume it.
+    ///
+    /// # Errors
+    ///
+    /// The corruption that has destroyed the state.
+    pub(crate) fn share_partition(&self, group: &str, partition: &Partition) -> Result<Option<Arc<SharePartition>>> {
+        match self.find(group).and_then(|group| group.find(partition)) {
+            None => self.check_state_not_lost(group, partition).map(|()| None),
+            found => Ok(found),
+        }
+    }
+
+    /// Durably creates the state of a group for `topic`, so that the group gets all records that are appended later. Does
+    /// nothing if the group was deleted.
+    pub(crate) fn start_consuming(&self, group: &str, topic: &Topic) -> Result<()> {
+        self.find(group).map_or(Ok(()), |group| group.ensure_share_partitions(topic, 0).map(drop))
+    }
+
+    pub(crate) fn is_share_group(&self, name: &str) -> bool {
+        self.context.coordinator.is_share_group(name)
+    }
+
+    /// Returns the limits in the settings of a queue. They are the defaults if the stored settings cannot be read.
+    pub(crate) fn job_limits(&self, queue: &str) -> JobLimits {
+        if let Some(rules) = self.find(queue).and_then(|group| group.rules()) {
+            return rules.job_limits;
+        }
+        let stored = self.context.settings.for_group(&self.context, queue).and_then(|stored| decode(queue, &stored));
+        JobLimits::new(&stored.ok().flatten().unwrap_or_else(ShareConsumerConfig::new))
+    }
+
+    /// Wakes the idle workers and the running async handlers of a queue when `wakeups` is dropped.
+    pub(crate) fn wake_workers(&self, queue: &str, wakeups: &mut DeferredWakeups) {
+        if let Some(group) = self.find(queue) {
+            wakeups.wake_members(&group);
+            wakeups.wake_delivery_watchers(&group);
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The switches and the event list that the share-partitions of a queue share with the jobs layer.
+
+use std::collections::HashMap;
+
+use uuid::Uuid;
+
+use super::{JobLocation, Priority, QueueObserver};
+use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, OnceLock, Ordering, Weak};
+use crate::topic::{Partition, Topic, Topics};
+use crate::types::Offset;
+
+/// The in-memory state of one queue. A queue that is deleted and created again gets a new one.
+#[derive(Debug)]
+pub(crate) struct QueueControls {
+    name: Arc<str>,
+    topic_id: Uuid,
+    observer: Arc<OnceLock<Weak<dyn QueueObserver>>>,
+    /// Whether no record may be acquired. A stale `false` lets one job start concurrently with the pause.
+    is_paused: AtomicBool,
+    /// Whether records with job headers pass [`QueueObserver::admit`]. It is read under a `reader` lock, and never
+    /// cleared.
+    inspects_jobs: AtomicBool,
+    /// Whether finished records are reported. It is read under a `state` lock. A caller that sets it and then reads a
+    /// record's state therefore either sees the record finished, or gets its event.
+    reports_finished: AtomicBool,
+    /// Whether a topic for high or low priority exists. It is set before a record can be acquired from that topic.
+    has_priority_topics: AtomicBool,
+    /// Held from counting the running jobs of a key in all levels until the acquisition. Locked after `reader`, and
+    /// before `state`.
+    key_admission: Mutex<()>,
+    /// Locked after all other locks.
+    events: Mutex<Vec<QueueEvent>>,
+}
+
+/// A change in a share-partition of a queue.
+#[derive(Debug)]
+pub(crate) enum QueueEvent {
+    /// The records from `first` to the offset `last` are finished.
+    Finished { first: JobLocation, last: Offset, is_accepted: bool },
+    /// Unfinished records below `start` were deleted, or were skipped by a reset.
+    Skipped { partition: Arc<Partition>, start: Offset },
+}
+
+impl QueueControls {
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    /// Returns the id of the queue's own topic.
+    pub(crate) fn topic_id(&self) -> Uuid {
+        self.topic_id
+    }
+
+    pub(in crate::share) fn observer(&self) -> Option<Arc<dyn QueueObserver>> {
+        self.observer.get()?.upgrade()
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Acquire)
+    }
+
+    /// Pauses or resumes deliveries. After resuming, the caller must wake the group's members.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::Release);
+    }
+
+    pub(in crate::share) fn inspects_jobs(&self) -> bool {
+        self.inspects_jobs.load(Ordering::Acquire)
+    }
+
+    pub(in crate::share) fn start_inspecting_jobs(&self) {
+        self.inspects_jobs.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn reports_finished(&self) -> bool {
+        self.reports_finished.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_reports_finished(&self, reports: bool) {
+        self.reports_finished.store(reports, Ordering::Release);
+    }
+
+    /// Serializes acquisitions across the priority levels. Returns `None` if the queue has only one level.
+    pub(in crate::share) fn lock_key_admission(&self) -> Option<MutexGuard<'_, ()>> {
+        self.has_priority_topics.load(Ordering::Acquire).then(|| self.key_admission.lock())
+    }
+
+    pub(in crate::share) fn push_event(&self, event: QueueEvent) {
+        self.events.lock().push(event);
+    }
+
+    /// Removes and returns the events since the last call, oldest first.
+    pub(crate) fn take_events(&self) -> Vec<QueueEvent> {
+        std::mem::take(&mut self.events.lock())
+    }
+
+    /// Calls the observer if there are events. The caller must not hold a lock.
+    pub(in crate::share) fn dispatch_events(&self) {
+        let has_events = !self.events.lock().is_empty();
+        if let Some(observer) = self.observer().filter(|_| has_events) {
+            observer.on_events(self);
+        }
+    }
+}
+
+/// The queue and the priority level that a share-partition belongs to.
+#[derive(Debug)]
+pub(in crate::share) struct QueueLink {
+    pub(in crate::share) controls: Arc<QueueControls>,
+    priority: Priority,
+    partition: i32,
+}
+
+impl QueueLink {
+    pub(in crate::share) fn location(&self, offset: Offset) -> JobLocation {
+        JobLocation { priority: self.priority, partition: self.partition, offset }
+    }
+}
+
+/// The controls of all queues, by the id of the queue's own topic.
+#[derive(Debug, Default)]
+pub(in crate::share) struct QueueRegistry {
+    observer: Arc<OnceLock<Weak<dyn QueueObserver>>>,
+    by_topic_id: Mutex<HashMap<Uuid, Arc<QueueControls>>>,
+}
+
+impl QueueRegistry {
+    pub(in crate::share) fn set_observer(&self, observer: Weak<dyn QueueObserver>) {
+        let _ = self.observer.set(observer); // a broker has one jobs layer
+    }
+
+    /// Returns the controls of the queue whose own topic is `topic`.
+    pub(in crate::share) fn controls(&self, topic: &Topic) -> Arc<QueueControls> {
+        let create = || {
+            Arc::new(QueueControls {
+                name: Arc::clone(topic.name()),
+                topic_id: topic.id(),
+                observer: Arc::clone(&self.observer),
+                is_paused: AtomicBool::new(false),
+                inspects_jobs: AtomicBool::new(false),
+                reports_finished: AtomicBool::new(false),
+                has_priority_topics: AtomicBool::new(false),
+                key_admission: Mutex::default(),
+                events: Mutex::default(),
+            })
+        };
+        Arc::clone(self.by_topic_id.lock().entry(topic.id()).or_insert_with(create))
+    }
+
+    /// Returns the link for a share-partition of `group`, if `partition` belongs to a queue with the group's name.
+    pub(in crate::share) fn link(&self, topics: &Topics, group: &str, partition: &Partition) -> Option<QueueLink> {
+        let (queue, priority) = Priority::split_topic(partition.name().topic());
+        let controls = self.controls(&*topics.get(queue).ok().filter(|_| queue == group)?);
+        controls.has_priority_topics.fetch_or(priority != Priority::Normal, Ordering::AcqRel);
+        Some(QueueLink { controls, priority, partition: partition.name().partition() })
+    }
+
+    /// Forgets the controls of the queues with this name that were deleted.
+    pub(in crate::share) fn remove_deleted(&self, topics: &Topics, name: &str) {
+        let mut by_topic_id = self.by_topic_id.lock();
+        let current = topics.get(name).ok().map(|topic| topic.id());
+        by_topic_id.retain(|id, controls| *controls.name != *name || Some(*id) == current);
+    }
+}

@@ -1,0 +1,87 @@
+//! The parts of a share group that only job queues use, and their interface to the [`jobs`](crate::jobs) layer.
+//!
+//! A queue is a topic with a share group of the same name. Its jobs of high and low [`Priority`] are in two more topics.
+//! All share-partitions of a queue share one [`QueueControls`], through which the jobs layer pauses the queue and
+//! subscribes to events. They call that layer through [`QueueObserver`].
+//!
+//! Nothing here is stored. The jobs layer restores it before any record can be acquired.
+
+mod access;
+mod controls;
+mod priority;
+mod rate_limit;
+
+pub(crate) use controls::{QueueControls, QueueEvent};
+pub(super) use controls::{QueueLink, QueueRegistry};
+pub use priority::Priority;
+pub(super) use rate_limit::{RateLimit, RateLimiter};
+
+use crate::error::Result;
+use crate::record::Record;
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::Offset;
+
+/// The prefix of the headers that the jobs layer adds to a record. They precede the application's headers.
+pub(crate) const JOB_HEADER_PREFIX: &str = "__job.";
+
+/// Returns whether the jobs layer has added headers to `record`.
+pub(crate) fn has_job_headers(record: &Record<'_>) -> bool {
+    record.headers().next().is_some_and(|header| header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes()))
+}
+
+/// The position of a record in the topics of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct JobLocation {
+    pub(crate) priority: Priority,
+    pub(crate) partition: i32,
+    pub(crate) offset: Offset,
+}
+
+/// A job that was rejected or has no attempts left.
+#[derive(Debug)]
+pub(crate) struct DeadJob<'a> {
+    pub(crate) location: JobLocation,
+    /// The job's record, or `None` if it is corrupt.
+    pub(crate) record: Option<&'a Record<'a>>,
+    pub(crate) attempts: i16,
+    pub(crate) reason: &'a str,
+}
+
+/// What the jobs layer has recorded about a [`DeadJob`].
+#[derive(Debug, Default)]
+pub(crate) struct DeathRecord {
+    /// Whether the job was cancelled or completed earlier, so that it gets no dead letter.
+    pub(crate) has_other_outcome: bool,
+    /// The job's id as text, for the dead letter.
+    pub(crate) id: Option<String>,
+    /// A partition and an end offset that must be durable before the job is archived.
+    pub(crate) write: Option<(Arc<Partition>, Offset)>,
+}
+
+/// The decision about a record with job headers that is next in turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Deliver,
+    /// The job must wait for another one.
+    Defer,
+    /// The job has ended, so the record is archived.
+    Withdraw,
+}
+
+/// The calls that share-partitions make into the jobs layer. No lock of a share-partition is held, unless noted.
+pub(crate) trait QueueObserver: Send + Sync {
+    /// Decides whether a record with [job headers](has_job_headers) may be delivered now.
+    ///
+    /// The caller holds the share-partition's `reader` lock, so this must neither sync nor wake a task.
+    fn admit(&self, queue: &QueueControls, location: JobLocation, record: &Record<'_>) -> Admission;
+
+    /// Consumes the queue's [events](QueueControls::take_events).
+    fn on_events(&self, queue: &QueueControls);
+
+    /// Withdraws the cancelled jobs again, after a share-partition of the queue was created or reset.
+    fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;
+
+    /// Records that a job is dead. After an error, the job stays in its queue and the call is repeated.
+    fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord>;
+}

@@ -1,0 +1,61 @@
+//! Job state with a full store, a backup, and a corrupt `__thalweg_jobs`.
+
+use thalweg::queue::{JobStatus, Priority, QueueConfig};
+use thalweg::simulation::SimulatedDisk;
+use thalweg::{Durability, ErrorKind};
+
+use super::world::{HOUR, Restart, SECOND, World, broker_config};
+use crate::support::overwrite;
+
+#[test]
+fn full_store_rejects_new_jobs_but_not_duplicates_cancellations_or_results() {
+    let w = World::with_broker(broker_config().store_max_bytes(Some(1 << 20)), QueueConfig::new());
+    let push = |number: usize| w.q.job([7; 10_000]).unique(number.to_string()).push().wait();
+    let ids: Vec<_> = (0..).map_while(|number| push(number).ok()).collect();
+    assert!(matches!(push(ids.len()).unwrap_err().kind(), ErrorKind::StoreFull { .. }));
+    assert!(50 < ids.len() && push(0).unwrap().is_duplicate);
+    assert_eq!(w.q.cancel(ids[1]).unwrap(), JobStatus::Cancelled);
+    assert_eq!(w.q.run_due(|job| job.set_result("42")).unwrap(), ids.len() - 1);
+    assert!(!push(ids.len()).unwrap().is_duplicate, "the rejected push has left no key");
+}
+
+#[test]
+fn backup_has_the_state_of_all_jobs() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    let ids = ["result", "cancelled"].map(|job| w.push(job));
+    w.q.cancel(ids[1]).unwrap();
+    w.q.run_due(|job| job.set_result("42")).unwrap();
+    let unique = w.q.job("job").unique("key").priority(Priority::Low).delay(HOUR).push().wait().unwrap();
+    w.q.pause().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    w.broker.checkpoint(dir.path().join("data")).unwrap();
+
+    let disk = SimulatedDisk::new();
+    disk.clock().advance(100 * SECOND);
+    let copy = World::open(disk, dir);
+    assert_eq!(ids.map(|id| copy.status(id)), [JobStatus::Done { result: Some(b"42".to_vec()) }, JobStatus::Cancelled]);
+    assert!(copy.q.is_paused().unwrap());
+    assert_eq!(copy.q.job("job").unique("key").push().wait().unwrap().id, unique.id);
+}
+
+#[test]
+fn corrupt_job_state_is_reported_and_keeps_no_job_from_finishing() {
+    let w = World::new();
+    let dead = w.push("dead");
+    w.take().reject("no").detach();
+    w.advance(SECOND);
+    let ids = ["accepted", "rejected"].map(|job| w.push(job));
+    let log = w.data().join("__thalweg_jobs-0/00000000000000000000.log");
+    let (disk, dir) = w.stop(Restart::Close);
+    overwrite(&log, 90, b"damage");
+    disk.clock().advance(SECOND);
+
+    let w = World::open(disk, dir);
+    assert!(!w.broker.recovery().is_whole(), "{}", w.broker.recovery());
+    assert_eq!(w.status(dead), JobStatus::Unknown, "a lost failure is not a success");
+    w.take().accept().wait().unwrap();
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    assert_eq!((w.q.len().unwrap(), w.broker.dead_letters("q").unwrap().len()), (0, 2));
+    assert_ne!(w.status(ids[1]).name(), "done");
+}

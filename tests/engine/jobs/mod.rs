@@ -1,0 +1,15 @@
+//! Job ids, status, cancellation, unique and recurring jobs, priorities, limits and async workers.
+//!
+//! "Scenario N" refers to the numbered scenarios of the specification of jobs.
+
+mod async_workers;
+mod cancel;
+mod damage;
+mod limits;
+mod logging;
+#[cfg(feature = "cron")]
+mod recurring;
+mod status;
+mod typed;
+mod unique;
+mod world;

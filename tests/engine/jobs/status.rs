@@ -1,0 +1,354 @@
+//! Job ids, statuses, progress and results.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use thalweg::queue::{End, JobId, JobStatus, Priority, QueueConfig, ShareConsumerConfig};
+use thalweg::simulation::{Background, Survival};
+use thalweg::{Durability, ErrorKind, OffsetReset, ProducerRecord, TimestampType, TopicConfig, TopicPartition};
+
+use super::world::{DAY, DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
+use crate::support::{WakeCounter, ready};
+
+/// Scenario 1. Defends D27.
+#[test]
+fn id_of_delayed_job_passes_through_every_status_across_restarts() {
+    for how in RESTARTS {
+        let w = World::with(QueueConfig::new().retry_backoff(HOUR));
+        let scheduled = w.q.push_after(MINUTE, "job").unwrap().wait().unwrap();
+        let id: JobId = w.q.scheduled_job_id(scheduled).unwrap().to_string().parse().unwrap();
+        assert_eq!(w.status(id), JobStatus::Scheduled { due_at: scheduled.at() });
+        let w = w.restart(how);
+        assert_eq!(w.status(id), JobStatus::Scheduled { due_at: scheduled.at() });
+
+        w.advance(MINUTE);
+        assert_eq!(w.status(id), JobStatus::Waiting);
+        let w = w.restart(how);
+        w.advance(SECOND);
+        assert_eq!((w.status(id), w.q.len().unwrap()), (JobStatus::Waiting, 1), "{how:?}: it is not sent twice");
+
+        let job = w.take();
+        assert_eq!((job.id(), job.headers().count()), (id, 0));
+        assert!(
+            matches!(w.status(id), JobStatus::Running { attempt: 1, started_at, .. } if w.now() - started_at < 100)
+        );
+        job.fail("busy").wait().unwrap();
+        let w = w.restart(how);
+        let JobStatus::Retrying { attempts: 1, next_attempt_at, last_failure, .. } = w.status(id) else { panic!() };
+        assert_eq!(last_failure.as_deref(), Some("busy"));
+        assert!((50..70).contains(&((next_attempt_at - w.now()) / 60_000)));
+
+        w.advance(2 * HOUR);
+        let job = w.take();
+        assert_eq!((job.id(), job.delivery_count()), (id, 2));
+        job.accept().wait().unwrap();
+        assert_eq!(w.status(id), DONE);
+        w.broker.enforce_retention().unwrap();
+        assert_eq!(w.restart(how).status(id), DONE, "{how:?}");
+    }
+}
+
+/// Scenario 2. Defends D27.
+#[test]
+fn redriven_job_finishes_under_its_id_and_priority() {
+    for how in RESTARTS {
+        for delay in [None, Some(SECOND)] {
+            let w = World::new();
+            let job = w.q.job("job").priority(Priority::High).header("user", "ann");
+            let id = delay.into_iter().fold(job, |job, delay| job.delay(delay)).push().wait().unwrap().id;
+            w.advance(2 * SECOND);
+            w.take().reject("no such address").wait().unwrap();
+            w.advance(SECOND);
+            let w = w.restart(how);
+            assert!(
+                matches!(w.status(id), JobStatus::Dead { attempts: 1, last_failure, .. } if last_failure == "no such address")
+            );
+
+            assert_eq!(w.broker.redrive("q", |letter| letter.job_id() == Some(id), None).unwrap().sent, 1);
+            let w = w.restart(how);
+            w.advance(SECOND);
+            assert_eq!(w.status(id), JobStatus::Waiting);
+            let job = w.take();
+            assert_eq!((job.id(), job.priority()), (id, Priority::High));
+            assert_eq!(job.to_consumed().headers, [("user".to_owned(), Some(b"ann".to_vec()))]);
+            job.accept().wait().unwrap();
+            assert_eq!(w.restart(how).status(id), DONE, "{how:?}, {delay:?}");
+        }
+    }
+}
+
+/// Scenario 20.
+#[test]
+fn caller_awaits_result_through_a_retry() {
+    let w = World::new();
+    let (id, waker) = (w.push("job"), WakeCounter::new());
+    let mut finished = w.q.finished(id);
+    assert!(waker.poll(&mut finished).is_pending());
+    let first = w.take();
+    first.set_result("from the failed attempt").unwrap();
+    first.fail("busy").wait().unwrap();
+    w.advance(2 * SECOND);
+    assert!(waker.poll(&mut finished).is_pending());
+
+    let (second, wakes) = (w.take(), waker.count());
+    second.set_result("42").unwrap();
+    second.accept().detach();
+    assert!(wakes < waker.count());
+    let done = JobStatus::Done { result: Some(b"42".to_vec()) };
+    assert_eq!(ready(waker.poll(&mut finished)).unwrap(), done);
+    assert_eq!(w.q.finished(id).wait().unwrap(), done, "a job that has ended is ready at once");
+}
+
+#[test]
+fn waiter_is_woken_by_every_kind_of_end() {
+    let ends: [(fn(&World, JobId), Option<&str>); 7] = [
+        (|w, _| w.take().accept().detach(), Some("done")),
+        (|w, _| w.take().reject("no").detach(), Some("dead")),
+        (|w, id| drop(w.q.cancel(id).unwrap()), Some("cancelled")),
+        (|w, _| w.q.job("new").replace("key").push().detach(), Some("cancelled")),
+        (
+            |w, _| drop(w.broker.partition(&TopicPartition::new("q", 0)).unwrap().delete_records(1).and(w.q.len())),
+            Some("unknown"),
+        ),
+        (|w, _| w.broker.delete_topic("q").unwrap(), None),
+        (|w, _| w.broker.shutdown().unwrap(), None),
+    ];
+    for (number, (end, expected)) in ends.into_iter().enumerate() {
+        for delay in [None, Some(SECOND)] {
+            let (w, waker) = (World::new(), WakeCounter::new());
+            let job = w.q.job("job").unique("key");
+            let id = delay.into_iter().fold(job, |job, delay| job.delay(delay)).push().wait().unwrap().id;
+            let mut finished = w.q.finished(id);
+            assert!(waker.poll(&mut finished).is_pending());
+            w.advance(2 * SECOND);
+            assert_eq!(waker.count(), 0);
+            end(&w, id);
+            if expected.is_some() {
+                w.advance(SECOND);
+            }
+            assert_eq!(waker.count(), 1, "end {number}");
+            let Poll::Ready(status) = waker.poll(&mut finished) else { panic!("end {number}") };
+            assert_eq!(status.ok().map(|status| status.name()), expected, "end {number}, {delay:?}");
+        }
+    }
+}
+
+/// Defends D29.
+#[test]
+fn result_survives_power_cut_even_if_the_acknowledgement_is_lost() {
+    let w = World::new();
+    let id = w.push("job");
+    assert_eq!(w.q.run_due(|job| job.set_result("42")).unwrap(), 1);
+    let accepted = w.disk.operations();
+    let mut has_result_without_ack = false;
+    for at in accepted - 12..=accepted {
+        let after = w.after_cut(at, Survival::Nothing, SECOND);
+        let is_done = after.status(id) == JobStatus::Done { result: Some(b"42".to_vec()) };
+        assert_eq!(after.run_all().len(), usize::from(!is_done), "at {at}");
+        has_result_without_ack |= is_done && at < accepted;
+    }
+    assert!(has_result_without_ack);
+}
+
+#[test]
+fn progress_belongs_to_one_attempt_and_an_older_attempt_cannot_end_the_job() {
+    let w = World::with(QueueConfig::new().job_timeout(SECOND).retry_backoff(Duration::ZERO));
+    let id = w.push("job");
+    let progress = || match w.status(id) {
+        JobStatus::Running { progress, .. } => progress,
+        other => panic!("{other:?}"),
+    };
+    let old = w.take();
+    old.set_progress(40).unwrap();
+    assert_eq!((progress().as_deref(), old.is_cancelled()), (Some("40"), false));
+    for _ in 0..3 {
+        w.advance(SECOND / 2);
+    }
+    assert!(old.is_cancelled(), "the time limit has passed");
+
+    let new = w.take();
+    assert_eq!(progress(), None);
+    new.set_progress("1 of 3").unwrap();
+    old.set_progress(99).unwrap();
+    old.set_result("old").unwrap();
+    assert!(matches!(old.accept().wait().unwrap_err().kind(), ErrorKind::InvalidRecordState { .. }));
+    assert_eq!(progress().as_deref(), Some("1 of 3"));
+    new.end(End::Reject("new".to_owned())).wait().unwrap();
+    assert_eq!(w.status(id).name(), "dead");
+}
+
+#[test]
+fn oversized_progress_and_result_are_rejected_and_change_nothing() {
+    let w = World::with(QueueConfig::new().max_result_bytes(4));
+    let id = w.push("job");
+    let job = w.take();
+    job.set_result("1234").unwrap();
+    assert!(job.set_result("12345").unwrap_err().to_string().contains("queue.result.max.bytes is 4"));
+    assert!(job.set_progress("x".repeat(257)).unwrap_err().to_string().contains("the limit is 256"));
+    job.accept().wait().unwrap();
+    assert_eq!(w.status(id), JobStatus::Done { result: Some(b"1234".to_vec()) });
+}
+
+#[test]
+fn outcomes_are_remembered_for_the_retention_period_and_then_deleted() {
+    let w = World::with(QueueConfig::new().outcome_retention(DAY));
+    let ids = ["done", "result", "dead", "cancelled"].map(|job| w.push(job));
+    w.q.cancel(ids[3]).unwrap();
+    let run = |job: &thalweg::queue::Delivery| match &*job.text() {
+        "result" => job.set_result("42").map(|()| End::Accept),
+        "dead" => Ok(End::Reject("no".to_owned())),
+        _ => Ok(End::Accept),
+    };
+    assert_eq!(w.q.run_due(run).unwrap(), 3);
+    let names = |w: &World| ids.map(|id| w.status(id).name());
+    let mut w = w;
+    for hour in 0..50 {
+        if hour < 24 {
+            assert_eq!(names(&w), ["done", "done", "dead", "cancelled"], "hour {hour}");
+        }
+        assert!(![&names(&w)[2], &names(&w)[3]].contains(&&"done"), "a forgotten failure is not a success");
+        w.advance(HOUR);
+        w = if hour % 10 == 0 { w.restart(Restart::Kill) } else { w };
+    }
+    assert_eq!(names(&w), ["unknown"; 4]);
+    assert_eq!(names(&w.restart(Restart::Close)), ["unknown"; 4]);
+}
+
+#[test]
+fn job_that_waits_longer_than_the_retention_period_is_done_when_it_finishes() {
+    let w = World::with(QueueConfig::new().outcome_retention(HOUR));
+    let (old, cancelled) = (w.push("old"), w.push("cancelled"));
+    w.q.cancel(cancelled).unwrap();
+    for _ in 0..10 {
+        w.advance(HOUR);
+    }
+    let w = w.restart(Restart::Close);
+    assert_eq!(w.run_all(), ["old"]);
+    assert_eq!((w.status(old), w.status(cancelled)), (DONE, JobStatus::Cancelled));
+}
+
+#[test]
+fn dead_job_is_remembered_without_a_dead_letter_topic() {
+    let group = ShareConsumerConfig::new().errors_deadletterqueue_topic_name("");
+    let w = World::with(QueueConfig::new().group(group));
+    let id = w.push("job");
+    w.take().reject("no").wait().unwrap();
+    assert!(w.q.is_empty().unwrap());
+    for w in [w.after_cut(w.disk.operations(), Survival::Nothing, SECOND), w] {
+        w.advance(SECOND);
+        w.broker.enforce_retention().unwrap();
+        assert_eq!(w.restart(Restart::PowerCut).status(id).name(), "dead");
+    }
+}
+
+#[test]
+fn id_of_another_queue_or_of_a_deleted_queue_is_rejected() {
+    let w = World::new();
+    let (id, other) = (w.push("job"), w.broker.queue("other").unwrap());
+    let scheduled = w.q.push_after(HOUR, "later").unwrap().wait().unwrap();
+    let sent = w.q.push("plain").unwrap().wait().unwrap();
+    let errors = [
+        other.status(id).unwrap_err(),
+        other.cancel(id).unwrap_err(),
+        other.finished(id).wait().unwrap_err(),
+        other.scheduled_job_id(scheduled).unwrap_err(),
+        other.job_id(&sent).unwrap_err(),
+    ];
+    for error in errors {
+        assert!(
+            matches!(error.kind(), ErrorKind::IllegalArgument { .. }) && error.to_string().contains("queue other"),
+            "{error}"
+        );
+    }
+    assert_eq!(w.status(id), JobStatus::Waiting);
+
+    w.broker.delete_topic("q").unwrap();
+    assert!(matches!(w.q.status(id).unwrap_err().kind(), ErrorKind::UnknownTopicOrPartition { .. }));
+    drop(w.broker.queue("q").unwrap());
+    assert_ne!(w.push("job"), id);
+    assert!(w.q.status(id).unwrap_err().to_string().contains("deleted one"));
+}
+
+#[test]
+fn id_from_a_producer_matches_the_delivery_in_any_partition() {
+    for timestamps in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
+        let w = World::with(QueueConfig::new().topic(TopicConfig::new().message_timestamp_type(timestamps)));
+        w.broker.create_partitions("q", 3).unwrap();
+        let sent = w.q.producer().send(ProducerRecord::new("q", "job").partition(2).timestamp(w.now() - 5)).unwrap();
+        let mut ids = vec![w.q.job_id(&sent.wait().unwrap()).unwrap()];
+        ids.extend(["a", "b", "c"].map(|job| w.push(job)));
+        assert!(ids.iter().all(|id| w.status(*id) == JobStatus::Waiting));
+        let mut delivered = Vec::new();
+        w.q.run_due(|job| delivered.push(job.id())).unwrap();
+        delivered.sort();
+        ids.sort();
+        assert_eq!(delivered, ids);
+    }
+}
+
+/// Defends D27.
+#[test]
+fn job_lost_in_a_power_cut_is_unknown_and_its_outcome_does_not_hit_the_next_job() {
+    let w = World::with(QueueConfig::new().durability(Durability::Os));
+    w.q.pause().and(w.q.resume()).unwrap(); // creates the store
+    let pushed_at = w.now();
+    let lost = w.push("lost");
+    let job = w.take();
+    job.set_result("42").unwrap();
+    job.accept().detach();
+
+    let w = w.after_cut_at_time(w.disk.operations(), Survival::Nothing, pushed_at - 1000);
+    assert_eq!(w.status(lost), JobStatus::Unknown);
+    let next = w.push("next");
+    assert_eq!((w.status(lost), w.q.cancel(lost).unwrap()), (JobStatus::Unknown, JobStatus::Unknown));
+    let w = w.restart(Restart::Kill);
+    assert_eq!((w.status(next), w.run_all()), (JobStatus::Waiting, vec!["next".to_owned()]));
+}
+
+#[test]
+fn jobs_skipped_by_a_reset_are_unknown_instead_of_done() {
+    let w = World::new();
+    let id = w.push("job");
+    w.q.close(Duration::ZERO).unwrap();
+    w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Latest).unwrap();
+    assert_eq!(w.status(id), JobStatus::Unknown);
+    assert_eq!(w.restart(Restart::Close).status(id), JobStatus::Unknown);
+}
+
+#[test]
+fn scheduled_and_unfinished_jobs_are_listed_in_order() {
+    let w = World::new();
+    w.q.push_after(300 * HOUR, "next round").unwrap().wait().unwrap(); // the schedule moves this one
+    w.q.job("later").delay(100 * HOUR).priority(Priority::Low).key("k").header("h", "v").push().wait().unwrap();
+    let cancelled = w.q.job("cancelled").delay(99 * HOUR).push().wait().unwrap();
+    w.q.cancel(cancelled).unwrap();
+    w.broker.queue("other").unwrap().push_after(98 * HOUR, "other").unwrap().wait().unwrap();
+    w.advance(50 * HOUR);
+    let listed = w.q.scheduled_jobs(10).unwrap();
+    assert_eq!(listed.iter().map(|job| &job.value[..]).collect::<Vec<_>>(), [&b"later"[..], b"next round"]);
+    assert_eq!((listed[0].priority, listed[0].key.as_deref()), (Priority::Low, Some(&b"k"[..])));
+    assert_eq!(listed[0].headers, [("h".to_owned(), Some(b"v".to_vec()))]);
+    assert_eq!((w.status(listed[1].id), w.q.scheduled_jobs(1).unwrap().len()), (listed[1].status.clone(), 1));
+
+    let ids = ["done", "running", "cancelled", "waiting"].map(|job| w.push(job));
+    w.take().accept().detach();
+    let _running = w.take();
+    w.q.cancel(ids[2]).unwrap();
+    w.q.job("urgent").priority(Priority::High).push().wait().unwrap();
+    let listed = w.q.unfinished_jobs(10).unwrap();
+    let listed: Vec<_> = listed.iter().map(|job| (str::from_utf8(&job.value).unwrap(), job.status.name())).collect();
+    assert_eq!(listed, [("urgent", "waiting"), ("running", "running"), ("waiting", "waiting")]);
+    assert_eq!(w.q.unfinished_jobs(2).unwrap().len(), 2);
+}
+
+#[test]
+fn queue_that_uses_no_job_feature_stores_no_job_state() {
+    let w = World::new();
+    w.q.push("now").unwrap().wait().unwrap();
+    w.q.push_after(SECOND, "later").unwrap().wait().unwrap();
+    w.push("with an id");
+    w.advance(2 * DAY);
+    assert_eq!(w.run_all().len(), 3);
+    Background::of(&w.broker).run().unwrap();
+    assert!(w.restart(Restart::Close).broker.topic("__thalweg_jobs").is_err());
+}
