@@ -197,6 +197,12 @@ impl QueueObserver for Jobs {
         }
     }
 
+    fn before_skip(&self, queue: &QueueControls, partition: &Partition, start: Offset) {
+        if let Some(tracker) = self.tracker_of_controls(queue) {
+            let _ = tracker.before_skip(partition, start); // the timer retries; a full disk must not prevent a purge
+        }
+    }
+
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()> {
         self.existing_tracker(queue.topic_id()).map_or(Ok(()), |tracker| tracker.on_delivery_state_reset())
     }

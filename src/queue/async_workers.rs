@@ -19,8 +19,8 @@ use super::signal::StopSignal;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, Mutex};
 
-/// The largest number of workers in one call. It is also the highest value of `share.partition.max.record.locks`.
-const MAX_ASYNC_WORKERS: usize = 100_000;
+/// The largest number of workers in one call. Starting and ending a job take time in proportion to it.
+const MAX_ASYNC_WORKERS: usize = 10_000;
 
 /// The workers of one call to [`Queue::work_async`].
 ///
@@ -109,7 +109,7 @@ impl Queue {
     ///
     /// # Errors
     ///
-    /// The workers end with [`IllegalArgument`](ErrorKind::IllegalArgument) unless `concurrency` is 1 to 100,000, and with the
+    /// The workers end with [`IllegalArgument`](ErrorKind::IllegalArgument) unless `concurrency` is 1 to 10,000, and with the
     /// errors of [`work`](Queue::work).
     pub fn work_async<H, E>(&self, concurrency: usize, handler: H) -> AsyncWorkers<impl Future<Output = ()> + use<H, E>>
     where
@@ -119,7 +119,8 @@ impl Queue {
         self.deliveries().work_async(concurrency, handler)
     }
 
-    /// Runs the jobs that are due like [`run_due`](Queue::run_due), with an async handler.
+    /// Runs the jobs that are due like [`run_due`](Queue::run_due), with an async handler. It is meant for tests, and can
+    /// block on an fsync between two jobs.
     ///
     /// # Errors
     ///

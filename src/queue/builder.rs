@@ -124,8 +124,9 @@ impl<'a> JobBuilder<'a> {
 
     /// Appends the job, and returns its acknowledgement. `await` that, or call [`wait`](PushAck::wait) on it.
     ///
-    /// The call waits for the disk only when a feature is first used: a priority, a key, or an hour of the schedule. It
-    /// does not wait for space in a full store, even if `store.full.policy` is `block`.
+    /// The call waits for the disk only when a feature is first used (a priority, a key, or an hour of the schedule),
+    /// and to delete finished jobs when the disk or the store is full. It does not wait for further space, even if
+    /// `store.full.policy` is `block`.
     ///
     /// # Errors
     ///

@@ -68,6 +68,8 @@ impl Queue {
     }
 
     /// Returns the end of a job, which you can `await` or wait for. If the job has already ended, it is ready at once.
+    ///
+    /// Like [`status`](Queue::status), it can block once to index the queue. A job from [`job`](Queue::job) never needs that.
     pub fn finished(&self, id: impl Into<JobId>) -> JobCompletion {
         JobCompletion::new(self.tracker(), id.into())
     }
@@ -105,7 +107,7 @@ impl Queue {
         if let Some(write) = self.engine().offload.run(move || offloaded.begin_cancel(id)).await? {
             CompletionFuture::new(write).await?;
         }
-        tracker.status(id)
+        self.engine().offload.run(move || tracker.status(id)).await // withdrawing the job can sync
     }
 
     /// Returns the id of a job from the acknowledgement of [`push`](Queue::push), or of any other send to the queue's topic.

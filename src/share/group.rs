@@ -358,7 +358,8 @@ impl ShareGroup {
         if !fresh.is_empty() {
             fresh.iter().try_for_each(|share| share.sync_initial_state())?;
             self.write_topics_with_share_state()?;
-            fresh.first().map_or(Ok(()), |share| share.restore_withdrawn_records())?;
+            let with_records = fresh.iter().find(|share| share.partition.log_end().is_ok_and(|end| 0 < end));
+            with_records.map_or(Ok(()), |share| share.restore_withdrawn_records())?;
             for share in &fresh {
                 share.mark_initialized();
             }

@@ -250,6 +250,7 @@ impl ShareGroups {
                 self.context.state_log.clear_lost_states(|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
+                share.announce_reset(*offset);
                 let mut writer = share.writer.lock();
                 let end =
                     writer.append_snapshot(SnapshotContent::starting_at(*offset), true, self.context.clock.now())?;

@@ -59,6 +59,8 @@ pub(crate) use queue::{
     has_job_headers,
 };
 pub(crate) use read_only::{UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
+#[cfg(feature = "cron")]
+pub(crate) use retention::RetainedRecord;
 pub(crate) use settings::queue::read_dead_letter_topic;
 pub(crate) use settings::rules::JobLimits;
 pub(crate) use wakeups::DeferredWakeups;

@@ -16,7 +16,7 @@ use super::partition::SharePartition;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::{SpaceReclaimUrgency, UnfinishedJobOffsets};
-use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::Partition;
 use crate::types::Offset;
 
@@ -42,6 +42,8 @@ pub(super) struct ShareRetention {
     /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
     retaining_guard_count: AtomicUsize,
+    /// The records that must stay although they may be finished. No other lock is taken while this one is held.
+    retained_records: Mutex<Vec<Weak<RetainedRecord>>>,
     /// Held while obsolete records are deleted from `__share_group_state`.
     state_prune_lock: Mutex<()>,
     /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
@@ -60,6 +62,25 @@ impl Drop for RetainRecordsGuard<'_> {
     }
 }
 
+/// Keeps a record from being freed until it is dropped.
+#[derive(Debug)]
+pub(crate) struct RetainedRecord {
+    partition: Arc<Partition>,
+    offset: Offset,
+}
+
+impl ShareRetention {
+    fn retained_ranges(&self, partition: &Partition) -> Vec<Range<Offset>> {
+        let retained: Vec<_> = self.retained_records.lock().iter().filter_map(Weak::upgrade).collect();
+        let is_here = |other: &Partition| (other.topic_id(), other.name()) == (partition.topic_id(), partition.name());
+        retained
+            .iter()
+            .filter(|record| is_here(&record.partition))
+            .map(|record| record.offset..record.offset + 1)
+            .collect()
+    }
+}
+
 impl ShareContext {
     /// Prunes the share state log if the disk is full, so that the log does not use up the disk space reserve. Called
     /// after each state write, with no lock of a share-partition held.
@@ -75,11 +96,23 @@ impl ShareContext {
 impl ShareGroups {
     /// Keeps finished records from being deleted until the returned guard is dropped. A backup copies the share state
     /// before the records. Records that finish during the backup are therefore still unfinished in the copy, which must
-    /// contain them. A recurring job needs its record until its progress is stored.
+    /// contain them.
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
         self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
         RetainRecordsGuard(&self.retention)
+    }
+
+    /// Retains one record, without keeping a full disk from being freed. The record must not be freed before this returns.
+    #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
+    pub(crate) fn retain_record(&self, partition: &Arc<Partition>, offset: Offset) -> Arc<RetainedRecord> {
+        let record = Arc::new(RetainedRecord { partition: Arc::clone(partition), offset });
+        let mut retained = self.retention.retained_records.lock();
+        if retained.len() == retained.capacity() {
+            retained.retain(|other| 0 < other.strong_count());
+        }
+        retained.push(Arc::downgrade(&record));
+        record
     }
 
     /// Deletes finished jobs and obsolete share state, for a producer that has found the disk full or has hit
@@ -175,7 +208,9 @@ impl ShareGroups {
         for (rewinds, queue) in queues {
             let ranges = groups_by_topic.unfinished_offset_ranges(&queue, ranges_max, partitions_to_wake);
             let everything = || std::iter::once(0..Offset::MAX).collect();
-            let unfinished = UnfinishedJobOffsets::new(ranges.unwrap_or_else(everything), rewinds);
+            let mut ranges = ranges.unwrap_or_else(everything);
+            ranges.extend(self.retention.retained_ranges(&queue));
+            let unfinished = UnfinishedJobOffsets::new(ranges, rewinds);
             match topics.reclaim_space_of_completed_jobs(&queue, &unfinished, urgency) {
                 Ok(bytes) => freed += bytes,
                 Err(error) => outcome = outcome.and(Err(error)),

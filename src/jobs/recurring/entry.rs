@@ -12,7 +12,8 @@ use crate::client::ProducerRecord;
 use crate::jobs::id::JobId;
 use crate::jobs::store::record::{read_id, write_id};
 use crate::primitive::{Encoding, Malformed, Reader, TooLong, Writer};
-use crate::share::Priority;
+use crate::share::{Priority, RetainedRecord};
+use crate::sync::Arc;
 use crate::topic::{PendingWrite, Topic};
 use crate::types::Timestamp;
 
@@ -61,12 +62,21 @@ pub(in crate::jobs) struct Entry {
     pub(super) is_unwritten: bool,
     /// The pushed jobs that must be durable before `record` is written.
     pub(super) unsynced_jobs: Vec<PendingWrite>,
+    /// The pushed jobs that recovery must find until `record` is written.
+    pub(super) retained_jobs: Vec<Arc<RetainedRecord>>,
     pub(super) has_logged_error: bool,
 }
 
 impl Entry {
     pub(super) fn new(record: EntryRecord, calendar: Option<Calendar>) -> Self {
-        Entry { record, calendar, is_unwritten: false, unsynced_jobs: Vec::new(), has_logged_error: false }
+        Entry {
+            record,
+            calendar,
+            is_unwritten: false,
+            unsynced_jobs: Vec::new(),
+            retained_jobs: Vec::new(),
+            has_logged_error: false,
+        }
     }
 
     /// Decodes a stored entry. Logs an error if it cannot run.

@@ -1,6 +1,6 @@
 //! Recurring jobs: stored entries that push a job at each occurrence.
 //!
-//! An occurrence is appended to the queue and synced, and then the entry's progress is. No finished job is deleted in between.
+//! An occurrence is appended to the queue and synced, and then the entry's progress is. The job is not deleted in between.
 //! After a crash in between, the broker therefore finds the job by its header, and advances the progress past it.
 
 mod entry;
@@ -90,7 +90,7 @@ impl Tracker {
             let EntryRecord { is_paused, last_due, last_job, .. } = old.record;
             record = EntryRecord { is_paused, next_due, last_due, last_job, ..record };
             if record == old.record && old.calendar.is_some() {
-                return Ok(());
+                return self.sync_store(); // the sync of an earlier call may have failed
             }
         } else if MAX_ENTRIES_PER_QUEUE <= entries.len() {
             let reason =
@@ -119,7 +119,8 @@ impl Tracker {
         let mut wakeups = Wakeups::default();
         let mut entries = self.lock_recurring();
         if !entries.contains_key(name) {
-            return Ok(false);
+            // The sync of an earlier call may have failed.
+            return if self.context().store.exists() { self.sync_store().map(|()| false) } else { Ok(false) };
         }
         self.append_entry(name, None, &mut wakeups)?;
         entries.remove(name);
@@ -235,6 +236,9 @@ impl Tracker {
         };
         let (id, write) =
             self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, wakeups)?;
+        entry.retained_jobs.push(
+            self.context().shares.retain_record(write.partition(), id.first_location().map_or(0, |at| at.offset)),
+        );
         entry.unsynced_jobs.push(write.requiring(Durability::Fsync));
         Ok(id)
     }
@@ -254,6 +258,7 @@ impl Tracker {
         self.append_entry(name, Some(&entry.record), wakeups)?;
         self.sync_store()?;
         entry.is_unwritten = false;
+        entry.retained_jobs.clear();
         Ok(())
     }
 

@@ -25,6 +25,8 @@ use crate::types::{Durability, Offset, Timestamp};
 pub(super) struct JobStore {
     topic: InternalTopic,
     partition: OnceLock<Arc<Partition>>,
+    /// The end of the records that were read at the open. An earlier process may have acknowledged them.
+    replayed_end: Offset,
 }
 
 /// What the log holds for one queue.
@@ -112,7 +114,8 @@ impl JobStore {
         let config =
             config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
         let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);
-        let (store, mut loaded) = (JobStore { topic, partition: OnceLock::new() }, Loaded::default());
+        let (mut store, mut loaded) =
+            (JobStore { topic, partition: OnceLock::new(), replayed_end: 0 }, Loaded::default());
         let read = store.topic.get_if_exists().and_then(|topic| {
             let Some(topic) = topic else { return Ok(()) };
             store.topic.apply_own_config();
@@ -128,6 +131,9 @@ impl JobStore {
             Err(error) => _ = loaded.corruption.get_or_insert(error),
             Ok(()) => {}
         }
+        // After a kill, the log does not know which of its records were synced. They take effect even if this sync fails.
+        let _ = store.pending_write().and_then(|write| write.wait());
+        store.replayed_end = store.partition().and_then(|partition| partition.log_end()).unwrap_or(0);
         Ok((store, loaded))
     }
 
@@ -173,12 +179,19 @@ impl JobStore {
 
     /// Returns the write that completes when everything that was appended so far is durable.
     pub(super) fn pending_write(&self) -> Result<PendingWrite> {
+        self.end().map(|(partition, end)| PendingWrite::with_durability(partition, end, Durability::Fsync))
+    }
+
+    /// Returns the log and its end offset.
+    pub(super) fn end(&self) -> Result<(Arc<Partition>, Offset)> {
         let partition = self.partition()?;
-        Ok(PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync))
+        Ok((Arc::clone(partition), partition.log_end()?))
     }
 
     pub(super) fn is_durable(&self, entry: OutcomeEntry) -> bool {
-        self.partition.get().is_some_and(|partition| entry.store_offset < partition.durable_end_offset())
+        self.partition
+            .get()
+            .is_some_and(|partition| entry.store_offset < partition.durable_end_offset().max(self.replayed_end))
     }
 
     /// Reads the outcome of `id`, and passes it to `convert`. The caller must keep it from being replaced meanwhile.

@@ -3,6 +3,8 @@
 //! A cancellation has three steps: the job's record is synced, the outcome is appended and synced, and the record is
 //! withdrawn. A job can still start before the last step, and is then cancelled as a running job.
 
+use std::time::Duration;
+
 use super::lookup::{QueuedJob, Whereabouts};
 use super::{Locked, Tracker, WatchedJob};
 use crate::error::Result;
@@ -14,6 +16,9 @@ use crate::share::RecordProgress;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
 use crate::types::Offset;
+
+/// The time after which the timer looks for a durable cancellation that its caller has not enforced.
+pub(super) const CANCELLATION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Tracker {
     /// Appends the cancellation of a job, unless it has ended. The caller must wait for the returned write, and then ask
@@ -30,6 +35,8 @@ impl Tracker {
             self.controls.set_reports_finished(true); // before the check, so that a success cannot be missed
             if locked.can_cancel(id)? {
                 locked.write_cancellation(id, OutcomeKind::Cancelled)?;
+                locked.state.recent_cancellations.push_back(id);
+                self.schedule_maintenance(CANCELLATION_CHECK_INTERVAL);
             }
             locked.apply_events();
         }
@@ -101,6 +108,29 @@ impl Locked<'_> {
             Whereabouts::Finished | Whereabouts::Nonexistent => return Ok(()),
         };
         self.write_outcome(id, kind, 0, None)
+    }
+
+    /// Watches a job that is recorded as dead but is in the queue, so that its success replaces that outcome.
+    pub(super) fn watch_if_revived(&mut self, id: JobId) -> Result<()> {
+        if self.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind == OutcomeKind::Dead) {
+            self.tracker.controls.set_reports_finished(true);
+            if let Whereabouts::InQueue(job) = self.whereabouts(id)? {
+                self.watch_queued(id, &job)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Enforces the durable cancellations whose callers may have stopped waiting. Returns whether others remain.
+    pub(super) fn enforce_recent_cancellations(&mut self) -> Result<bool> {
+        while let Some(&id) = self.state.recent_cancellations.front() {
+            if self.state.outcomes.get(&id).is_some_and(|outcome| !self.tracker.context.store.is_durable(*outcome)) {
+                return Ok(true);
+            }
+            self.state.recent_cancellations.pop_front();
+            self.enforce_outcome(id)?;
+        }
+        Ok(false)
     }
 
     /// Watches a queued job. Returns `None` without doing so if another job is stored in its place.

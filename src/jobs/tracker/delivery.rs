@@ -10,7 +10,6 @@ use crate::jobs::keys::Holder;
 use crate::jobs::store::record::{OutcomeKind, StoredKey, StoredValue};
 use crate::record::Record;
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, QueueEvent};
-use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, PendingWrite};
 use crate::types::{Offset, Timestamp};
 
@@ -36,6 +35,16 @@ impl Tracker {
         self.lock().apply_events();
     }
 
+    /// Implements [`QueueObserver::before_skip`](crate::share::QueueObserver::before_skip).
+    pub(in crate::jobs) fn before_skip(&self, partition: &Partition, start: Offset) -> Result<()> {
+        self.context.store.create()?;
+        let mut locked = self.lock();
+        locked.forget_jobs_below(partition, start);
+        locked.write_record(locked.state.record)?;
+        drop(locked);
+        self.context.store.pending_write()?.wait()
+    }
+
     /// Stores the progress of a delivery, unless a later delivery of the job has stored its own.
     pub(crate) fn set_progress(&self, id: JobId, delivery_id: u64, text: String) {
         let progress = &mut self.state.lock().progress;
@@ -55,8 +64,7 @@ impl Tracker {
     pub(crate) fn must_record_success(&self, location: JobLocation) -> bool {
         let state = self.state.lock();
         state.watched.get(&location).is_some_and(|job| {
-            job.key.is_some_and(|key| key.window_ms().is_some())
-                || state.outcomes.get(&job.id).is_some_and(|outcome| outcome.kind.is_final())
+            job.key.is_some_and(|key| key.window_ms().is_some()) || state.outcomes.contains_key(&job.id)
         })
     }
 
@@ -92,7 +100,8 @@ impl Tracker {
         let mut locked = self.lock();
         let Some(job) = dead.record.map(|record| self.identify(dead.location, record)) else {
             locked.on_jobs_lost(); // the id of a corrupt job is unknown
-            return Ok(DeathRecord::default());
+            let written = created.and_then(|()| locked.write_record(locked.state.record)).and_then(|()| store.end());
+            return Ok(DeathRecord { write: written.ok(), ..DeathRecord::default() });
         };
         if locked.state.index.is_some() {
             locked.watch(dead.location, job);
@@ -105,8 +114,7 @@ impl Tracker {
                 locked.write_outcome(job.id, OutcomeKind::Dead, dead.attempts, Some(dead.reason.as_bytes()))?;
                 locked.state.last_death = Some((job.id, dead.location));
             }
-            let partition = store.partition()?;
-            Ok((Arc::clone(partition), partition.log_end()?))
+            store.end()
         });
         let write = match written {
             Err(error) if error.is_retriable() => return Err(error),
@@ -141,13 +149,17 @@ impl Locked<'_> {
                     }
                 }
                 QueueEvent::Skipped { partition, start } => {
-                    let until = timestamp_at(&partition, start).unwrap_or(Timestamp::MAX).min(self.now());
-                    self.forget_jobs_before(until.saturating_add(1));
+                    self.forget_jobs_below(&partition, start);
                     self.request_index_rebuild();
                 }
             }
         }
         self.tracker.controls.set_reports_finished(!self.state.watched.is_empty());
+    }
+
+    fn forget_jobs_below(&mut self, partition: &Partition, start: Offset) {
+        let until = timestamp_at(partition, start).unwrap_or(Timestamp::MAX).min(self.now());
+        self.forget_jobs_before(until.saturating_add(1));
     }
 
     fn on_finished(&mut self, location: JobLocation, WatchedJob { id, key }: WatchedJob, is_accepted: bool) {

@@ -131,11 +131,11 @@ impl Locked<'_> {
         self.wake_all_waiters();
     }
 
-    /// Withdraws all jobs that have a binding outcome.
+    /// Withdraws all jobs that have a binding outcome, and watches the dead ones that a crash or a reset has revived.
     pub(super) fn enforce_all_outcomes(&mut self) -> Result<()> {
         let ids: Vec<_> = self.state.outcomes.keys().copied().collect();
         for id in ids {
-            match self.enforce_outcome(id) {
+            match self.enforce_outcome(id).and_then(|()| self.watch_if_revived(id)) {
                 Err(error) if error.is_retriable() => return Err(error),
                 _ => {} // a partition that cannot be read delivers no jobs either
             }
@@ -244,9 +244,8 @@ impl Locked<'_> {
         for jobs in keyed.chunk_by(|a, b| a.key.hash == b.key.hash) {
             let Some((newest, older)) = jobs.split_last() else { continue };
             let hash = newest.key.hash;
-            if self.state.keys.holder(hash).is_none_or(|holder| holder.id != newest.id) {
-                self.state.keys.insert(hash, Holder { id: newest.id, held_until: None });
-            }
+            // This also ends the window of a job whose acceptance was lost. Its next success starts it again.
+            self.state.keys.insert(hash, Holder { id: newest.id, held_until: None });
             for replaced in older.iter().filter(|job| job.id != newest.id) {
                 if newest.key.mode == KeyMode::Replace && newest.is_durable {
                     self.state.keys.add_replacement(Replacement { replaced: replaced.id, successor: newest.id, hash });

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::cancel::CANCELLATION_CHECK_INTERVAL;
 use super::delivery::timestamp_at;
 use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
@@ -115,7 +116,10 @@ impl Tracker {
             locked.write_record(locked.state.record)?;
         }
         let postponed_rebuild = locked.state.is_index_stale.then(|| locked.now() + 100);
-        Ok([locked.expire_outcomes(retention)?, locked.expire_windows()?, postponed_rebuild]
+        let has_unsynced_cancellations = locked.enforce_recent_cancellations()?;
+        let next_check =
+            has_unsynced_cancellations.then(|| locked.now() + CANCELLATION_CHECK_INTERVAL.as_millis() as i64);
+        Ok([locked.expire_outcomes(retention)?, locked.expire_windows()?, postponed_rebuild, next_check]
             .into_iter()
             .flatten()
             .min())

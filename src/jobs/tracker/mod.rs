@@ -19,7 +19,7 @@ mod maintenance;
 mod push;
 mod relocation;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
@@ -81,6 +81,10 @@ struct TrackerState {
     /// The number of dead letters that are being appended to the queue. The index is not rebuilt meanwhile.
     redrives_in_progress: usize,
     keys: KeyTable,
+    /// The highest sequence number of a job that was given a key.
+    last_assigned_sequence: i64,
+    /// The cancelled jobs that the timer has not checked yet, oldest first.
+    recent_cancellations: VecDeque<JobId>,
     /// The unfinished records whose end must update this state.
     watched: BTreeMap<JobLocation, WatchedJob>,
     waiters: HashMap<JobId, Vec<Arc<Waiter>>>,
@@ -154,6 +158,8 @@ impl Tracker {
             is_index_stale: false,
             redrives_in_progress: 0,
             keys,
+            last_assigned_sequence: 0,
+            recent_cancellations: VecDeque::new(),
             watched: BTreeMap::new(),
             waiters: HashMap::new(),
             progress: HashMap::new(),

@@ -36,6 +36,8 @@ enum Claim {
         replaces: Option<JobId>,
     },
     Duplicate(JobId, PendingWrite),
+    /// The job that it would replace may have a higher sequence number. The push must start again with a new one.
+    Overtaken,
 }
 
 impl Tracker {
@@ -51,16 +53,32 @@ impl Tracker {
         check_record_fits_topic(queue.config(), &record, now)?;
         self.ensure_index_if(key.is_some() || due_at.is_some())?;
         let topic = self.topic_for(priority)?;
+        loop {
+            if let Some(pending) = self.try_push(&topic, &record, due_at, key, now)? {
+                return Ok(pending);
+            }
+        }
+    }
+
+    /// Stores a valid job. Returns `None` if its claim was [overtaken](Claim::Overtaken).
+    fn try_push(
+        self: &Arc<Self>,
+        topic: &Topic,
+        record: &ProducerRecord<'_>,
+        due_at: Option<Timestamp>,
+        key: Option<(&[u8], KeyMode)>,
+        now: Timestamp,
+    ) -> Result<Option<PendingPush>> {
         let sequence = key.map_or(0, |_| self.next_key_sequence(now));
         let header = key.map(|(key, mode)| JobKey::encode(key, mode, sequence));
         let key = key.map(|(key, mode)| JobKey { hash: KeyHash::new(self.topic_id(), key), mode, sequence });
-        let mut record = ProducerRecord { topic: topic.name(), ..record };
+        let mut record = ProducerRecord { topic: topic.name(), ..record.clone() };
         record.headers.splice(..0, header.as_deref().map(|header| (KEY_HEADER, Some(header))));
 
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers()) as u64;
         let attempt = || match due_at {
             Some(due_at) => self.push_scheduled(&record, due_at, key),
-            None => self.push_now(&topic, &record, now, key),
+            None => self.push_now(topic, &record, now, key),
         };
         match self.make_space(size).and_then(|()| attempt()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull => {
@@ -70,7 +88,7 @@ impl Tracker {
             // A duplicate needs no space.
             Err(error) if matches!(error.kind(), ErrorKind::StoreFull { .. }) => {
                 match key.map(|key| self.lock().claim(key)) {
-                    Some(Ok(Claim::Duplicate(id, write))) => Ok(self.duplicate(id, write)),
+                    Some(Ok(Claim::Duplicate(id, write))) => Ok(Some(self.duplicate(id, write))),
                     _ => Err(error),
                 }
             }
@@ -84,20 +102,21 @@ impl Tracker {
         record: &ProducerRecord<'_>,
         now: Timestamp,
         key: Option<JobKey>,
-    ) -> Result<PendingPush> {
+    ) -> Result<Option<PendingPush>> {
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let Some(key) = key else {
             let (id, write) = self.append_job(topic, record, now, &mut wakeups)?;
-            return Ok(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, false));
+            return Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, false)));
         };
         let mut locked = self.lock();
         let replaces = match locked.claim(key)? {
-            Claim::Duplicate(id, write) => return Ok(self.duplicate(id, write)),
+            Claim::Duplicate(id, write) => return Ok(Some(self.duplicate(id, write))),
+            Claim::Overtaken => return Ok(None),
             Claim::Granted { replaces } => replaces,
         };
         let (id, write) = self.append_job(topic, record, now, &mut wakeups)?;
         locked.assign_key(key.hash, id, replaces);
-        Ok(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some()))
+        Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())))
     }
 
     fn push_scheduled(
@@ -105,14 +124,15 @@ impl Tracker {
         record: &ProducerRecord<'_>,
         due_at: Timestamp,
         key: Option<JobKey>,
-    ) -> Result<PendingPush> {
+    ) -> Result<Option<PendingPush>> {
         let schedule = &self.context.schedule;
         let mut entry = schedule.prepare(record, None, due_at)?;
         loop {
             let slot = schedule.choose_slot(due_at)?;
             let mut locked = self.lock();
             let replaces = match key.map(|key| locked.claim(key)).transpose()? {
-                Some(Claim::Duplicate(id, write)) => return Ok(self.duplicate(id, write)),
+                Some(Claim::Duplicate(id, write)) => return Ok(Some(self.duplicate(id, write))),
+                Some(Claim::Overtaken) => return Ok(None),
                 Some(Claim::Granted { replaces }) => replaces,
                 None => None,
             };
@@ -122,7 +142,7 @@ impl Tracker {
             if let Some(key) = key {
                 locked.assign_key(key.hash, id, replaces);
             }
-            return Ok(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some()));
+            return Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())));
         }
     }
 
@@ -256,8 +276,10 @@ impl Locked<'_> {
                 };
                 Ok(Claim::Duplicate(id, write))
             }
+            (Some(_), KeyMode::Replace) if key.sequence < self.state.last_assigned_sequence => Ok(Claim::Overtaken),
             _ => {
                 self.check_key_limit(key.hash)?;
+                self.state.last_assigned_sequence = self.state.last_assigned_sequence.max(key.sequence);
                 Ok(Claim::Granted {
                     replaces: holder.filter(|holder| holder.held_until.is_none()).map(|holder| holder.id),
                 })

@@ -92,8 +92,12 @@ impl Tracker {
         }
         if locked.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final()) {
             // A crash has duplicated the dead letter, and the other copy has ended. The caller asks for one more run.
-            locked.delete(&[StoredKey::Outcome(id)])?;
-            locked.state.outcomes.remove(&id);
+            locked.write_outcome(
+                id,
+                OutcomeKind::Dead,
+                0,
+                Some(b"a second dead letter of the job is being redriven"),
+            )?;
         }
         let other_copy = locked.state.index.as_mut().and_then(|index| index.insert_on_its_way(id));
         if let Some(key) = key {

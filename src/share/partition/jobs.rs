@@ -1,6 +1,6 @@
 //! The operations that the jobs layer and job handlers perform on single records of a queue.
 
-use super::{SharePartition, SharePartitionState};
+use super::{BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::error::Result;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent};
@@ -17,6 +17,26 @@ pub(crate) enum DeliveryStanding {
     CancelRequested,
     /// The record was released or deleted, or its lock has expired.
     Lost,
+}
+
+impl SharePartitionState {
+    /// Starts to archive the records that were withdrawn while their failure or release was being written. Returns the write
+    /// of these changes, if there are any.
+    pub(super) fn archive_records_withdrawn_during_write(
+        &mut self,
+        written: &[StateChange],
+    ) -> Option<Arc<BatchedStateWrite>> {
+        let count_before = self.unwritten_changes.len();
+        for change in written {
+            let StateChange::DeliveryEnded { part, next, .. } = *change else { continue };
+            let mut from = part.first;
+            while let Some(offset) = self.in_flight.first_withdrawn(from, part.last).filter(|_| !next.is_finished()) {
+                self.unwritten_changes.extend(self.in_flight.withdraw(offset, false));
+                from = offset + 1;
+            }
+        }
+        (count_before < self.unwritten_changes.len()).then(|| Arc::clone(&self.next_write))
+    }
 }
 
 impl SharePartition {
@@ -116,6 +136,15 @@ impl SharePartition {
             queue.controls.push_event(QueueEvent::Skipped { partition, start });
             state.must_wake_members = true;
             self.schedule_timer(state);
+        }
+    }
+
+    /// Tells the jobs layer that a reset to `start` is about to skip unfinished records, if it does. The caller must not hold
+    /// a lock.
+    pub(in crate::share) fn announce_reset(&self, start: Offset) {
+        let Some(queue) = self.queue.as_ref().filter(|_| self.state.lock().in_flight.start() < start) else { return };
+        if let Some(observer) = queue.controls.observer() {
+            observer.before_skip(&queue.controls, &self.partition, start);
         }
     }
 

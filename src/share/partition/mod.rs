@@ -220,6 +220,7 @@ impl SharePartition {
             return outcome.clone();
         }
         let shared = &self.group.context;
+        let mut follow_up = None;
         let (outcome, must_wake_members) = {
             let mut writer = self.writer.lock();
             if let Some(outcome) = round.0.get() {
@@ -268,6 +269,7 @@ impl SharePartition {
                 }
                 if outcome.is_ok() {
                     self.report_finished(&changes, wakeups);
+                    follow_up = state.archive_records_withdrawn_during_write(&changes);
                 }
                 must_wake_members |= self.queue_due_retries(&mut state);
                 if shared.poison_record_isolation.is_active() && state.in_flight.acquired_count() == 0 {
@@ -295,6 +297,9 @@ impl SharePartition {
         }
         if must_wake_members {
             wakeups.wake_members(&self.group);
+        }
+        if let Some(round) = follow_up {
+            let _ = self.write_state_changes_deferring(&round, wakeups); // the timer retries a failed write
         }
         wakeups.prune_state_if_disk_full(shared);
         outcome

@@ -79,6 +79,9 @@ pub(crate) trait QueueObserver: Send + Sync {
     /// Consumes the queue's [events](QueueControls::take_events).
     fn on_events(&self, queue: &QueueControls);
 
+    /// Stores that the jobs of `partition` below `start` may not have succeeded, before a reset skips them.
+    fn before_skip(&self, queue: &QueueControls, partition: &Partition, start: Offset);
+
     /// Withdraws the cancelled jobs again, after a share-partition of the queue was created or reset.
     fn on_delivery_state_reset(&self, queue: &QueueControls) -> Result<()>;
 

@@ -1,5 +1,6 @@
 //! Cancellation of scheduled, waiting, retrying and running jobs.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use thalweg::queue::{AcknowledgeType, AcknowledgementMode, End, JobStatus, QueueConfig, ShareConsumerConfig};
@@ -160,5 +161,43 @@ fn cancelled_job_stays_cancelled_when_the_group_is_reset_or_recreated() {
             w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Earliest).unwrap();
         }
         assert_eq!(w.broker.queue("q").unwrap().run_due(|job| assert_eq!(job.value(), b"kept")).unwrap(), 1);
+    }
+}
+
+/// The queue has no index, and nothing asks for a status, so only the open can withdraw the job.
+#[test]
+fn plain_job_stays_cancelled_after_any_restart() {
+    for restart in RESTARTS {
+        let w = World::new();
+        let [_, cancelled, _] = ["first", "cancelled", "last"].map(|job| w.push(job));
+        w.q.cancel(cancelled).unwrap();
+        assert_eq!(w.restart(restart).run_all(), ["first", "last"], "{restart:?}");
+    }
+}
+
+#[test]
+fn cancellation_takes_effect_even_if_its_future_is_dropped() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = thalweg::Broker::open(dir.path()).unwrap();
+    let queue = broker.queue("q").unwrap();
+    let id = queue.job("job").push().wait().unwrap().id;
+    let job = queue.take(MINUTE).unwrap().unwrap();
+    let _ = std::pin::pin!(queue.cancel_async(id)).poll(&mut Context::from_waker(Waker::noop()));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(MINUTE, job.cancelled()).await }).unwrap();
+}
+
+#[test]
+fn successor_starts_at_once_if_its_predecessor_is_postponed_during_the_replacement() {
+    let w = World::new();
+    for _ in 0..search_size(100, 2000) {
+        w.q.job("old").replace("key").push().wait().unwrap();
+        let (old, barrier) = (w.take(), std::sync::Barrier::new(2));
+        std::thread::scope(|scope| {
+            scope.spawn(|| (barrier.wait(), old.postpone(HOUR).detach()));
+            barrier.wait();
+            w.q.job("new").replace("key").push().wait().unwrap();
+        });
+        assert_eq!(w.run_all(), ["new"]);
     }
 }

@@ -307,12 +307,27 @@ fn job_lost_in_a_power_cut_is_unknown_and_its_outcome_does_not_hit_the_next_job(
 
 #[test]
 fn jobs_skipped_by_a_reset_are_unknown_instead_of_done() {
+    for restart in [None, Some(Restart::Close), Some(Restart::Kill), Some(Restart::PowerCut)] {
+        let w = World::new();
+        let id = w.push("job");
+        w.q.close(Duration::ZERO).unwrap();
+        w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Latest).unwrap();
+        let w = restart.into_iter().fold(w, World::restart);
+        assert_eq!(w.status(id), JobStatus::Unknown, "{restart:?}");
+    }
+}
+
+#[test]
+fn dead_job_that_a_reset_revives_is_done_when_it_succeeds() {
     let w = World::new();
     let id = w.push("job");
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    assert_eq!(w.status(id).name(), "dead");
     w.q.close(Duration::ZERO).unwrap();
-    w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Latest).unwrap();
-    assert_eq!(w.status(id), JobStatus::Unknown);
-    assert_eq!(w.restart(Restart::Close).status(id), JobStatus::Unknown);
+    w.broker.reset_share_group_offsets("q", &[TopicPartition::new("q", 0)], OffsetReset::Earliest).unwrap();
+    assert_eq!(w.broker.queue("q").unwrap().run_due(|_| ()).unwrap(), 1);
+    assert_eq!(w.status(id), DONE);
 }
 
 #[test]
