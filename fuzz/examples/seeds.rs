@@ -44,6 +44,12 @@ fn write(corpus: &Path) {
     ] {
         save("journal", name, bytes);
     }
+    save("job_state", "id", b"1x3k9ab-lp0ql8w0-0-2f");
+    for (key_type, key_len, value_len) in [(0, 18, 35), (1, 36, 17), (2, 30, 28), (3, 19, 60)] {
+        let mut record = vec![0; 1 + usize::from(key_len) + value_len];
+        record[..3].copy_from_slice(&[key_len, 0, key_type]);
+        save("job_state", &format!("type-{key_type}"), &record);
+    }
     save("recover", "torn", &engine[..engine.len() - 7]);
     save("recover", "zeros", &[&engine[..], &[0; 70]].concat());
     save("recover", "twice", &[&engine[..], &engine].concat());

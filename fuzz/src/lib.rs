@@ -22,20 +22,22 @@ pub mod runner;
 
 pub use {
     caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, journal::journal, ops::ops,
-    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::offsets, thalweg::fuzzing::request,
+    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::job_state, thalweg::fuzzing::offsets,
+    thalweg::fuzzing::request,
 };
 
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
-pub const TARGETS: [(&str, Target); 11] = [
+pub const TARGETS: [(&str, Target); 12] = [
     ("batch", batch),
     ("checkpoint", checkpoint),
     ("compact", compact),
     ("fetch", fetch),
     ("files", files),
     ("index", index),
+    ("job_state", job_state),
     ("journal", journal),
     ("offsets", offsets),
     ("ops", ops),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thalweg::queue::JobStatus;
 use thalweg::{Broker, ErrorKind, ProducerConfig, ProducerRecord};
 
 use crate::search_size::search_size;
@@ -44,4 +45,25 @@ fn fill_and_drain(disk: &SmallFileSystem, kind: FileSystem) {
     while broker.dead_letters("jobs").unwrap().is_empty() {
         std::thread::sleep(Duration::from_millis(10));
     }
+}
+
+#[test]
+fn jobs_can_be_cancelled_and_finished_with_results_on_a_full_disk() {
+    let disk = match SmallFileSystem::mount(FileSystem::Tmpfs) {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped: a tmpfs cannot be mounted here: {reason}"),
+    };
+    let broker = Broker::open(disk.data()).unwrap();
+    let queue = broker.queue("jobs").unwrap();
+    let push = |number: usize| queue.job([7; 5000]).unique(number.to_string()).push().wait();
+    let ids: Vec<_> = (0..100).map(|number| push(number).unwrap().id).collect();
+    disk.fill_completely();
+    let (rejected, error) = (100..).find_map(|number| Some((number, push(number).err()?))).unwrap();
+    assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
+
+    assert_eq!(push(0).unwrap().id, ids[0]);
+    assert_eq!(queue.cancel(ids[1]).unwrap(), JobStatus::Cancelled);
+    assert_eq!(queue.run_due(|job| job.set_result("sent")).unwrap(), rejected - 1);
+    assert_eq!(queue.status(ids[0]).unwrap(), JobStatus::Done { result: Some(b"sent".to_vec()) });
+    assert!(!push(rejected).unwrap().is_duplicate, "the rejected push holds its key");
 }

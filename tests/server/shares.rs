@@ -28,9 +28,10 @@ const RENEW: i8 = 4;
 /// Acquired ranges of records: first offset, last offset and delivery count.
 type AcquiredRanges = Vec<(i64, i64, i16)>;
 
-/// A remote member of group `g` that consumes partition 0 of `t`.
+/// A remote member that consumes partition 0 of `t`, in group `g` unless a test changes that.
 struct RemoteShareMember {
     wire: WireClient,
+    group: KafkaString,
     id: KafkaString,
     topic_id: KafkaUuid,
     /// The share session epoch of the next request.
@@ -39,7 +40,7 @@ struct RemoteShareMember {
 
 impl RemoteShareMember {
     fn new(wire: WireClient, broker: &Broker, id: &str) -> Self {
-        RemoteShareMember { wire, id: s(id), topic_id: topic_id(broker, "t"), epoch: 0 }
+        RemoteShareMember { wire, group: s("g"), id: s(id), topic_id: topic_id(broker, "t"), epoch: 0 }
     }
 
     fn join(server: &TestServer, id: &str) -> Self {
@@ -50,7 +51,7 @@ impl RemoteShareMember {
 
     fn heartbeat(&mut self, member_epoch: i32) -> k::ShareGroupHeartbeatResponseData {
         let (group_id, member_id, subscribed_topic_names) =
-            (s("g"), self.id.clone(), (member_epoch == 0).then(|| vec![s("t")]));
+            (self.group.clone(), self.id.clone(), (member_epoch == 0).then(|| vec![s("t")]));
         self.wire.round_trip(
             1,
             &m!(ShareGroupHeartbeatRequestData { group_id, member_id, member_epoch, subscribed_topic_names }),
@@ -62,7 +63,7 @@ impl RemoteShareMember {
             m!(share_fetch_request::FetchTopic { topic_id: self.topic_id, partitions: vec![Default::default()] });
         self.epoch += 1;
         m!(ShareFetchRequestData {
-            group_id: Some(s("g")),
+            group_id: Some(self.group.clone()),
             member_id: Some(self.id.clone()),
             share_session_epoch: self.epoch - 1,
             max_records,
@@ -95,7 +96,7 @@ impl RemoteShareMember {
         });
         let partitions = vec![m!(AcknowledgePartition { acknowledgement_batches: batches.collect() })];
         let request = m!(ShareAcknowledgeRequestData {
-            group_id: Some(s("g")),
+            group_id: Some(self.group.clone()),
             member_id: Some(self.id.clone()),
             share_session_epoch: self.epoch,
             is_renew_ack: acknowledgements.iter().any(|(_, _, types)| types.contains(&RENEW)),
@@ -232,6 +233,26 @@ fn local_and_remote_workers_process_each_record_once() {
     assert_eq!(done, Vec::from_iter(0..500));
     let mut wire = WireClient::to(&server);
     assert_eq!((position(&mut wire), describe(&mut wire).members.len()), (Ok((500, 0)), 3));
+}
+
+#[test]
+fn remote_worker_gets_no_job_of_a_paused_queue_and_no_cancelled_job() {
+    let server = thalweg::testing::server().unwrap();
+    let queue = server.broker().queue("t").unwrap();
+    let ids = ["cancelled", "kept"].map(|job| queue.job(job).unique(job).push().wait().unwrap().id);
+    queue.cancel(ids[0]).unwrap();
+    queue.pause().unwrap();
+    let mut member = RemoteShareMember::new(WireClient::to(&server), server.broker(), "remote");
+    member.group = s("t");
+    assert_eq!(member.heartbeat(0).error_code, 0);
+    assert_eq!(member.acquire(10), []);
+
+    queue.resume().unwrap();
+    assert_eq!(member.acquire_waiting(10), [(1, 1, 1)]);
+    assert_eq!(queue.status(ids[1]).unwrap().name(), "running");
+    member.acknowledge(&[(1, 1, &[ACCEPT])]);
+    assert_eq!(queue.status(ids[1]).unwrap().name(), "done");
+    assert!(!queue.job("again").unique("kept").push().wait().unwrap().is_duplicate);
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod crash_state;
 mod evicted_handle;
 mod failed_syncs;
 mod job_transfers;
+mod jobs;
 mod journal;
 mod journal_faults;
 mod many_partitions;

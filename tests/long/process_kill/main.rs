@@ -10,6 +10,7 @@
 
 mod child;
 mod expected;
+mod jobs;
 mod recovered;
 #[path = "../../../src/search_size.rs"]
 mod search_size;

@@ -15,7 +15,7 @@ use crate::search_size::search_size;
 use crate::values::Random;
 use crate::{has_aborted, was_killed};
 
-const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
+pub(crate) const CHILD: &str = "THALWEG_TEST_SHARES_DIRECTORY";
 
 fn pool(broker: &Broker, limit: i32) -> Deliveries {
     let config = ShareConsumerConfig::new().group_id("g").share_delivery_count_limit(limit);
@@ -29,14 +29,14 @@ fn partition() -> TopicPartition {
 }
 
 /// Prints a line for the parent, and flushes it before returning.
-fn report(line: &str) {
+pub(crate) fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line};").and_then(|()| out.flush()).is_err() {
         std::process::exit(1); // the parent has exited
     }
 }
 
-fn start(test: &str, directory: &Path) -> Child {
+pub(crate) fn start(test: &str, directory: &Path) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]).env(CHILD, directory);
     command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()

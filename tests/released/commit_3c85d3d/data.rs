@@ -306,3 +306,17 @@ fn transactional_ids_can_be_used_again() {
         }
     }
 }
+
+#[test]
+fn jobs_can_be_listed_and_cancelled_by_id() {
+    for opened in both() {
+        let queue = opened.broker.queue("untouched").unwrap();
+        let [first, second] = <[_; 2]>::try_from(queue.unfinished_jobs(10).unwrap()).unwrap();
+        assert_eq!(queue.cancel(second.id).unwrap().name(), "cancelled");
+        drop(queue);
+        let opened = opened.reopen();
+        let queue = opened.broker.queue("untouched").unwrap();
+        assert_eq!(queue.run_due(|job| assert_eq!(job.id(), first.id)).unwrap(), 1);
+        assert_eq!([first.id, second.id].map(|id| queue.status(id).unwrap().name()), ["done", "cancelled"]);
+    }
+}
