@@ -5,58 +5,43 @@
 //! ```
 
 use std::error::Error;
-use std::fs;
 use std::path::Path;
+use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use thalweg::Broker;
-use thalweg::queue::Queue;
+use thalweg::queue::{MissedRuns, Recurrence};
+use thalweg::{Broker, Timestamp};
 
-/// The milliseconds from one night to the next. A real program would use 24 * 60 * 60 * 1000.
-const NIGHT: i64 = 100;
+/// The time from one night to the next, shortened for this example.
+const NIGHT: Duration = Duration::from_millis(200);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = tempfile::tempdir()?; // a real program uses a permanent directory
-    for count in [3, 10] {
-        run(dir.path(), count)?;
-        println!("stopped after {} reports", nights(dir.path())?.len());
-        thread::sleep(Duration::from_millis(300)); // three nights without the program
+    let mut nights = Vec::new();
+    for count in [2, 6] {
+        nights.extend(run(dir.path(), count)?);
+        println!("stopped after {} reports", nights.len());
+        thread::sleep(3 * NIGHT); // three nights without the program
     }
-    Ok(())
+    let is_complete = nights.windows(2).all(|pair| pair[1] - pair[0] == NIGHT.as_millis() as i64);
+    if is_complete { Ok(()) } else { Err(format!("a night is missing or repeated: {nights:?}").into()) }
 }
 
-/// Runs until there are at least `count` reports, and no night between them is missing.
-fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
-    let broker = Broker::open(dir.join("data"))?;
+/// Runs until it has written at least `count` reports, and returns their nights.
+fn run(dir: &Path, count: usize) -> Result<Vec<Timestamp>, Box<dyn Error>> {
+    let broker = Broker::open(dir)?;
     let reports = broker.queue("reports")?;
-    let now = SystemTime::UNIX_EPOCH.elapsed()?.as_millis() as i64;
-    reports.push_at((now / NIGHT + 1) * NIGHT, "")?.wait()?; // the next night
+    // A real program would use `Recurrence::cron("0 3 * * *").time_zone("Europe/Berlin")`.
+    let nightly = Recurrence::every(NIGHT).missed_runs(MissedRuns::UpTo(365)).allow_overlap();
+    reports.recurring("nightly", nightly, "")?; // each start can repeat this
 
-    let (queue, report_dir) = (reports.clone(), dir.to_owned());
-    let working = thread::spawn(move || queue.work(1, |job| report(&queue, job.timestamp(), &report_dir)));
-    while nights(dir)?.len() < count || nights(dir)?.windows(2).any(|pair| pair[0] + NIGHT != pair[1]) {
-        thread::sleep(Duration::from_millis(10));
-    }
+    let (queue, (written, reported)) = (reports.clone(), mpsc::channel());
+    let worker = thread::spawn(move || queue.work(1, |job| written.send(job.timestamp()))); // the time for which it was due
+    let mut nights: Vec<_> = reported.iter().take(count).collect();
     reports.close(Duration::from_secs(10))?;
-    working.join().unwrap()?;
-    Ok(broker.close()?)
-}
-
-fn report(reports: &Queue, night: i64, dir: &Path) -> Result<(), Box<dyn Error>> {
-    let file = dir.join(format!("{night}.txt"));
-    if !file.exists() {
-        reports.push_at(night + NIGHT, "")?.wait()?; // first, so that a crash cannot break the chain
-        fs::write(file, "all is well")?;
-    }
-    Ok(()) // a duplicate is harmless: each start schedules the next night again
-}
-
-/// Returns the nights that have a report, in order.
-fn nights(dir: &Path) -> Result<Vec<i64>, Box<dyn Error>> {
-    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().into_string().unwrap_or_default()));
-    let names = names.collect::<Result<Vec<_>, std::io::Error>>()?;
-    let mut nights: Vec<i64> = names.iter().filter_map(|name| name.strip_suffix(".txt")?.parse().ok()).collect();
-    nights.sort();
+    worker.join().map_err(|_| "the worker has panicked")??;
+    nights.extend(reported);
+    broker.close()?;
     Ok(nights)
 }

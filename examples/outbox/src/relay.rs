@@ -1,16 +1,20 @@
-//! The relay, which moves events from the database to the topic. Only one may run at a time. It can run in its own
+//! The relay, which moves events from the database to the queue. Only one may run at a time. It can run in its own
 //! process.
 
 use std::path::Path;
+use std::time::Duration;
 
 use rusqlite::Connection;
-use thalweg::{Broker, Producer, ProducerConfig, ProducerRecord};
+use thalweg::queue::Queue;
 
-use crate::{Result, TOPIC};
+use crate::Result;
+
+/// How long a finished job still holds its key. It must be longer than any downtime of the relay.
+const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(7 * 86_400);
 
 pub(crate) struct Relay {
     database: Connection,
-    producer: Producer,
+    queue: Queue,
 }
 
 /// A row of the outbox table. Events with the same key keep their order.
@@ -21,8 +25,8 @@ struct Event {
 }
 
 impl Relay {
-    pub(crate) fn new(database: &Path, broker: &Broker) -> Result<Self> {
-        Ok(Relay { database: Connection::open(database)?, producer: broker.producer(ProducerConfig::new())? })
+    pub(crate) fn new(database: &Path, queue: Queue) -> Result<Self> {
+        Ok(Relay { database: Connection::open(database)?, queue })
     }
 
     /// Moves a batch of events, oldest first, and returns their number. An application calls it in a loop.
@@ -44,9 +48,8 @@ impl Relay {
     pub(crate) fn send(&self) -> Result<Vec<i64>> {
         let mut sent = Vec::new();
         for event in self.oldest()? {
-            let id = event.id.to_string();
-            let record = ProducerRecord::new(TOPIC, &event.value).key(&event.key).header("event-id", Some(&id));
-            match self.producer.send(record).and_then(|ack| ack.wait()) {
+            let job = self.queue.job(&event.value).key(&event.key);
+            match job.unique_for(event.id.to_string(), DEDUPLICATION_WINDOW).push().wait() {
                 Ok(_) => sent.push(event.id),
                 Err(error) if sent.is_empty() => return Err(error.into()),
                 Err(_) => break, // the next call retries this event first

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use crate::Result;
 
-/// `AUTOINCREMENT` prevents the reuse of ids after events are deleted. Consumers would mistake reused ids for
+/// `AUTOINCREMENT` prevents the reuse of ids after events are deleted. The queue would mistake reused ids for
 /// duplicates.
 const TABLES: &str = "
     CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT NOT NULL);
