@@ -27,7 +27,7 @@ impl fmt::Display for ErrorKind {
                  empty or new directory",
                 directory.display()
             ),
-            ErrorKind::InvalidTopic { topic, reason } => write!(f, "invalid topic name \"{topic}\": {reason}"),
+            ErrorKind::InvalidTopic { topic, reason } => write!(f, "invalid topic name {topic:?}: {reason}"),
             ErrorKind::TopicAlreadyExists { topic } => write!(f, "topic {topic} already exists"),
             ErrorKind::UnknownTopicOrPartition { topic, partition: None } => write!(f, "unknown topic {topic}"),
             ErrorKind::UnknownTopicOrPartition { topic, partition: Some(partition) } => {

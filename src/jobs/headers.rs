@@ -2,19 +2,21 @@
 //!
 //! | header | value |
 //! |---|---|
-//! | `__job.id` | the id, if the job came from the schedule or was redriven |
+//! | `__job.id` | `<id>:<timestamp of the record>`, if the job came from the schedule or was redriven |
 //! | `__job.key` | `unique:<sequence>:<window in ms>:<key>` or `replace:<sequence>:0:<key>` |
 //! | `__job.recurring` | `<due time>:<number of occurrences that follow in the same push>:<name of the entry>` |
 //!
-//! A malformed header is ignored, because any producer can write to a queue's topic.
+//! A malformed header is ignored, because any producer can write to a queue's topic. So is an id with another record's timestamp:
+//! a worker may have copied it to a new job. With `LogAppendTime`, that timestamp is not known in advance, and is left out.
 
 use uuid::Uuid;
 
 use super::id::{JobId, QueueTag};
 use super::keys::KeyHash;
+use crate::config::TopicConfig;
 use crate::record::{Headers, Record};
 use crate::share::{JOB_HEADER_PREFIX, JobLocation};
-use crate::types::{NO_TIMESTAMP, Timestamp};
+use crate::types::{NO_TIMESTAMP, Timestamp, TimestampType};
 
 pub(super) const ID_HEADER: &str = "__job.id";
 pub(super) const KEY_HEADER: &str = "__job.key";
@@ -89,10 +91,22 @@ pub(crate) fn application_headers(headers: Headers<'_>) -> Headers<'_> {
 }
 
 impl JobId {
+    /// Returns the value of [`ID_HEADER`] for a record with `timestamp`, in a topic with the settings `topic`.
+    pub(super) fn header_value(self, timestamp: Timestamp, topic: &TopicConfig) -> String {
+        match topic.get_message_timestamp_type() {
+            TimestampType::CreateTime => format!("{self}:{timestamp}"),
+            TimestampType::LogAppendTime => self.to_string(),
+        }
+    }
+
     /// Returns the id of the job whose record is at `location`. An id header of another queue is ignored.
     pub(crate) fn of_record(queue_topic_id: Uuid, location: JobLocation, record: &Record<'_>) -> JobId {
         let queue = QueueTag::of(queue_topic_id);
-        let carried = job_header(record.headers(), ID_HEADER).and_then(JobId::parse).filter(|id| id.queue() == queue);
+        let carried = job_header(record.headers(), ID_HEADER).and_then(|value| {
+            let mut fields = value.splitn(2, |byte| *byte == b':');
+            let id = JobId::parse(fields.next()?).filter(|id| id.queue() == queue)?;
+            fields.next().is_none_or(|timestamp| number(timestamp) == Some(record.timestamp())).then_some(id)
+        });
         carried.unwrap_or_else(|| JobId::at(queue, location, record.timestamp()))
     }
 

@@ -214,7 +214,9 @@ impl QueueObserver for Jobs {
 
 impl ScheduleObserver for Jobs {
     fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision {
-        self.tracker_of_topic(topic).map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers))
+        let queue =
+            self.tracker_of_topic(topic).and_then(|tracker| Some((tracker, self.context.topics.get(topic).ok()?)));
+        queue.map_or(SendDecision::Send, |(tracker, topic)| tracker.before_scheduled_send(topic.config(), id, headers))
     }
 
     fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {

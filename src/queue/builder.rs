@@ -65,7 +65,7 @@ impl<'a> JobBuilder<'a> {
         self
     }
 
-    /// Adds a header. Names that start with `__job.` or `__schedule.` are reserved.
+    /// Adds a header. Names that start with `__job.` are reserved, and for a delayed job also those with `__schedule.`.
     pub fn header(mut self, name: impl Into<String>, value: impl AsRef<[u8]>) -> Self {
         if let Ok(record) = &mut self.record {
             record.headers.push((name.into(), Some(value.as_ref().to_vec())));

@@ -223,7 +223,7 @@ impl Delivery {
             Some(Err(error)) => Err(error),
             None => Ok(()),
         };
-        let action = self.to_action(end, &stored);
+        let action = self.finish_attempt(end, &stored);
         ShareAck::new(stored.and(self.submit_and_write_outcome(action)))
     }
 
@@ -233,7 +233,7 @@ impl Delivery {
             Some((tracker, location)) => self.record_success(&tracker, location).and_then(|write| write.wait()),
             None => Ok(()),
         };
-        (self.to_action(end, &stored), stored)
+        (self.finish_attempt(end, &stored), stored)
     }
 
     /// Returns the job's tracker if `end` is a success that it must store, and no later attempt has taken over the job.
@@ -254,7 +254,7 @@ impl Delivery {
     }
 
     /// Converts the end of the handler to an acknowledgement, and logs a failure.
-    fn to_action(&mut self, end: End, stored: &Result<()>) -> AckAction {
+    fn finish_attempt(&mut self, end: End, stored: &Result<()>) -> AckAction {
         self.clear_reports();
         let action = match (end, stored) {
             (_, Err(error)) => AckAction::Fail(format!("the job succeeded, but its outcome cannot be stored: {error}")),
@@ -349,7 +349,7 @@ impl Drop for Delivery {
                 AckAction::ReleaseUncounted
             } else {
                 let reason = if std::thread::panicking() { "the worker panicked" } else { "the worker dropped it" };
-                self.to_action(End::Fail(reason.to_owned()), &Ok(()))
+                self.finish_attempt(End::Fail(reason.to_owned()), &Ok(()))
             };
             let _ = self.submit_and_write_outcome(action); // if the broker is closed, it has already released the record
         }

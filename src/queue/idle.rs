@@ -45,7 +45,9 @@ impl Drop for IdleWorkerGuard<'_> {
         let next = {
             let mut idle = self.idle.0.lock();
             let was_first = idle.front().is_some_and(|first| Arc::ptr_eq(first, &self.waiter));
-            idle.retain(|waiter| !Arc::ptr_eq(waiter, &self.waiter));
+            if let Some(index) = idle.iter().position(|waiter| Arc::ptr_eq(waiter, &self.waiter)) {
+                idle.remove(index);
+            }
             idle.front().filter(|_| was_first).cloned()
         };
         if let Some(next) = next {

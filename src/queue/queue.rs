@@ -62,6 +62,9 @@ const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
 /// How long an idle worker waits for a job before it checks whether the queue is empty.
 const QUEUE_EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// More threads than this exceed the default limits of every supported system.
+const MAX_WORKER_THREADS: usize = 100_000;
+
 impl QueueConfig {
     /// Returns the defaults: five attempts within six minutes, up to five minutes per attempt, and jobs that survive a
     /// power loss.
@@ -123,7 +126,8 @@ impl QueueConfig {
 
     /// Lets at most `count` jobs start per `period`, across all workers. A `count` of 0, the default, means no limit.
     ///
-    /// The starts are spaced evenly, unless you allow a [burst](QueueConfig::rate_limit_burst). Retries count too.
+    /// The starts are spaced evenly, unless you allow a [burst](QueueConfig::rate_limit_burst). Retries count too. The
+    /// period is 1 ms to 24 days.
     pub fn rate_limit(mut self, count: usize, period: Duration) -> Self {
         self.group = self.group.share_rate_limit_records(count).share_rate_limit_period(period);
         self
@@ -241,6 +245,11 @@ impl Broker {
         self.engine().check_open()?;
         let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
         let was_queue = self.engine().share_groups.has_ever_had_queue(name);
+        if !was_queue && Priority::split_topic(name).1 != Priority::Normal {
+            let reason =
+                "the prefixes __priority-high. and __priority-low. are reserved for the priorities of other queues";
+            return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
+        }
         let member = self.engine().share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
         let topic = match self.engine().create_topic_discarding_old_dead_letters(
             name,
@@ -405,7 +414,7 @@ impl Queue {
     /// let broker = thalweg::Broker::open(dir.path())?;
     /// let queue = broker.queue("mails")?;
     /// queue.push("to: ann")?.wait()?;
-    /// queue.work_until_empty(8, |job| assert_eq!(job.value(), b"to: ann"))?;
+    /// queue.work_until_empty(8, |job| println!("sending {}", job.text()))?;
     /// assert!(queue.is_empty()?);
     /// # broker.close()
     /// # }
@@ -424,6 +433,8 @@ impl Queue {
     ///
     /// Unlike [`work_until_empty`](Queue::work_until_empty), it does not wait for retries, a rate limit or the end of a pause. With
     /// the feature `simulation`, a test can advance the clock of a `TestBroker` between calls.
+    ///
+    /// A job that is postponed by zero runs again in the same call. A panic of `handler` only fails its job.
     ///
     /// # Errors
     ///
@@ -453,8 +464,9 @@ impl Queue {
     }
 
     fn run_on_threads(&self, workers: usize, work: impl Fn() -> Result<()> + Sync) -> Result<()> {
-        if workers == 0 {
-            return Err(Error::illegal_argument("cannot run a queue with 0 workers: pass at least 1"));
+        if !(1..=MAX_WORKER_THREADS).contains(&workers) {
+            let reason = format!("cannot run a queue with {workers} workers: pass 1 to {MAX_WORKER_THREADS}");
+            return Err(Error::illegal_argument(reason));
         }
         let work = || {
             let outcome = work();
@@ -464,8 +476,16 @@ impl Queue {
             outcome
         };
         thread::scope(|scope| {
-            let others: Vec<_> = (1..workers).map(|_| scope.spawn(work)).collect();
-            let first = work();
+            let mut others = Vec::new();
+            let started = (1..workers)
+                .try_for_each(|_| thread::Builder::new().spawn_scoped(scope, work).map(|other| others.push(other)));
+            let first = match started {
+                Ok(()) => work(),
+                Err(error) => {
+                    let _ = self.deliveries.close(Duration::ZERO);
+                    Err(Error::illegal_argument(format!("cannot start {workers} worker threads: {error}")))
+                }
+            };
             let outcomes = others.into_iter().map(|other| other.join().unwrap_or(Ok(()))); // handlers' panics are caught
             outcomes.fold(first, Result::and)
         })

@@ -101,7 +101,8 @@ impl<'a> DeadLetterRedrive<'a> {
             ticket => ticket.flatten(),
         };
         // Anywhere but in its own queue, the record is a new job without a key.
-        let id_header = ticket.as_ref().map(RedriveTicket::id_header);
+        let now = self.engine.clock.now();
+        let id_header = ticket.as_ref().map(|ticket| ticket.id_header(now, topic.config()));
         let is_kept = |name: &str| match &id_header {
             Some((id_name, _)) => name != *id_name,
             None => !name.starts_with(JOB_HEADER_PREFIX),
@@ -110,7 +111,7 @@ impl<'a> DeadLetterRedrive<'a> {
         let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
         let headers = id_header.iter().map(|(name, id)| (*name, Some(id.as_bytes()))).chain(headers);
         let mut batch = BatchBuilder::new();
-        batch.push(self.engine.clock.now(), key, record.value.as_deref(), headers);
+        batch.push(now, key, record.value.as_deref(), headers);
         let end = append_dead_letter_or_redriven_record(
             &self.engine.topics,
             partition,

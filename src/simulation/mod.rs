@@ -64,11 +64,14 @@ impl SimulatedDisk {
     ///
     /// The same as for [`Broker::open_with`].
     pub fn open_broker(&self, directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Broker> {
+        self.open_broker_in_mode(directory.as_ref(), config, broker::BackgroundMode::Manual)
+    }
+
+    fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {
         config.check()?;
-        let path = directory.as_ref();
         let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;
         let (disk, clock) = (Arc::new(self.clone()), Arc::new(self.clock().clone()));
-        Broker::open_configured(&path, disk, clock, config, broker::BackgroundMode::Manual)
+        Broker::open_configured(&path, disk, clock, config, mode)
     }
 
     /// Simulates killing the process that has `broker` open. Nothing already written is lost, and nothing more is

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::world::TempDirectory;
 use super::{SimulatedClock, SimulatedDisk};
-use crate::broker::Broker;
+use crate::broker::{BackgroundMode, Broker};
 use crate::config::BrokerConfig;
 use crate::error::Result;
 use crate::types::Timestamp;
 
 /// A broker in a temporary directory, whose clock a test advances. It dereferences to its [`Broker`].
 ///
-/// It has no background threads, so nothing happens between the calls of the test. Run jobs with
+/// No timer runs in the background, so no job changes its status between the calls of the test. Run jobs with
 /// [`run_due`](crate::queue::Queue::run_due) or [`run_due_async`](crate::queue::Queue::run_due_async) instead of starting
-/// workers, and push them with [`job`](crate::queue::Queue::job).
+/// workers. A handler's panic only fails its job, so make your assertions outside the handler.
 ///
 /// ```
 /// use std::time::Duration;
@@ -30,7 +30,9 @@ use crate::types::Timestamp;
 /// broker.advance(Duration::from_secs(86_400));
 /// assert_eq!(mails.run_due(|_| Err::<(), _>("the server is busy"))?, 1);
 /// broker.advance(Duration::from_secs(2)); // past the backoff
-/// assert_eq!(mails.run_due(|job| assert_eq!(job.delivery_count(), 2))?, 1);
+/// let mut attempts = Vec::new();
+/// mails.run_due(|job| attempts.push(job.delivery_count()))?;
+/// assert_eq!(attempts, [2]);
 /// # Ok(())
 /// # }
 /// ```
@@ -50,7 +52,8 @@ impl TestBroker {
     /// The same as for [`Broker::open`].
     pub fn open() -> Result<Self> {
         let (directory, disk) = (TempDirectory::new(), SimulatedDisk::new());
-        let broker = disk.open_broker(directory.path(), BrokerConfig::new())?;
+        let broker =
+            disk.open_broker_in_mode(directory.path(), BrokerConfig::new(), BackgroundMode::FlushThreadOnly)?;
         Ok(TestBroker { broker, clock: disk.clock().clone(), _directory: directory })
     }
 

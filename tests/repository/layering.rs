@@ -32,8 +32,13 @@ const BASE_LAYER: &[(&str, &[&str])] = &[
 ];
 
 /// The files that may start threads. [`UNSAFE`] lists the files that may contain `unsafe` blocks.
-const THREADS: &[&str] =
-    &["broker/background/threads.rs", "kafka/threads.rs", "server/threads.rs", "sys/sync/sync_pool.rs"];
+const THREADS: &[&str] = &[
+    "queue/queue.rs",
+    "broker/background/threads.rs",
+    "kafka/threads.rs",
+    "server/threads.rs",
+    "sys/sync/sync_pool.rs",
+];
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",

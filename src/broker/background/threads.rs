@@ -42,6 +42,24 @@ pub(crate) enum BackgroundMode {
     /// No thread is started, and the caller runs the work explicitly. See [`manual`](super::manual).
     #[cfg(feature = "simulation")]
     Manual,
+    /// Like `Manual`, but `thalweg-flush` runs, so that a task can await an acknowledgement.
+    #[cfg(feature = "simulation")]
+    FlushThreadOnly,
+}
+
+const FLUSH_THREAD: &str = "thalweg-flush";
+
+impl BackgroundMode {
+    #[cfg_attr(not(feature = "simulation"), expect(unused_variables, reason = "only a simulation omits threads"))]
+    fn runs_thread(self, name: &str) -> bool {
+        match self {
+            BackgroundMode::Threads => true,
+            #[cfg(feature = "simulation")]
+            BackgroundMode::Manual => false,
+            #[cfg(feature = "simulation")]
+            BackgroundMode::FlushThreadOnly => name == FLUSH_THREAD,
+        }
+    }
 }
 
 /// The handles of the background threads. Dropping this stops and joins them.
@@ -68,7 +86,7 @@ impl Threads {
         let metrics_signal = Arc::default();
         let mut threads = Threads { background, flusher, timers, open_files, metrics_signal, handles: Vec::new() };
         let (flusher, flush_clock) = (Arc::clone(&threads.flusher), Arc::clone(&clock));
-        threads.spawn("thalweg-flush", move || run_flusher(&flusher, &*flush_clock))?;
+        threads.spawn(FLUSH_THREAD, move || run_flusher(&flusher, &*flush_clock))?;
         let flusher = Arc::clone(&threads.flusher);
         if background == BackgroundMode::Threads {
             flusher.sync_thread.start();
@@ -143,7 +161,7 @@ impl Threads {
     }
 
     fn spawn(&mut self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        if self.background == BackgroundMode::Threads {
+        if self.background.runs_thread(name) {
             self.handles.push(thread::Builder::new().name(name.to_owned()).spawn(run)?);
         }
         Ok(())

@@ -65,11 +65,17 @@ impl Tracker {
         let (calendar, now) = (recurrence.calendar()?, self.context().clock.now());
         let header = occurrence_header(name, Timestamp::MAX, u16::MAX.into());
         check_record_fits_topic(self.topic()?.config(), &payload.to_record((RECURRING_HEADER, &header)), now)?;
+        if calendar.matches_only_gaps(now) {
+            let reason = format!("the recurring job {name:?} matches only local times that daylight saving time skips");
+            return Err(Error::illegal_argument(reason));
+        }
         let next_due = calendar.next_after(now, now);
         let mut record =
             EntryRecord { recurrence, payload, is_paused: false, next_due, last_due: None, last_job: None };
         encode(&record)?;
-        if next_due.is_none() && !self.lock_recurring().contains_key(name) {
+        // An entry whose last occurrence has passed can still be declared again.
+        let is_unchanged = |old: &Entry| old.record.recurrence.times == record.recurrence.times;
+        if next_due.is_none() && !self.lock_recurring().get(name).is_some_and(is_unchanged) {
             return Err(Error::illegal_argument(format!(
                 "the recurring job {name:?} would never be due: check its times"
             )));

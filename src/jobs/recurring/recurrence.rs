@@ -5,7 +5,7 @@ use std::time::Duration;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
 use jiff::ZonedDateTime;
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use crate::error::{Error, Result};
 use crate::share::Priority;
@@ -52,6 +52,7 @@ pub enum MissedRuns {
 }
 
 const MAX_CATCH_UP_RUNS: u16 = 10_000;
+const MAX_CONSECUTIVE_GAPS: usize = 12;
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
 /// The shortest interval. Each occurrence takes two syncs on the timer thread.
@@ -62,6 +63,8 @@ impl Recurrence {
     ///
     /// The expression has the five fields minute, hour, day of month, month and day of week, optionally after a field for
     /// seconds. Names such as `MON-FRI` and `@daily`, and the extensions `L`, `W` and `#`, are accepted. Sunday is 0 or 7.
+    /// A seventh field is the year. If both kinds of day are given, either may match; write `+MON` to require both. A range
+    /// cannot wrap around, and a step needs `*` or a range before it.
     ///
     /// A job at a fixed local time runs once when the clocks change: directly after a gap, or in the first pass of a repeated
     /// hour. An expression with `*` or a step in its time fields follows real time instead.
@@ -152,7 +155,7 @@ impl Recurrence {
 
 fn parse_cron(expression: &str) -> Result<Cron> {
     let invalid = |reason: &str| {
-        let (expression, reason) = (shorten(expression), reason.escape_debug());
+        let (expression, reason) = (shorten(expression), reason.replace(char::is_control, "?"));
         Error::illegal_argument(format!("invalid cron expression {expression:?}: {reason}"))
     };
     if MAX_EXPRESSION_BYTES < expression.len() {
@@ -176,6 +179,23 @@ pub(super) enum Calendar {
 }
 
 impl Calendar {
+    /// Returns whether the next matches of an expression all lie in gaps of daylight saving time. The search for an
+    /// occurrence would then visit each of their seconds until the year 5000.
+    pub(super) fn matches_only_gaps(&self, now: Timestamp) -> bool {
+        let Calendar::Cron(cron, zone) = self else { return false };
+        let mut from = whole_second(now, zone).map(|time| time.datetime());
+        (0..MAX_CONSECUTIVE_GAPS).all(|_| {
+            from = from.and_then(|from| {
+                let next = cron.find_next_occurrence(&from, true).ok()?;
+                let candidates = zone.to_ambiguous_timestamp(next);
+                let AmbiguousOffset::Gap { .. } = candidates.offset() else { return None };
+                let gap_end = zone.following(candidates.earlier().ok()?).next()?.timestamp();
+                Some(zone.to_datetime(gap_end))
+            });
+            from.is_some()
+        })
+    }
+
     /// Returns the first occurrence after `time`, if there is one. `anchor` is any occurrence of an interval.
     pub(super) fn next_after(&self, time: Timestamp, anchor: Timestamp) -> Option<Timestamp> {
         match self {

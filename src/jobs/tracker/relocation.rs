@@ -1,6 +1,7 @@
 //! Jobs that enter the queue at another position than their id names: scheduled jobs, and redriven dead letters.
 
 use super::{Locked, Tracker};
+use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::jobs::headers::{ID_HEADER, JobKey, KEY_HEADER};
 use crate::jobs::id::JobId;
@@ -11,7 +12,7 @@ use crate::schedule::{ScheduledId, SendDecision};
 use crate::share::{JobLocation, Priority};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite};
-use crate::types::{ConsumedRecord, Offset, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 /// The reservation of a dead job's id and key, while its record is appended to the queue again. Dropping it without
 /// [`arrived`](RedriveTicket::arrived) leaves the job dead.
@@ -28,19 +29,21 @@ pub(crate) struct RedriveTicket {
 
 impl Tracker {
     /// Implements [`ScheduleObserver::before_send`](crate::schedule::ScheduleObserver::before_send).
-    pub(in crate::jobs) fn before_scheduled_send(&self, scheduled: ScheduledId, headers: Headers<'_>) -> SendDecision {
+    pub(in crate::jobs) fn before_scheduled_send(
+        &self,
+        topic: &TopicConfig,
+        scheduled: ScheduledId,
+        headers: Headers<'_>,
+    ) -> SendDecision {
         let id = JobId::scheduled(self.tag(), scheduled);
+        let send = || SendDecision::SendWithHeader(ID_HEADER, id.header_value(id.timestamp(), topic));
         let mut locked = self.lock();
         let has_ended = locked.binding_outcome(id).is_some();
         let Some(index) = &mut locked.state.index else {
-            return if has_ended {
-                SendDecision::Skip
-            } else {
-                SendDecision::SendWithHeader(ID_HEADER, id.to_string())
-            };
+            return if has_ended { SendDecision::Skip } else { send() };
         };
         if !index.take_already_sent(id) && !has_ended {
-            return SendDecision::SendWithHeader(ID_HEADER, id.to_string());
+            return send();
         }
         if has_ended {
             index.remove_if_on_its_way(id);
@@ -116,8 +119,8 @@ fn location_in(partition: &TopicPartition, offset: Offset) -> JobLocation {
 
 impl RedriveTicket {
     /// Returns the header that must come first in the job's new record.
-    pub(crate) fn id_header(&self) -> (&'static str, String) {
-        (ID_HEADER, self.id.to_string())
+    pub(crate) fn id_header(&self, timestamp: Timestamp, topic: &TopicConfig) -> (&'static str, String) {
+        (ID_HEADER, self.id.header_value(timestamp, topic))
     }
 
     /// Records where the job's new record was appended.

@@ -1,7 +1,6 @@
 //! The lookups through which the jobs layer reaches the share group of a queue.
 
 use super::{QueueControls, QueueObserver};
-use crate::config::ShareConsumerConfig;
 use crate::error::Result;
 use crate::share::groups::ShareGroups;
 use crate::share::partition::SharePartition;
@@ -59,7 +58,7 @@ impl ShareGroups {
             return rules.job_limits;
         }
         let stored = self.context.settings.for_group(&self.context, queue).and_then(|stored| decode(queue, &stored));
-        JobLimits::new(&stored.ok().flatten().unwrap_or_else(ShareConsumerConfig::new))
+        JobLimits::new(&stored.ok().flatten().unwrap_or_default())
     }
 
     /// Wakes the idle workers and the running async handlers of a queue when `wakeups` is dropped.

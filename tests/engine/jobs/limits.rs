@@ -232,3 +232,17 @@ fn scheduled_job_as_large_as_a_segment_is_delivered_despite_its_id_header() {
     w.advance(2 * SECOND);
     assert_eq!(w.take().value().len(), (1 << 20) - 90);
 }
+
+#[test]
+fn topic_of_a_priority_cannot_be_opened_as_a_queue() {
+    let w = World::new();
+    let error = w.broker.queue("__priority-high.q").unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
+    assert!(w.broker.topic("__priority-high.q").is_err());
+}
+
+#[test]
+fn impossible_number_of_threads_is_rejected() {
+    let error = World::new().q.work_until_empty(usize::MAX, |_| ()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
+}

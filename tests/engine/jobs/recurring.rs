@@ -213,3 +213,16 @@ fn invalid_declaration_is_rejected_and_changes_nothing() {
     }
     assert_eq!(w.disk.operations(), operations);
 }
+
+#[test]
+fn times_that_never_occur_do_not_replace_those_of_an_entry() {
+    let w = World::new();
+    w.q.cron("tick", "0 7 * * *", "UTC", "job").unwrap();
+    let before = w.q.recurring_jobs().unwrap();
+    for expression in ["0 7 30 2 *", "* * 2 * 3 0L"] {
+        let error = w.q.cron("tick", expression, "Europe/Berlin", "job").unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
+    }
+    assert_eq!(w.q.recurring_jobs().unwrap(), before);
+    w.q.cron("tick", "* * 2-3 * 3 0L", "Europe/Berlin", "job").unwrap();
+}

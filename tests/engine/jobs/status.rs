@@ -101,7 +101,8 @@ fn caller_awaits_result_through_a_retry() {
 
 #[test]
 fn waiter_is_woken_by_every_kind_of_end() {
-    let ends: [(fn(&World, JobId), Option<&str>); 7] = [
+    type Ending = fn(&World, JobId);
+    let ends: [(Ending, Option<&str>); 7] = [
         (|w, _| w.take().accept().detach(), Some("done")),
         (|w, _| w.take().reject("no").detach(), Some("dead")),
         (|w, id| drop(w.q.cancel(id).unwrap()), Some("cancelled")),
@@ -366,4 +367,23 @@ fn queue_that_uses_no_job_feature_stores_no_job_state() {
     assert_eq!(w.run_all().len(), 3);
     Background::of(&w.broker).run().unwrap();
     assert!(w.restart(Restart::Close).broker.topic("__thalweg_jobs").is_err());
+}
+
+#[test]
+fn job_with_the_copied_headers_of_another_has_its_own_id() {
+    let w = World::new();
+    let original = w.q.job("original").delay(SECOND).push().wait().unwrap().id;
+    w.advance(HOUR);
+    let job = w.take();
+    assert_eq!(job.id(), original);
+    let partition = w.broker.partition(&TopicPartition::new("q", 0)).unwrap();
+    let stored = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
+    let header = stored.iter().next().unwrap().headers().get("__job.id").unwrap().value().unwrap();
+    job.set_result("result").unwrap();
+    job.accept().wait().unwrap();
+
+    let follow_up = ProducerRecord::new("q", "follow-up").header("__job.id", Some(header));
+    w.q.producer().send(follow_up).unwrap().wait().unwrap();
+    let job = w.take();
+    assert!(job.text() == "follow-up" && job.id() != original);
 }

@@ -73,3 +73,14 @@ fn test_advances_past_cron_times() {
     });
     assert_eq!(runs, [1, 1, 1, 0, 0, 1, 1], "from Wednesday to Tuesday");
 }
+
+#[tokio::test]
+async fn plain_pushes_can_be_awaited_on_a_test_broker() {
+    let broker = TestBroker::open().unwrap();
+    let queue = broker.queue("q").unwrap();
+    queue.push("now").unwrap().await.unwrap();
+    queue.push_after(Duration::from_secs(60), "later").unwrap().await.unwrap();
+    assert_eq!(queue.run_due(|_| ()).unwrap(), 1);
+    broker.advance(Duration::from_secs(61));
+    assert_eq!(queue.run_due(|_| ()).unwrap(), 1);
+}

@@ -27,7 +27,7 @@ fn concurrent_pushes_with_one_key_store_one_job() {
     let (queue, start) = (broker.queue("q").unwrap(), Barrier::new(64));
     let push = |number: usize| {
         let job = queue.job("job").unique("key").priority([Priority::Normal, Priority::High][number % 2]);
-        let job = if number % 3 == 0 { job.delay(HOUR) } else { job };
+        let job = if number.is_multiple_of(3) { job.delay(HOUR) } else { job };
         start.wait();
         job.push().wait().unwrap()
     };
