@@ -65,5 +65,6 @@ fn jobs_can_be_cancelled_and_finished_with_results_on_a_full_disk() {
     assert_eq!(queue.cancel(ids[1]).unwrap(), JobStatus::Cancelled);
     assert_eq!(queue.run_due(|job| job.set_result("sent")).unwrap(), rejected - 1);
     assert_eq!(queue.status(ids[0]).unwrap(), JobStatus::Done { result: Some(b"sent".to_vec()) });
+    disk.remove_ballast(); // these few jobs free less space than the broker's reserve holds
     assert!(!push(rejected).unwrap().is_duplicate, "the rejected push holds its key");
 }

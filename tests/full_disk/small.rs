@@ -85,6 +85,11 @@ impl SmallFileSystem {
         }
     }
 
+    /// Frees the space that the other methods have filled.
+    pub(crate) fn remove_ballast(&self) {
+        fs::remove_file(self.ballast()).unwrap();
+    }
+
     fn ballast(&self) -> PathBuf {
         self.root().join("ballast")
     }
