@@ -33,7 +33,7 @@ pub(crate) trait Clock: fmt::Debug + Send + Sync {
     fn boot_id(&self) -> Option<String>;
 }
 
-/// Measures durations for statistics only. No behaviour depends on its readings.
+/// Measures real durations, for statistics and for the pacing of syncs. No result of a call depends on its readings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopwatch(Instant);
 

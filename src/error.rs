@@ -12,13 +12,15 @@ use std::sync::Arc;
 
 use crate::types::TopicPartition;
 
+mod context;
 mod exhausted;
 mod kind;
 mod messages;
 mod record_error;
 mod shorten;
 
-use exhausted::ExhaustedResource;
+pub(crate) use context::ErrorContext;
+pub(crate) use exhausted::ExhaustedResource;
 pub use kind::ErrorKind;
 pub use record_error::RecordError;
 use shorten::{shorten, shorten_strings, shorten_topic_name};
@@ -113,6 +115,11 @@ impl Error {
         self.io_source().is_some_and(|source| source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Returns whether a connection has given up waiting for the owner of its directory.
+    pub(crate) fn is_owner_unreachable(&self) -> bool {
+        matches!(self.kind(), ErrorKind::NotRunning { .. } | ErrorKind::ConnectionLost { .. })
+    }
+
     fn io_source(&self) -> Option<&io::Error> {
         self.0.source.as_deref().and_then(|source| (source as &dyn StdError).downcast_ref::<io::Error>())
     }
@@ -155,6 +162,7 @@ impl Error {
             | ErrorKind::BufferExhausted { .. }
             | ErrorKind::RebalanceInProgress { .. }
             | ErrorKind::RetriableCommitFailed
+            | ErrorKind::NotRunning { .. }
             | ErrorKind::ConcurrentTransactions { .. }
             | ErrorKind::Cluster { is_retriable: true, .. } => true,
             ErrorKind::Io { .. } => self.io_source().is_some_and(is_transient),
@@ -224,6 +232,8 @@ impl Error {
             | ErrorKind::Wakeup
             | ErrorKind::TransactionAborted
             | ErrorKind::DirectoryLocked { .. }
+            | ErrorKind::NotRunning { .. }
+            | ErrorKind::ConnectionLost { .. }
             | ErrorKind::NotADataDirectory { .. }
             | ErrorKind::NoOffsetForPartition { .. } => -1,
         }

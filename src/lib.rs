@@ -42,6 +42,7 @@
 //! | [`Partition`], [`fetch::Fetcher`] | read by offset, without a group |
 //! | [`typed::Producer`], [`typed::Consumer`] | send and read your own types instead of bytes |
 //! | [`server::Server`](manual::server) | lets Kafka's clients connect (feature `server`) |
+//! | [`Connection`] | sends, works and administers in a directory that another process has open |
 //! | [`ReadOnlyBroker`] | reads a directory that another process has open |
 //! | [`admin::verify`], [`admin::repair`], [`admin::dump`] | check, repair and print a closed directory |
 //!
@@ -54,7 +55,7 @@
 //!
 //! # Limits
 //!
-//! - Only one process can write to a directory at a time.
+//! - Only one process has a directory open at a time. [Others](manual::processes) send it requests.
 //! - Records are not replicated.
 //! - The crate is made for Linux and local file systems. It supports [macOS and Windows](manual::systems) for development.
 //!
@@ -82,6 +83,9 @@ compile_error!("thalweg requires a 64-bit target: it maps log segments of up to 
 #[cfg(all(test, not(all(feature = "async", feature = "simulation"))))]
 compile_error!("the tests need two features: run `cargo test` without `-p`, or add `--features async,simulation`");
 
+// Declared first, because rustdoc lists the methods of `Broker` in module order.
+mod open;
+
 pub mod admin;
 mod assignor;
 mod broker;
@@ -96,6 +100,7 @@ pub mod fetch;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
+mod ipc;
 mod jobs;
 #[cfg(feature = "kafka")]
 pub mod kafka;
@@ -115,6 +120,7 @@ pub mod server;
 mod share;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod socket;
 mod store;
 mod sync;
 mod sys;
@@ -130,8 +136,8 @@ mod wait;
 pub use broker::{Broker, ReadOnlyBroker};
 #[doc(inline)]
 pub use config::{
-    Acks, AutoOffsetReset, BrokerConfig, CleanupPolicy, Compression, ConsumerConfig, Durability, IsolationLevel,
-    ProducerConfig, TopicConfig,
+    Acks, AutoOffsetReset, BrokerConfig, CleanupPolicy, Compression, ConnectionConfig, ConsumerConfig, Durability,
+    IsolationLevel, ProducerConfig, TopicConfig,
 };
 #[doc(inline)]
 pub use consumer::{Consumer, ConsumerRecord, ConsumerRecords, OffsetAndMetadata};
@@ -140,6 +146,7 @@ pub use error::{Error, ErrorKind, RecordError, Result};
 pub use fetch::{FetchOptions, Fetched, Partition};
 #[doc(inline)]
 pub use producer::{Ack, PartitionWriter, Producer, ProducerRecord, RecordMetadata};
+pub use socket::Connection;
 pub use store::Store;
 pub use topic::MAX_PARTITIONS;
 pub use types::{NO_TIMESTAMP, Offset, RecordPart, Timestamp, TopicPartition};

@@ -38,6 +38,8 @@ pub(crate) enum Malformed {
     },
     /// A string is not UTF-8.
     NotUtf8,
+    /// The bytes are no value of the type `what`.
+    BadValue { what: &'static str },
     /// A uvarint is longer than 5 bytes or does not fit into 32 bits.
     BadVarint,
     /// A tag is not larger than the one before it.
@@ -67,6 +69,7 @@ impl fmt::Display for Malformed {
             }
             Malformed::BadLength { len } => write!(f, "an invalid length or element count of {len}"),
             Malformed::NotUtf8 => f.write_str("a string that is not valid UTF-8"),
+            Malformed::BadValue { what } => write!(f, "an invalid {what}"),
             Malformed::BadVarint => f.write_str("an invalid varint that exceeds 32 bits"),
             Malformed::TagOrder { tag } => write!(f, "tag {tag} out of order"),
             Malformed::BadVersion { version } => write!(f, "version {version}"),

@@ -21,6 +21,9 @@ pub type Timestamp = i64;
 /// The timestamp of a record that has none.
 pub const NO_TIMESTAMP: Timestamp = -1;
 
+/// The prefix of the headers that the jobs layer adds to a record. They precede the application's headers.
+pub(crate) const JOB_HEADER_PREFIX: &str = "__job.";
+
 /// A byte position in a segment file. Segment files are smaller than 2^31 bytes.
 pub(crate) type FilePos = u32;
 

@@ -131,3 +131,40 @@ fn open_reports_files_owned_by_another_user() {
         assert_eq!(end, if is_replaced { 4 } else { 3 }, "{root_owned}");
     }
 }
+
+#[test]
+fn socket_admits_only_users_who_may_write_to_the_directory() {
+    const TEST: &str = "socket_admits_only_users_who_may_write_to_the_directory";
+    if let Some(directory) = child_directory() {
+        let (expected, connected) =
+            (fs::read_to_string(directory.join("../expected")).unwrap(), Broker::connect(&directory));
+        let outcome = connected.and_then(|connection| {
+            connection.queue("q")?.push("job")?.wait()?;
+            connection.checkpoint(directory.join("../backup"))
+        });
+        let error = outcome.unwrap_err().to_string();
+        return assert!(error.contains(&expected), "{error}");
+    }
+    let dir = create_as_root(0);
+    let (path, set_mode) = (dir.path().join("data"), |path: &Path, mode| {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
+    });
+    let expect = |text: &str| {
+        fs::write(dir.path().join("expected"), text).unwrap();
+        run_as_other_user(TEST, &path)
+    };
+    let broker = Broker::open(&path).unwrap();
+    if !expect("only users who may write to the data directory can connect") {
+        return;
+    }
+    // The peer's credentials are checked even if the file lets everyone in.
+    set_mode(&path.join("thalweg.sock"), 0o666);
+    expect("user 65534 may not write to the data directory");
+    broker.close().unwrap();
+
+    std::os::unix::fs::chown(&path, None, Some(OTHER_UID)).unwrap();
+    set_mode(&path, 0o775);
+    let broker = Broker::open(&path).unwrap();
+    expect("only root and the user of the running application can ask it for a backup");
+    assert_eq!(broker.queue("q").unwrap().len().unwrap(), 1);
+}

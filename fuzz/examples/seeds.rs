@@ -50,6 +50,12 @@ fn write(corpus: &Path) {
         record[..3].copy_from_slice(&[key_len, 0, key_type]);
         save("job_state", &format!("type-{key_type}"), &record);
     }
+    // Requests whose fields are all zeros: an id, the call's key, a flag, and the fields.
+    for (name, key, len) in
+        [("hello", 0, 18), ("produce", 12, 15), ("push", 31, 35), ("take", 50, 15), ("reset", 69, 9)]
+    {
+        save("local_socket", name, &[&[0; 9][..], &[key, 0], &vec![0; len]].concat());
+    }
     save("recover", "torn", &engine[..engine.len() - 7]);
     save("recover", "zeros", &[&engine[..], &[0; 70]].concat());
     save("recover", "twice", &[&engine[..], &engine].concat());

@@ -22,15 +22,15 @@ pub mod runner;
 
 pub use {
     caches::checkpoint, caches::index, compact::compact, fetch::fetch, files::files, journal::journal, ops::ops,
-    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::job_state, thalweg::fuzzing::offsets,
-    thalweg::fuzzing::request,
+    recover::recover, thalweg::fuzzing::batch, thalweg::fuzzing::job_state, thalweg::fuzzing::local_socket,
+    thalweg::fuzzing::offsets, thalweg::fuzzing::request,
 };
 
 /// A fuzz target: a function that processes one input.
 pub type Target = fn(&[u8]);
 
 /// Every target, by the name of its corpus.
-pub const TARGETS: [(&str, Target); 12] = [
+pub const TARGETS: [(&str, Target); 13] = [
     ("batch", batch),
     ("checkpoint", checkpoint),
     ("compact", compact),
@@ -39,6 +39,7 @@ pub const TARGETS: [(&str, Target); 12] = [
     ("index", index),
     ("job_state", job_state),
     ("journal", journal),
+    ("local_socket", local_socket),
     ("offsets", offsets),
     ("ops", ops),
     ("recover", recover),

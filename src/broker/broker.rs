@@ -1,5 +1,6 @@
 //! The [`Broker`] type, with its startup and shutdown sequences.
 
+use std::fmt;
 use std::path::Path;
 
 use super::background::threads::{BackgroundMode, TaskSchedule, Threads};
@@ -8,7 +9,7 @@ use super::directory::data_directory::DataDirectory;
 use super::directory::producer_ids::ProducerIds;
 use super::engine::Engine;
 use super::monitoring::publisher::Publisher;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
@@ -17,7 +18,7 @@ use crate::log::{DiskUsage, JournalContext, JournalDirectory, SpaceReclaimUrgenc
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
-use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles, RealDisk};
+use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
     CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition, RecoveryReport,
     TopicDescription, Topics, replay_journals,
@@ -28,9 +29,11 @@ use crate::wait::{Deadlines, Offload, Timer};
 
 /// An open data directory, with its topics, partitions, groups and background threads.
 ///
-/// Only one broker can have a directory open at a time, across all processes of the machine. The broker creates producers and
-/// consumers. They can outlive it, but they stop working when it is closed or dropped. Records that were already fetched stay
-/// readable.
+/// Only one broker can have a directory open at a time, across all processes of the machine. Other processes can
+/// [`connect`](Broker::connect) to it.
+///
+/// The broker creates producers and consumers. They can outlive it, but they stop working when it is closed or dropped. Records
+/// that were already fetched stay readable.
 ///
 /// ```
 /// use thalweg::{Broker, ProducerConfig, ProducerRecord, TopicConfig};
@@ -49,9 +52,18 @@ use crate::wait::{Deadlines, Offload, Timer};
 #[derive(Debug)]
 pub struct Broker {
     engine: Arc<Engine>,
-    recovery: RecoveryReport,
+    recovery: Arc<RecoveryReport>,
     /// `None` after shutdown. A backup holds the read lock while it runs, so shutdown waits for it.
-    open: RwLock<Option<BrokerResources>>,
+    open: Arc<RwLock<Option<BrokerResources>>>,
+    role: Role,
+}
+
+#[derive(Debug)]
+enum Role {
+    /// The application's handle. Shutdown first drops the attached service, which may still use the broker until then.
+    Owner { service: Mutex<Option<Box<dyn fmt::Debug + Send>>>, is_closing: AtomicBool },
+    /// A handle for such a service. Dropping it leaves the broker open.
+    View,
 }
 
 /// The resources that shutdown releases. Fields are dropped in declaration order, so the directory is unlocked last.
@@ -63,58 +75,6 @@ struct BrokerResources {
 }
 
 impl Broker {
-    /// Opens a data directory, and recovers it after a crash. A missing directory is created.
-    ///
-    /// [`recovery`](Broker::recovery) reports what was found. A damaged partition does not prevent the others from opening.
-    ///
-    /// # Errors
-    ///
-    /// - [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if the directory is already open.
-    /// - [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it contains something else.
-    /// - [`Io`](crate::ErrorKind::Io) if this user lacks write permission for a file that the broker appends to.
-    ///
-    /// In these three cases, the directory is unchanged apart from its lock file. Other errors of the operating system
-    /// are also reported as `Io`.
-    pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
-        Broker::open_with(directory, BrokerConfig::new())
-    }
-
-    /// Opens a data directory like [`open`](Broker::open), with the given settings. They apply until the broker is closed.
-    ///
-    /// ```
-    /// use thalweg::{Broker, BrokerConfig, StoreFullPolicy};
-    ///
-    /// # fn main() -> thalweg::Result<()> {
-    /// # let dir = tempfile::tempdir().unwrap();
-    /// # let dir = dir.path();
-    /// let config = BrokerConfig::new().store_max_bytes(Some(1 << 30)).store_full_policy(StoreFullPolicy::DropOldest);
-    /// let broker = Broker::open_with(dir, config)?;
-    /// println!("{}", broker.stats());
-    /// # broker.close()
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
-    pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
-        config.check()?;
-        let path = directory.as_ref();
-        if path.as_os_str().is_empty() {
-            return Err(Error::illegal_argument("the path of the data directory is empty"));
-        }
-        // Make the path absolute, because the process may change its working directory while the broker is open.
-        let path = std::path::absolute(path)
-            .map_err(|error| Error::io("resolve the path of the data directory", path, error))?;
-        Broker::open_configured(
-            &path,
-            Arc::new(RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier())),
-            Arc::new(SystemClock),
-            config,
-            BackgroundMode::Threads,
-        )
-    }
-
     #[cfg(test)]
     pub(crate) fn open_with_disk_and_clock(path: &Path, disk: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Result<Self> {
         Broker::open_configured(path, disk, clock, BrokerConfig::new(), BackgroundMode::Threads)
@@ -127,8 +87,8 @@ impl Broker {
         config: BrokerConfig,
         background: BackgroundMode,
     ) -> Result<Self> {
+        let directory = DataDirectory::open_within(path, &disk, config.get_lock_timeout())?;
         let started_at = clock.instant();
-        let directory = DataDirectory::open(path, Arc::clone(&disk))?;
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
         let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
@@ -165,6 +125,7 @@ impl Broker {
                 bytes_max: config.get_fetch_max_bytes(),
                 may_span_segments: config.get_fetch_cross_segments(),
                 async_wait_deadlines: Some(Arc::clone(&deadlines)),
+                append_watch: None,
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends: Arc::default(),
@@ -262,17 +223,16 @@ impl Broker {
             fork_guard: ForkGuard::current(),
         });
         if engine.config.get_metrics_file() || cfg!(feature = "metrics") {
-            let file_location =
-                engine.config.get_metrics_file().then(|| (Arc::clone(&directory.disk), path.to_owned()));
-            let publisher = Publisher { engine: Arc::clone(&engine), recovery: recovery.clone(), file_location };
+            let publisher = Publisher::new(Arc::clone(&engine), recovery.clone(), &directory.disk, path);
             threads
                 .start_metrics_publisher(publisher, engine.config.get_metrics_interval())
                 .map_err(|error| Error::io("start the background threads of", path, error))?;
         }
         Ok(Broker {
             engine,
-            recovery,
-            open: RwLock::new(Some(BrokerResources { threads, disk_space_reserve: reserve, directory })),
+            recovery: Arc::new(recovery),
+            open: Arc::new(RwLock::new(Some(BrokerResources { threads, disk_space_reserve: reserve, directory }))),
+            role: Role::Owner { service: Mutex::default(), is_closing: AtomicBool::new(false) },
         })
     }
 
@@ -378,6 +338,19 @@ impl Broker {
         &self.engine
     }
 
+    /// Returns another handle, which does not close the broker.
+    pub(crate) fn view(&self) -> Broker {
+        let (engine, recovery, open) = (Arc::clone(&self.engine), Arc::clone(&self.recovery), Arc::clone(&self.open));
+        Broker { engine, recovery, open, role: Role::View }
+    }
+
+    /// Keeps `attached` until the broker starts to close.
+    pub(crate) fn attach(&self, attached: Box<dyn fmt::Debug + Send>) {
+        if let Role::Owner { service, .. } = &self.role {
+            *service.lock() = Some(attached);
+        }
+    }
+
     /// Syncs all data, marks the directory as cleanly closed, and unlocks it. All topics are synced, regardless of
     /// their settings. The directory is not marked if the [recovery report](Broker::recovery) has a failed or corrupt
     /// partition, so that the next open runs recovery again.
@@ -431,6 +404,12 @@ impl Broker {
     /// The same as [`close`](Broker::close).
     pub fn shutdown(&self) -> Result<()> {
         self.engine.check_not_forked()?; // before locking: in a forked child, the lock may be held forever
+        let Role::Owner { service, is_closing } = &self.role else { return Ok(()) };
+        if is_closing.swap(true, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let service = service.lock().take();
+        drop(service);
         let Some(BrokerResources { threads, disk_space_reserve: reserve, directory }) = self.open.write().take() else {
             return Ok(());
         };
@@ -476,10 +455,12 @@ impl Drop for Broker {
     /// Closes the broker like [`close`](Broker::close), but only logs errors. Close the broker explicitly if its last records
     /// matter. In a forked child process, dropping does nothing.
     fn drop(&mut self) {
+        let Role::Owner { service, .. } = &mut self.role else { return };
         if self.engine.check_not_forked().is_err() {
-            if let Some(open) = self.open.get_mut().take() {
+            // The threads exist only in the parent, so they cannot be joined.
+            std::mem::forget((service.get_mut().take(), Arc::clone(&self.open)));
+            if let Some(Some(open)) = self.open.try_read().as_deref() {
                 open.directory.lock.release();
-                std::mem::forget(open); // the threads exist only in the parent, so they cannot be joined
             }
         } else if let Err(error) = self.shutdown() {
             tracing::error!("could not close the broker cleanly on drop: {error}");
@@ -491,6 +472,7 @@ impl Drop for Broker {
 mod tests {
     use super::*;
     use crate::client::ProducerRecord;
+    use crate::clock::SystemClock;
     use crate::config::capture_log;
     use crate::config::{AutoOffsetReset, ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::consumer::Consumer;

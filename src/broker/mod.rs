@@ -8,6 +8,7 @@
 //! | `meta.properties` | Kafka's file that identifies a data directory |
 //! | `.kafka_cleanshutdown` | the clean-shutdown marker; exists from a clean close until the next open, and is a directory while there is a journal |
 //! | `thalweg.running` | exists while a broker is running, see [`RunningMarker`](crate::sys::RunningMarker) |
+//! | `thalweg.sock` | the socket for other processes; exists while a broker is running |
 //! | `thalweg.reserve`, `thalweg.reserve.0` and so on | reserved space and inodes, so that deletions work on a full disk |
 //! | topics and partitions | see [`crate::topic`] |
 
@@ -17,7 +18,9 @@
 mod broker;
 
 mod admin;
+mod append_watch;
 mod background;
+mod client_schemas;
 mod directory;
 mod engine;
 mod monitoring;
@@ -26,9 +29,10 @@ mod schemas;
 
 pub use admin::compaction::Compacted;
 pub use admin::groups::OffsetReset;
-#[cfg(feature = "simulation")]
+pub(crate) use append_watch::WatchPartitions;
 pub(crate) use background::threads::BackgroundMode;
 pub use broker::Broker;
+pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::admin::groups::OffsetReset;
 use super::admin::share_groups::add_overdue_records_to_backlog;
+use super::append_watch::OwnerWatch;
 use super::directory::data_directory::check_is_data_directory;
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
@@ -96,7 +97,7 @@ impl ReadOnlyBroker {
             max_bytes: 0,
         };
         let layout = DirectoryLayout {
-            dir: path.into(),
+            dir: path.as_path().into(),
             disk,
             open_files,
             usage: Arc::default(),
@@ -107,6 +108,7 @@ impl ReadOnlyBroker {
                 bytes_max: config.get_fetch_max_bytes(),
                 may_span_segments: config.get_fetch_cross_segments(),
                 async_wait_deadlines: None,
+                append_watch: Some(Box::new(OwnerWatch::new(&path))),
                 resets_past_log_end_count: AtomicU64::new(0),
             }),
             journaled_ends,

@@ -68,6 +68,10 @@ impl OffsetAndMetadata {
         self.source_partition_and_topic_id.is_some()
     }
 
+    pub(crate) fn source_partition_and_topic_id(&self) -> &Option<(TopicPartition, Uuid)> {
+        &self.source_partition_and_topic_id
+    }
+
     /// Fails if `partition`'s topic was deleted and recreated after this offset was obtained from it. `topic_id` is the
     /// topic's current id. An offset that was obtained from a topic with a different name is accepted, because one
     /// topic may be a copy of the other.

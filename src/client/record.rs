@@ -1,6 +1,6 @@
 //! A record to be sent.
 
-use crate::types::{ConsumedRecord, Durability, Timestamp};
+use crate::types::{ConsumedRecord, Durability, JOB_HEADER_PREFIX, Timestamp};
 
 /// A record to send. It borrows its data, which `send` copies once.
 ///
@@ -36,6 +36,11 @@ impl<'a> ProducerRecord<'a> {
         }
     }
 
+    /// Creates a record whose key and value can each be null.
+    pub fn from_parts(topic: &'a str, key: Option<&'a [u8]>, value: Option<&'a [u8]>) -> Self {
+        ProducerRecord { key, value, ..ProducerRecord::new(topic, "") }
+    }
+
     /// Creates a tombstone: a record without a value, which deletes `key` from a compacted topic.
     pub fn tombstone(topic: &'a str, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Self {
         let key = Some(key.as_ref());
@@ -51,6 +56,8 @@ impl<'a> ProducerRecord<'a> {
     }
 
     /// Creates a record for `topic` with the key, value, headers and timestamp of a consumed record.
+    ///
+    /// If `topic` is a job queue, the record is a new job. The queue does not store the headers that start with `__job.`.
     ///
     /// ```
     /// use thalweg::{ConsumedRecord, ProducerRecord, TopicPartition};
@@ -69,6 +76,20 @@ impl<'a> ProducerRecord<'a> {
             headers: record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect(),
             durability: Durability::Os,
         }
+    }
+
+    /// Returns whether any header has a name that job queues reserve.
+    #[inline(never)]
+    pub(crate) fn has_job_headers(&self) -> bool {
+        self.headers.iter().any(|(name, _)| name.starts_with(JOB_HEADER_PREFIX))
+    }
+
+    /// Returns a copy without the headers that job queues reserve.
+    #[cold]
+    pub(crate) fn without_job_headers(&self) -> Self {
+        let mut record = self.clone();
+        record.headers.retain(|(name, _)| !name.starts_with(JOB_HEADER_PREFIX));
+        record
     }
 
     /// Sets the key. Records with the same key go to the same partition, as long as the number of partitions does not change. An

@@ -5,6 +5,7 @@
 // once: when the engine receives it, or immediately if it is parsed from properties.
 
 mod broker;
+mod connection;
 mod consumer;
 mod keys;
 mod producer;
@@ -26,6 +27,7 @@ mod topic;
 pub use crate::types::{Compression, Durability, OnCorruption, ReadMode, TimestampType};
 pub use broker::config::StoreFullPolicy;
 pub use broker::settings::BrokerConfig;
+pub use connection::ConnectionConfig;
 pub use consumer::assignment_strategy::AssignmentStrategy;
 pub use consumer::auto_offset_reset::AutoOffsetReset;
 pub use consumer::close_options::{CloseOptions, GroupMembershipOperation};

@@ -51,7 +51,8 @@ settings! {
         fn num_network_threads(count: usize) = Some(count), get_num_network_threads;
 
         /// `any.replication.factor` (not a Kafka key): whether a request for a topic with several replicas creates it with one,
-        /// and logs a warning. Default false: such a request is rejected.
+        /// and logs a warning. Replica assignments, `min.insync.replicas` and `remote.storage.enable` are then accepted too,
+        /// and have no effect. Default false: such a request is rejected.
         "any.replication.factor" in "true or false";
         any_replication_factor: bool = false;
         fn any_replication_factor(is_accepted: bool) = is_accepted, get_any_replication_factor;
@@ -86,7 +87,8 @@ settings! {
         fn group_share_heartbeat_interval(time: Duration) = in_whole_millis(time), get_group_share_heartbeat_interval;
 
         /// `socket.request.max.bytes`: the maximum size of a request. Default 17825792 (17 MiB, which is 16 MiB plus
-        /// the largest batch that topics accept by default), range 1024 to 2147483647.
+        /// the largest batch that topics accept by default), range 1024 to 2147483647. At the default, the limit of `Produce`
+        /// requests grows with the largest `max.message.bytes` of any topic, up to `queued.max.request.bytes`.
         "socket.request.max.bytes" in "1024 to 2147483647 bytes" if |bytes| (1024..=I32_MAX as usize).contains(bytes);
         socket_request_max_bytes: usize = 17 << 20;
         fn socket_request_max_bytes(bytes: usize) = bytes, get_socket_request_max_bytes;
@@ -208,7 +210,7 @@ impl ServerConfig {
     /// Sets the default settings of topics that clients create. In properties, prefix each topic key with `topic.`, as
     /// in `topic.retention.ms`.
     pub fn topic_defaults(mut self, config: TopicConfig) -> Self {
-        self.topic_defaults = config;
+        self.topic_defaults = config.into_defaults();
         self
     }
 
@@ -232,7 +234,7 @@ impl ServerConfig {
                 ));
             }
         }
-        config.topic_defaults = TopicConfig::from_properties(topic_properties)?;
+        config.topic_defaults = TopicConfig::from_properties(topic_properties)?.into_defaults();
         config.check()?;
         Ok(config)
     }

@@ -51,6 +51,6 @@ pub use crate::client::{
 pub use crate::types::ConsumedRecord;
 pub use crate::wait::Waker;
 #[cfg(feature = "kafka")]
-pub(crate) use cluster::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
+pub(crate) use cluster::{ClientEvent, CommitValidityCheck, ConsumerTransport, LateOffsets, ReceivedRecord};
 #[cfg(feature = "simulation")]
 pub(crate) use mock_script::MockScript;

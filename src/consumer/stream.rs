@@ -64,9 +64,9 @@ impl Consumer {
     /// # Errors
     ///
     /// The same as [`close`](Consumer::close).
-    pub async fn close_async(mut self) -> Result<()> {
-        match &mut self.backend {
-            ConsumerBackend::Local(consumer) => consumer.close_async().await,
+    pub async fn close_async(self) -> Result<()> {
+        match self.backend {
+            ConsumerBackend::Local(mut consumer) => consumer.close_async().await,
             #[cfg(feature = "kafka")]
             ConsumerBackend::Cluster(consumer) => consumer.close_async().await,
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// The file system resource that ran out. The OS reports `ENOSPC` for both space and inodes, but the remedies differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ExhaustedResource {
+pub(crate) enum ExhaustedResource {
     Space,
     Inodes,
     Quota,

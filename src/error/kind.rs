@@ -38,6 +38,16 @@ pub enum ErrorKind {
         /// The id of the process that holds the lock, if the lock file could be read.
         pid: Option<u32>,
     },
+    /// No process answers on the data directory's [socket](crate::manual::processes). It is safe to repeat the call.
+    NotRunning {
+        /// The data directory.
+        directory: PathBuf,
+    },
+    /// The [connection](crate::Connection) was lost before a call was answered. The call may or may not have taken effect.
+    ConnectionLost {
+        /// The data directory.
+        directory: PathBuf,
+    },
     /// The directory is not empty, and is not a thalweg or Kafka data directory.
     NotADataDirectory {
         /// The directory.

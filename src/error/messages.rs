@@ -18,6 +18,18 @@ impl fmt::Display for ErrorKind {
                     None => f.write_str(" in another process, or in another broker of this process"),
                 }
             }
+            ErrorKind::NotRunning { directory } => write!(
+                f,
+                "no process answers for the data directory {}: check the path, and start the application with \
+                 local.socket.enable=true",
+                directory.display()
+            ),
+            ErrorKind::ConnectionLost { directory } => write!(
+                f,
+                "the connection to the process that has {} open was lost, so the call may or may not have taken effect, or only in part; \
+                 check the result before you repeat it",
+                directory.display()
+            ),
             ErrorKind::NotADataDirectory { directory, found } if ["nothing", ".lock"].contains(&found.as_str()) => {
                 write!(f, "{} has no data yet: a broker must open it first", directory.display())
             }

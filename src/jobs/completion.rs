@@ -10,7 +10,7 @@ use super::status::JobStatus;
 use super::tracker::Tracker;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::wait::{Completion, CompletionFuture, Waiter};
+use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
 
 /// The end of a job, from [`Queue::finished`](crate::queue::Queue::finished).
 ///
@@ -22,33 +22,50 @@ pub struct JobCompletion(CompletionFuture<WatchedJob>);
 
 #[derive(Debug)]
 struct WatchedJob {
-    tracker: Result<Arc<Tracker>>,
+    source: StatusSource,
     id: JobId,
+}
+
+#[derive(Debug)]
+enum StatusSource {
+    Local(Arc<Tracker>),
+    /// The owner of the directory reports the end, or the result is already known.
+    Reply(Reply<JobStatus>),
 }
 
 impl Completion for WatchedJob {
     type Output = Result<JobStatus>;
 
     fn try_get(&self) -> Option<Result<JobStatus>> {
-        self.tracker.as_ref().map_err(Error::clone).and_then(|tracker| tracker.final_status(self.id)).transpose()
+        match &self.source {
+            StatusSource::Local(tracker) => tracker.final_status(self.id).transpose(),
+            StatusSource::Reply(reply) => reply.try_get(),
+        }
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
-        if let Ok(tracker) = &self.tracker {
-            tracker.add_waiter(self.id, waiter);
+        match &self.source {
+            StatusSource::Local(tracker) => tracker.add_waiter(self.id, waiter),
+            StatusSource::Reply(reply) => reply.register(waiter),
         }
     }
 
     fn unregister(&self, waiter: &Arc<Waiter>) {
-        if let Ok(tracker) = &self.tracker {
-            tracker.remove_waiter(self.id, waiter);
+        match &self.source {
+            StatusSource::Local(tracker) => tracker.remove_waiter(self.id, waiter),
+            StatusSource::Reply(reply) => reply.unregister(waiter),
         }
     }
 }
 
 impl JobCompletion {
     pub(crate) fn new(tracker: Result<Arc<Tracker>>, id: JobId) -> Self {
-        JobCompletion(CompletionFuture::new(WatchedJob { tracker, id }))
+        let source = tracker.map_or_else(|error| StatusSource::Reply(Reply::ready(Err(error))), StatusSource::Local);
+        JobCompletion(CompletionFuture::new(WatchedJob { source, id }))
+    }
+
+    pub(crate) fn from_reply(reply: Reply<JobStatus>, id: JobId) -> Self {
+        JobCompletion(CompletionFuture::new(WatchedJob { source: StatusSource::Reply(reply), id }))
     }
 
     /// Blocks until the job has ended. For a dead job, that includes storing its dead letter.
@@ -68,7 +85,11 @@ impl JobCompletion {
     /// The errors of [`wait`](JobCompletion::wait), and [`Timeout`](ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<JobStatus> {
         let job = self.0.completion();
-        job.wait_timeout(timeout).unwrap_or_else(|| {
+        let ended = match &job.source {
+            StatusSource::Local(_) => job.wait_timeout(timeout),
+            StatusSource::Reply(reply) => reply.wait_timeout(timeout),
+        };
+        ended.unwrap_or_else(|| {
             Err(Error::new(ErrorKind::Timeout { what: format!("job {} has not ended within {timeout:?}", job.id) }))
         })
     }

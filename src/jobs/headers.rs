@@ -2,21 +2,24 @@
 //!
 //! | header | value |
 //! |---|---|
-//! | `__job.id` | `<id>:<timestamp of the record>`, if the job came from the schedule or was redriven |
-//! | `__job.key` | `unique:<sequence>:<window in ms>:<key>` or `replace:<sequence>:0:<key>` |
+//! | `__job.id` | the id, if the job came from the schedule or was redriven |
+//! | `__job.key` | `<queue>:unique:<sequence>:<window in ms>:<key>` or `<queue>:replace:<sequence>:0:<key>` |
 //! | `__job.recurring` | `<due time>:<number of occurrences that follow in the same push>:<name of the entry>` |
 //!
-//! A malformed header is ignored, because any producer can write to a queue's topic. So is an id with another record's timestamp:
-//! a worker may have copied it to a new job. With `LogAppendTime`, that timestamp is not known in advance, and is left out.
+//! Only this layer writes these headers to a queue. An application that forwards a consumed job copies them, so producers, the
+//! schedule and the validation of encoded batches [remove them](crate::config::TopicConfig::reserves_job_headers). A check
+//! on reading cannot replace that: a copy can have the content and the timestamp of its original.
+//!
+//! A topic can have received records before it became a queue, and dead letters keep their headers. A malformed header is
+//! therefore ignored, and so is an id or a key with the [tag](QueueTag) of another queue.
 
 use uuid::Uuid;
 
 use super::id::{JobId, QueueTag};
 use super::keys::KeyHash;
-use crate::config::TopicConfig;
 use crate::record::{Headers, Record};
 use crate::share::{JOB_HEADER_PREFIX, JobLocation};
-use crate::types::{NO_TIMESTAMP, Timestamp, TimestampType};
+use crate::types::{NO_TIMESTAMP, Timestamp};
 
 pub(super) const ID_HEADER: &str = "__job.id";
 pub(super) const KEY_HEADER: &str = "__job.key";
@@ -42,10 +45,10 @@ pub(super) struct JobKey {
 }
 
 impl JobKey {
-    pub(super) fn encode(key: &[u8], mode: KeyMode, sequence: i64) -> Vec<u8> {
+    pub(super) fn encode(queue: QueueTag, key: &[u8], mode: KeyMode, sequence: i64) -> Vec<u8> {
         let prefix = match mode {
-            KeyMode::Unique { window_ms } => format!("unique:{sequence}:{window_ms}:"),
-            KeyMode::Replace => format!("replace:{sequence}:0:"),
+            KeyMode::Unique { window_ms } => format!("{queue}:unique:{sequence}:{window_ms}:"),
+            KeyMode::Replace => format!("{queue}:replace:{sequence}:0:"),
         };
         [prefix.as_bytes(), key].concat()
     }
@@ -56,7 +59,8 @@ impl JobKey {
     }
 
     pub(super) fn decode(queue: Uuid, value: &[u8]) -> Option<Self> {
-        let mut fields = value.splitn(4, |byte| *byte == b':');
+        let mut fields = value.splitn(5, |byte| *byte == b':');
+        QueueTag::parse(fields.next()?).filter(|tag| *tag == QueueTag::of(queue))?;
         let (mode, sequence, window_ms) = (fields.next()?, number(fields.next()?)?, number(fields.next()?)?);
         let mode = match mode {
             b"unique" => KeyMode::Unique { window_ms },
@@ -91,22 +95,10 @@ pub(crate) fn application_headers(headers: Headers<'_>) -> Headers<'_> {
 }
 
 impl JobId {
-    /// Returns the value of [`ID_HEADER`] for a record with `timestamp`, in a topic with the settings `topic`.
-    pub(super) fn header_value(self, timestamp: Timestamp, topic: &TopicConfig) -> String {
-        match topic.get_message_timestamp_type() {
-            TimestampType::CreateTime => format!("{self}:{timestamp}"),
-            TimestampType::LogAppendTime => self.to_string(),
-        }
-    }
-
     /// Returns the id of the job whose record is at `location`. An id header of another queue is ignored.
     pub(crate) fn of_record(queue_topic_id: Uuid, location: JobLocation, record: &Record<'_>) -> JobId {
         let queue = QueueTag::of(queue_topic_id);
-        let carried = job_header(record.headers(), ID_HEADER).and_then(|value| {
-            let mut fields = value.splitn(2, |byte| *byte == b':');
-            let id = JobId::parse(fields.next()?).filter(|id| id.queue() == queue)?;
-            fields.next().is_none_or(|timestamp| number(timestamp) == Some(record.timestamp())).then_some(id)
-        });
+        let carried = job_header(record.headers(), ID_HEADER).and_then(JobId::parse).filter(|id| id.queue() == queue);
         carried.unwrap_or_else(|| JobId::at(queue, location, record.timestamp()))
     }
 

@@ -45,6 +45,20 @@ impl QueueTag {
     pub(crate) fn of(topic_id: Uuid) -> Self {
         QueueTag(topic_id.as_fields().0)
     }
+
+    /// Parses exactly the text that `Display` prints.
+    pub(super) fn parse(text: &[u8]) -> Option<Self> {
+        Some(QueueTag(parse_base36(text)?.try_into().ok()?))
+    }
+}
+
+/// Prints the tag as in the first group of a [`JobId`].
+impl fmt::Display for QueueTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        push_base36(&mut text, self.0.into());
+        f.pad(&text)
+    }
 }
 
 /// The priority levels in the order of their ranges of source numbers. The slots of the schedule follow them.

@@ -40,7 +40,6 @@ mod tracker;
 pub use completion::JobCompletion;
 pub(crate) use headers::{KeyMode, application_headers};
 pub use id::JobId;
-pub(crate) use push_ack::PendingPush;
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
 pub(crate) use recurring::Payload;

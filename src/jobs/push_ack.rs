@@ -11,7 +11,7 @@ use super::tracker::Tracker;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::PendingWrite;
-use crate::wait::{Completion, CompletionFuture};
+use crate::wait::{Completion, CompletionFuture, Reply};
 
 /// The result of a push. It prints as the job's id, and the calls that take an id also accept it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +43,14 @@ impl fmt::Display for Pushed {
 #[derive(Debug)]
 #[must_use = "the push may have failed: await this acknowledgement, or call `wait` or `detach`"]
 pub struct PushAck {
-    state: Result<PendingPush>,
+    state: PushState,
     is_result_returned_to_caller: AtomicBool,
+}
+
+#[derive(Debug)]
+enum PushState {
+    Local(Result<PendingPush>),
+    Remote(CompletionFuture<Reply<Pushed>>),
 }
 
 /// A job that is in a log, but may not be durable yet.
@@ -61,7 +67,11 @@ impl PendingPush {
         PendingPush { pushed, write: CompletionFuture::new(write), tracker: Arc::clone(tracker), has_replaced_a_job }
     }
 
-    fn wait(&self) -> Result<Pushed> {
+    pub(crate) fn write(&self) -> &PendingWrite {
+        self.write.completion()
+    }
+
+    pub(crate) fn wait(&self) -> Result<Pushed> {
         self.write.completion().wait()?;
         if self.has_replaced_a_job {
             let _ = self.tracker.complete_replacements(); // so that the new job can be taken now; the timer retries
@@ -72,12 +82,17 @@ impl PendingPush {
 
 impl PushAck {
     pub(crate) fn new(state: Result<PendingPush>) -> Self {
+        PushAck { state: PushState::Local(state), is_result_returned_to_caller: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn from_reply(reply: Reply<Pushed>) -> Self {
+        let state = PushState::Remote(CompletionFuture::new(reply));
         PushAck { state, is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
-    fn pending(&self) -> Result<&PendingPush> {
+    fn state_for_caller(&self) -> &PushState {
         self.is_result_returned_to_caller.store(true, Ordering::Relaxed);
-        self.state.as_ref().map_err(Error::clone)
+        &self.state
     }
 
     /// Blocks until the job is durable. The calling thread performs the fsync unless another thread is already syncing.
@@ -86,7 +101,10 @@ impl PushAck {
     ///
     /// The errors that [`push`](crate::queue::JobBuilder::push) lists.
     pub fn wait(self) -> Result<Pushed> {
-        self.pending()?.wait()
+        match self.state_for_caller() {
+            PushState::Local(pending) => pending.as_ref().map_err(Error::clone)?.wait(),
+            PushState::Remote(reply) => reply.completion().wait(),
+        }
     }
 
     /// Blocks like [`wait`](PushAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -97,16 +115,22 @@ impl PushAck {
     ///
     /// The errors of [`wait`](PushAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Pushed> {
-        let pending = self.pending()?;
-        let result = pending.write.completion().wait_timeout(timeout);
-        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout))).map(|()| pending.pushed)
+        let result = match self.state_for_caller() {
+            PushState::Local(Ok(pending)) => {
+                pending.write().wait_timeout(timeout).map(|done| done.map(|()| pending.pushed))
+            }
+            PushState::Local(Err(error)) => Some(Err(error.clone())),
+            PushState::Remote(reply) => reply.completion().wait_timeout(timeout),
+        };
+        result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the job", timeout)))
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<Pushed>> {
-        match self.pending() {
-            Ok(pending) => Some(pending.write.completion().try_get()?.map(|()| pending.pushed)),
-            Err(error) => Some(Err(error)),
+        match self.state_for_caller() {
+            PushState::Local(Ok(pending)) => Some(pending.write().try_get()?.map(|()| pending.pushed)),
+            PushState::Local(Err(error)) => Some(Err(error.clone())),
+            PushState::Remote(reply) => reply.completion().try_get(),
         }
     }
 
@@ -119,8 +143,11 @@ impl Future for PushAck {
     type Output = Result<Pushed>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.pending()?;
-        let pending = self.state.as_mut().map_err(|error| error.clone())?;
+        self.state_for_caller();
+        let pending = match &mut self.state {
+            PushState::Local(pending) => pending.as_mut().map_err(|error| error.clone())?,
+            PushState::Remote(reply) => return Pin::new(reply).poll(context),
+        };
         if !pending.tracker.has_background_threads() {
             return Poll::Ready(pending.wait()); // in a simulation, no other thread would sync
         }
@@ -130,10 +157,11 @@ impl Future for PushAck {
 
 impl Drop for PushAck {
     fn drop(&mut self) {
-        if let Err(error) = &self.state
-            && !self.is_result_returned_to_caller.load(Ordering::Relaxed)
-        {
-            tracing::warn!("a job was not pushed: {error}");
+        let log = |error: &Error| tracing::warn!("a job was not pushed: {error}");
+        match &self.state {
+            _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
+            PushState::Local(pending) => pending.as_ref().err().map_or((), log),
+            PushState::Remote(reply) => reply.completion().log_failure(log),
         }
     }
 }

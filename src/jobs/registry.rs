@@ -9,6 +9,7 @@ use super::tracker::Tracker;
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
 use crate::error::{Error, ErrorKind, Result};
+use crate::record::BatchStamp;
 use crate::record::{Headers, Record};
 use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, SendDecision};
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, ShareGroups};
@@ -148,10 +149,15 @@ impl Jobs {
         record: &ProducerRecord<'_>,
         partition: Option<i32>,
         at: Timestamp,
+        stamp: Option<BatchStamp>,
     ) -> Result<ScheduleAck> {
+        let reserves_job_headers = |topic: Arc<Topic>| topic.config().reserves_job_headers();
+        if record.has_job_headers() && self.context.topics.get(record.get_topic()).is_ok_and(reserves_job_headers) {
+            return self.schedule(&record.without_job_headers(), partition, at, stamp);
+        }
         match self.tracker_of_topic(record.get_topic()) {
-            Some(tracker) => tracker.schedule_record(record, partition, at),
-            None => self.context.schedule.add(record, partition, at),
+            Some(tracker) => tracker.schedule_record(record, partition, at, stamp),
+            None => self.context.schedule.add(record, partition, at, stamp),
         }
     }
 
@@ -214,9 +220,7 @@ impl QueueObserver for Jobs {
 
 impl ScheduleObserver for Jobs {
     fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision {
-        let queue =
-            self.tracker_of_topic(topic).and_then(|tracker| Some((tracker, self.context.topics.get(topic).ok()?)));
-        queue.map_or(SendDecision::Send, |(tracker, topic)| tracker.before_scheduled_send(topic.config(), id, headers))
+        self.tracker_of_topic(topic).map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers))
     }
 
     fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {

@@ -10,9 +10,10 @@ use super::clean::{
 };
 use super::flush::group_commit::SyncLeader;
 use super::log::Log;
-use super::producer::state::ProducerState;
+use super::producer::state::{ProducerBatch, ProducerState};
 use super::retention::delete_segments::{OldestSegment, RetentionStats};
 use crate::error::Result;
+use crate::record::BatchStamp;
 use crate::types::{Offset, Timestamp};
 
 impl Log {
@@ -190,6 +191,11 @@ impl Log {
     #[inline]
     pub(crate) fn expire_producers(&self, now: Timestamp, idle_ms: i64) -> usize {
         self.writer.lock().producers().expire_producers(now, idle_ms)
+    }
+
+    /// Returns the batch with this stamp, even if it has been deleted since. It must be the last of its producer id.
+    pub(crate) fn find_stamped(&self, stamp: BatchStamp, now: Timestamp) -> Result<Option<ProducerBatch>> {
+        self.writer.lock().producers().find_stamped(self, stamp, now)
     }
 
     /// Returns the state of every known producer, sorted by producer id.

@@ -96,6 +96,7 @@ pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 pub(crate) use log::{Log, LogContext};
 pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
+pub(crate) use producer::state::ProducerBatch;
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, copy_file, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;

@@ -66,7 +66,8 @@ impl Log {
         let config = self.config();
         AppendOptions {
             capacity: self.segment_bytes(),
-            preallocate: config.get_preallocate(),
+            // The size limit counts only batches, so preallocated space would let the directory grow far beyond it.
+            preallocate: config.get_preallocate() && self.context.disk_usage.limit_bytes().is_none(),
             requires_sync: config.get_durability() != Durability::Os,
         }
     }

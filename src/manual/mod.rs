@@ -30,6 +30,7 @@
 //! | [Retention and compaction](self::retention) | When are records deleted? |
 //! | [Compaction in detail](self::compaction) | When does compaction run, and what does it cost? |
 //! | [Operations](self::operations) | How do I back up and repair? What if the disk is full? |
+//! | [Other processes](self::processes) | How do scripts, workers and operators use a running application? |
 //! | [Metrics](self::metrics) | What should I monitor? |
 //! | [The `thalweg` command](self::command) | How do I inspect a directory from a shell? |
 //! | [Upgrades](self::upgrades) | What stays compatible? |
@@ -99,6 +100,8 @@ pages! {
     metrics,
     /// How to back up, limit, repair and upgrade a directory.
     operations,
+    /// How scripts, workers and operators use a running application.
+    processes,
     /// How to send records, and what happens until they are acknowledged.
     producer,
     /// The guarantees, their tests, and the reason for every sync.

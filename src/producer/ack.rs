@@ -9,13 +9,11 @@ use super::local::accumulator::DirectAppend;
 use super::local::batch::SentBatch;
 use super::local::callbacks::is_in_callback;
 use crate::client::{ProducerRecord, RecordMetadata};
-#[cfg(feature = "kafka")]
 use crate::clock::{Clock, SystemClock};
 use crate::config::Acks;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::types::{Durability, Timestamp};
-#[cfg(feature = "kafka")]
 use crate::wait::OneShot;
 use crate::wait::{Completion, Waiter};
 
@@ -43,13 +41,11 @@ enum AckState {
     /// The record was appended directly, and already met its durability requirement when `send` returned.
     Written(DirectAppend, RecordSizesAndTimestamp),
     Rejected(Error),
-    /// The record was sent to a Kafka cluster, whose delivery report completes it.
-    #[cfg(feature = "kafka")]
-    Cluster(Arc<DeliveryReport>),
+    /// The record was sent to another process, whose delivery report completes it.
+    Remote(Arc<DeliveryReport>),
 }
 
-/// A cluster's delivery report for one record.
-#[cfg(feature = "kafka")]
+/// Another process's delivery report for one record.
 pub(crate) type DeliveryReport = OneShot<Result<RecordMetadata>>;
 
 /// The parts of a record's metadata that are known when it is sent.
@@ -126,9 +122,8 @@ impl Ack {
         Ack { state: AckState::Written(direct, info), waiter: None }
     }
 
-    #[cfg(feature = "kafka")]
-    pub(super) fn from_cluster_delivery(delivery: Arc<DeliveryReport>) -> Self {
-        Ack { state: AckState::Cluster(delivery), waiter: None }
+    pub(super) fn from_delivery_report(delivery: Arc<DeliveryReport>) -> Self {
+        Ack { state: AckState::Remote(delivery), waiter: None }
     }
 
     pub(super) fn rejected(error: Error) -> Self {
@@ -193,8 +188,7 @@ impl Ack {
 
     /// Implements [`wait`](Ack::wait) without consuming the acknowledgement.
     pub(super) fn wait_for_metadata(&self) -> Result<RecordMetadata> {
-        #[cfg(feature = "kafka")]
-        if let AckState::Cluster(delivery) = &self.state
+        if let AckState::Remote(delivery) = &self.state
             && !is_in_callback()
         {
             return delivery.wait_until(None).unwrap_or_else(|| Err(missing_result_error()));
@@ -275,8 +269,7 @@ impl Ack {
                 queue.callbacks.add(send_order, self, Box::new(callback));
                 queue.callbacks.run(&queue);
             }
-            #[cfg(feature = "kafka")]
-            AckState::Cluster(delivery) => delivery.on_complete(Box::new(move |outcome| {
+            AckState::Remote(delivery) => delivery.on_complete(Box::new(move |outcome| {
                 super::local::callbacks::run_or_defer_callback("a producer callback", move || callback(outcome));
             })),
         }
@@ -292,8 +285,7 @@ impl Ack {
         match &self.state {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(..) => Ok(None),
-            #[cfg(feature = "kafka")]
-            AckState::Cluster(_) => Ok(None),
+            AckState::Remote(_) => Ok(None),
             AckState::BatchedRecord(sent) if sent.batch.acks == Acks::None => Ok(None),
             AckState::BatchedRecord(sent) => sent.batch.partition.check_not_forked().map(|()| Some(sent)),
         }
@@ -305,16 +297,14 @@ impl Ack {
             AckState::Rejected(error) => Err(error.clone()),
             AckState::Written(direct, info) => Ok(direct.metadata(*info)),
             AckState::BatchedRecord(sent) => sent.metadata()?.ok_or_else(missing_result_error),
-            #[cfg(feature = "kafka")]
-            AckState::Cluster(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
+            AckState::Remote(delivery) => delivery.try_get().ok_or_else(callback_deadlock_error)?,
         }
     }
 
     /// Checks without blocking whether the record has been acknowledged or has failed. Returns `Ok(None)` if it is
     /// still pending.
     fn try_metadata(&self) -> Result<Option<RecordMetadata>> {
-        #[cfg(feature = "kafka")]
-        if let AckState::Cluster(delivery) = &self.state {
+        if let AckState::Remote(delivery) = &self.state {
             return delivery.try_get().transpose();
         }
         let Some(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
@@ -346,8 +336,7 @@ impl Ack {
     /// `waiter` is woken when the log is synced instead. The caller must check the record's result again after this
     /// call.
     fn register_for_append_or_sync(&self, waiter: &Arc<Waiter>) {
-        #[cfg(feature = "kafka")]
-        if let AckState::Cluster(delivery) = &self.state {
+        if let AckState::Remote(delivery) = &self.state {
             delivery.register(waiter);
         }
         let AckState::BatchedRecord(BatchedRecord { batch, offset_delta: delta, requested_durability, .. }) =
@@ -371,8 +360,7 @@ impl Ack {
                 batch.partition.clock().instant().checked_add(timeout)
             }
             AckState::Written(..) | AckState::Rejected(_) => None,
-            #[cfg(feature = "kafka")]
-            AckState::Cluster(_) => SystemClock.instant().checked_add(timeout),
+            AckState::Remote(_) => SystemClock.instant().checked_add(timeout),
         }
     }
 
@@ -407,8 +395,7 @@ impl Completion for Ack {
 
     #[inline(never)]
     fn unregister(&self, waiter: &Arc<Waiter>) {
-        #[cfg(feature = "kafka")]
-        if let AckState::Cluster(delivery) = &self.state {
+        if let AckState::Remote(delivery) = &self.state {
             delivery.unregister(waiter);
         }
         if let AckState::BatchedRecord(BatchedRecord { batch, .. }) = &self.state

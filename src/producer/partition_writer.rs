@@ -177,7 +177,7 @@ impl PartitionWriter {
         let engine = &producer.core().engine;
         let is_possible = *is_healthy
             && target.allows_direct_append
-            && target.queues.needs_only_size_check(record)
+            && target.queues.limits.needs_only_size_check(record)
             && record.durability == Durability::Os
             && target.topic_list_version == engine.topics.topic_map_version();
         if !is_possible {
@@ -185,7 +185,8 @@ impl PartitionWriter {
         }
         let now = producer.core().now();
         builder.clear();
-        let offset = append_unbatched(&target.partition, builder, record, now, now, target.queues.batch_size_max())?;
+        let offset =
+            append_unbatched(&target.partition, builder, record, now, now, target.queues.limits.batch_size_max())?;
         if !target.partition.has_nothing_to_notify() {
             target.partition.wake_waiters();
         }
@@ -216,18 +217,21 @@ impl PartitionWriter {
         if timestamp < 0 {
             return Err(negative_error("timestamp", timestamp));
         }
-        if !queues.needs_only_size_check(record) {
-            queues.validate_record_and_estimate_size(record, timestamp, now)?;
+        if !queues.limits.needs_only_size_check(record) {
+            if queues.limits.must_remove_job_headers(record) {
+                return self.add_to_batch(&record.without_job_headers(), now);
+            }
+            queues.limits.validate_record_and_estimate_size(record, timestamp, now)?;
         }
         if self
             .builder
-            .push_if_fits(queues.batch_size_max(), timestamp, record.key, record.value, &record.headers)
+            .push_if_fits(queues.limits.batch_size_max(), timestamp, record.key, record.value, &record.headers)
             .is_some()
         {
             return Ok(());
         }
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
-        Err(queues.too_large_error(self.builder.len() + size - HEADER_LEN))
+        Err(queues.limits.too_large_error(self.builder.len() + size - HEADER_LEN))
     }
 
     /// Appends the batch, and waits until it is as durable as its topic and `requested` require.

@@ -1,11 +1,10 @@
-//! The public `Producer`, which dispatches to a local broker or a Kafka cluster.
+//! The public `Producer`, which dispatches to a broker in this process or in another one.
 
 use std::time::Duration;
 
 use super::ack::Ack;
-#[cfg(feature = "kafka")]
-use super::cluster::ClusterProducer;
 use super::local::producer::LocalProducer;
+use super::remote::RemoteProducer;
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::ProducerStats;
@@ -40,9 +39,8 @@ pub struct Producer {
 pub(super) enum ProducerBackend {
     /// A broker in this process.
     Local(LocalProducer),
-    /// A Kafka cluster.
-    #[cfg(feature = "kafka")]
-    Cluster(Box<ClusterProducer>),
+    /// A Kafka cluster, or the owner of a data directory.
+    Remote(Box<RemoteProducer>),
 }
 
 /// Calls a method on whichever backend the producer has.
@@ -50,8 +48,7 @@ macro_rules! dispatch {
     ($backend:expr, $method:ident($($argument:expr),*)) => {
         match $backend {
             $crate::producer::producer::ProducerBackend::Local(producer) => producer.$method($($argument),*),
-            #[cfg(feature = "kafka")]
-            $crate::producer::producer::ProducerBackend::Cluster(producer) => producer.$method($($argument),*),
+            $crate::producer::producer::ProducerBackend::Remote(producer) => producer.$method($($argument),*),
         }
     };
 }
@@ -197,8 +194,7 @@ impl Producer {
     pub(crate) fn write_open_batches(&self) {
         match &self.backend {
             ProducerBackend::Local(producer) => producer.write_open_batches(),
-            #[cfg(feature = "kafka")]
-            ProducerBackend::Cluster(_) => {}
+            ProducerBackend::Remote(producer) => producer.write_open_batches(),
         }
     }
 

@@ -5,6 +5,7 @@ use super::local::producer_core::ProducerCore;
 use super::partitioner::choose_partition;
 use super::producer::{Producer, dispatch};
 use crate::client::ProducerRecord;
+use crate::config::ProducerConfig;
 use crate::error::{Error, Result};
 use crate::schedule::ScheduleAck;
 use crate::types::Timestamp;
@@ -61,11 +62,7 @@ impl LocalProducer {
     pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let core = self.core();
         core.check_open()?;
-        if core.transactional.is_some() {
-            return Err(Error::illegal_state(
-                "scheduled records cannot be part of a transaction: use a producer without a transactional.id",
-            ));
-        }
+        check_can_schedule(&core.config)?;
         if core.interceptors.is_empty() {
             return core.schedule(&record, at);
         }
@@ -77,15 +74,25 @@ impl ProducerCore {
     fn schedule(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         let queues = self.queues.find(self, record.topic)?;
         let now = self.engine.clock.now();
-        let size = queues.validate_record_and_estimate_size(record, now, now)? as u64; // the timestamp will be current when the record is due
-        let ignores_key = self.config.get_partitioner_ignore_keys() && record.key.is_some();
-        let is_chosen_now = record.partition.is_some() || self.config.get_partitioner().is_some() || ignores_key;
+        let size = queues.limits.validate_record_and_estimate_size(record, now, now)? as u64; // the timestamp will be current when the record is due
+        let is_chosen_now = must_choose_partition_when_scheduling(record, &self.config);
         let choose = || choose_partition(record, &self.config, &queues.sticky, queues.partition_count());
         let partition = if is_chosen_now { Some(choose()?.partition) } else { None };
         let usage = self.engine.topics.disk_usage();
         if !usage.has_space(size) {
             self.wait_for_store_space(size, self.max_block_deadline())?;
         }
-        self.engine.jobs.schedule(record, partition, at)
+        self.engine.jobs.schedule(record, partition, at, None)
     }
+}
+
+pub(super) fn check_can_schedule(config: &ProducerConfig) -> Result<()> {
+    let reason = "scheduled records cannot be part of a transaction: use a producer without a transactional.id";
+    config.get_transactional_id().map_or(Ok(()), |_| Err(Error::illegal_state(reason)))
+}
+
+/// Returns whether the record's partition differs from the one that the schedule would choose when the record is due.
+pub(super) fn must_choose_partition_when_scheduling(record: &ProducerRecord<'_>, config: &ProducerConfig) -> bool {
+    let ignores_key = config.get_partitioner_ignore_keys() && record.key.is_some();
+    record.partition.is_some() || config.get_partitioner().is_some() || ignores_key
 }

@@ -23,24 +23,19 @@ use crate::wait::{DeadlineRegistration, Waiter};
 #[must_use = "the record is not sent until the future is polled"]
 pub struct SendFuture<'a>(SendFutureInner<'a>);
 
-#[cfg_attr(
-    feature = "kafka",
-    expect(clippy::large_enum_variant, reason = "boxing the common, local variant would add an indirection")
-)]
+#[expect(clippy::large_enum_variant, reason = "boxing the common, local variant would add an indirection")]
 enum SendFutureInner<'a> {
     Local(LocalSend<'a>),
-    #[cfg(feature = "kafka")]
-    /// A send to a Kafka cluster. The mutex is never locked. Its only purpose is to make the future `Sync`, so that
+    /// A send to another process. The mutex is never locked. Its only purpose is to make the future `Sync`, so that
     /// enabling the `kafka` feature does not remove that trait from the public type.
-    Cluster(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
+    Remote(crate::sync::Mutex<Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>>),
 }
 
 impl std::fmt::Debug for SendFuture<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
             SendFutureInner::Local(sending) => sending.fmt(f),
-            #[cfg(feature = "kafka")]
-            SendFutureInner::Cluster(_) => f.debug_struct("SendFuture").finish_non_exhaustive(),
+            SendFutureInner::Remote(_) => f.debug_struct("SendFuture").finish_non_exhaustive(),
         }
     }
 }
@@ -51,9 +46,8 @@ impl<'a> SendFuture<'a> {
         SendFuture(SendFutureInner::Local(sending))
     }
 
-    #[cfg(feature = "kafka")]
-    pub(super) fn for_cluster(sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>) -> Self {
-        SendFuture(SendFutureInner::Cluster(sending.into()))
+    pub(super) fn for_remote_broker(sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>>) -> Self {
+        SendFuture(SendFutureInner::Remote(sending.into()))
     }
 }
 
@@ -63,8 +57,7 @@ impl Future for SendFuture<'_> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.get_mut().0 {
             SendFutureInner::Local(sending) => sending.poll(context),
-            #[cfg(feature = "kafka")]
-            SendFutureInner::Cluster(sending) => sending.get_mut().as_mut().poll(context),
+            SendFutureInner::Remote(sending) => sending.get_mut().as_mut().poll(context),
         }
     }
 }

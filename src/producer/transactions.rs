@@ -15,6 +15,18 @@ pub(crate) enum TxnOperation<'a> {
     Abort,
 }
 
+/// The state of a transactional producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TxnPhase {
+    Uninitialized,
+    Ready,
+    Open,
+    /// The transaction accepts no more records, and its batches are being written.
+    Flushing,
+    Committing,
+    Aborting,
+}
+
 impl Producer {
     /// Prepares the producer for transactions by taking over its [`transactional.id`](crate::ProducerConfig::transactional_id).
     ///
@@ -111,4 +123,24 @@ pub(super) fn not_transactional_error() -> Error {
 pub(super) fn abortable_error(cause: Error) -> Error {
     Error::new(ErrorKind::TransactionAbortable { reason: "a send or an offset commit in the transaction failed" })
         .caused_by(cause)
+}
+
+/// Returns whether `error` makes a transactional producer unusable.
+pub(super) fn is_fatal(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::ProducerFenced { .. } | ErrorKind::InvalidProducerIdMapping { .. })
+}
+
+pub(super) fn wrong_phase_error(phase: TxnPhase) -> Error {
+    Error::illegal_state(match phase {
+        TxnPhase::Uninitialized => "the producer has a transactional.id: call init_transactions first",
+        TxnPhase::Ready => "no transaction is open: call begin_transaction first",
+        TxnPhase::Open => "a transaction is open: commit or abort it first",
+        TxnPhase::Flushing | TxnPhase::Committing => {
+            "a commit of the transaction has already started: if it failed, call commit_transaction or \
+             abort_transaction"
+        }
+        TxnPhase::Aborting => {
+            "an abort of the transaction has already started: if it failed, call abort_transaction again"
+        }
+    })
 }

@@ -13,7 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use super::deliveries::{Deliveries, ERROR_BACKOFF};
 use super::delivery::Delivery;
 use super::end::{End, IntoEnd, job_outcome_from_panic};
-use super::idle::IdleWorkers;
+use super::local::IdleWorkers;
 use super::queue::Queue;
 use super::signal::StopSignal;
 use crate::error::{Error, ErrorKind, Result};

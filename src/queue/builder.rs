@@ -3,12 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::queue::Queue;
+use super::calls::{PushJob, tracker};
+use super::queue::{Backend, Queue};
 use crate::client::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::jobs::{KeyMode, NewJob, PendingPush, PushAck};
+use crate::jobs::{KeyMode, NewJob, PushAck};
 use crate::share::Priority;
 use crate::types::Timestamp;
 
@@ -141,17 +142,25 @@ impl<'a> JobBuilder<'a> {
     ///
     /// After [`Storage`](ErrorKind::Storage) or [`Io`](ErrorKind::Io), the job may be stored.
     pub fn push(self) -> PushAck {
-        PushAck::new(self.append())
-    }
-
-    fn append(self) -> Result<PendingPush> {
-        let JobBuilder { queue, record, priority, due_at, job_key } = self;
-        let (record, tracker) = (record?, queue.tracker()?);
+        let JobBuilder { queue, record, priority, due_at, job_key: key } = self;
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => return PushAck::new(Err(error)),
+        };
         if record.key.is_some() {
             queue.producer().write_open_batches(); // an earlier `push_with_key` must not be overtaken
         }
-        let key = job_key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
-        tracker.push(NewJob { record: record.as_record(), priority, due_at, key })
+        match queue.backend() {
+            Backend::Local(engine) => {
+                let key = key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
+                let job = NewJob { record: record.as_record(), priority, due_at, key, stamp: None };
+                PushAck::new(tracker(engine, queue.name()).and_then(|tracker| tracker.push(job)))
+            }
+            Backend::Remote(client) => {
+                let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
+                PushAck::from_reply(client.start_stamped(request))
+            }
+        }
     }
 }
 

@@ -1,7 +1,11 @@
 //! The calls that inspect, cancel and pause the jobs of a queue.
 
-use super::job_record::owned_headers;
-use super::queue::Queue;
+use super::calls::{
+    AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, SetPaused, list_jobs,
+    tracker,
+};
+use super::job_record::{JobRecord, owned_headers};
+use super::queue::{Backend, Queue};
 use crate::client::RecordMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -10,7 +14,7 @@ use crate::jobs::{JobCompletion, JobId, JobStatus, ListedJob};
 use crate::schedule::ScheduledId;
 use crate::share::Priority;
 use crate::sync::Arc;
-use crate::topic::PendingWrite;
+use crate::types::{ConsumedRecord, TopicPartition};
 use crate::wait::CompletionFuture;
 
 /// A job with its content, from [`Queue::scheduled_jobs`] or [`Queue::unfinished_jobs`].
@@ -64,14 +68,18 @@ impl Queue {
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted.
     /// - [`Closed`](ErrorKind::Closed), or an error from reading the job's state.
     pub fn status(&self, id: impl Into<JobId>) -> Result<JobStatus> {
-        self.tracker()?.status(id.into())
+        self.call(GetJobStatus { queue: self.shared_name(), id: id.into() })
     }
 
     /// Returns the end of a job, which you can `await` or wait for. If the job has already ended, it is ready at once.
     ///
     /// Like [`status`](Queue::status), it can block once to index the queue. A job from [`job`](Queue::job) never needs that.
     pub fn finished(&self, id: impl Into<JobId>) -> JobCompletion {
-        JobCompletion::new(self.tracker(), id.into())
+        let call = AwaitJob { queue: self.shared_name(), id: id.into() };
+        match self.backend() {
+            Backend::Local(engine) => call.serve(engine),
+            Backend::Remote(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
+        }
     }
 
     /// Cancels a job, and returns its resulting status. The cancellation is durable when the call returns.
@@ -87,9 +95,7 @@ impl Queue {
     /// The errors of [`status`](Queue::status). After a disk error the job may or may not be cancelled, and you can repeat
     /// the call.
     pub fn cancel(&self, id: impl Into<JobId>) -> Result<JobStatus> {
-        let (tracker, id) = (self.tracker()?, id.into());
-        tracker.begin_cancel(id)?.as_ref().map_or(Ok(()), PendingWrite::wait)?;
-        tracker.status(id)
+        self.call(CancelJob { queue: self.shared_name(), id: id.into() })
     }
 
     /// Cancels a job like [`cancel`](Queue::cancel), without blocking the task. If the future is dropped, the job may or may
@@ -99,15 +105,20 @@ impl Queue {
     ///
     /// The same as [`cancel`](Queue::cancel).
     pub async fn cancel_async(&self, id: impl Into<JobId>) -> Result<JobStatus> {
-        let (tracker, id) = (self.tracker()?, id.into());
-        if !self.engine().linger_timer.has_thread() {
-            return self.cancel(id);
-        }
+        let id = id.into();
+        let engine = match self.backend() {
+            Backend::Local(engine) if engine.linger_timer.has_thread() => engine,
+            Backend::Local(_) => return self.cancel(id),
+            Backend::Remote(client) => {
+                return CompletionFuture::new(client.start(&CancelJob { queue: self.shared_name(), id })).await;
+            }
+        };
+        let tracker = tracker(engine, self.name())?;
         let offloaded = Arc::clone(&tracker);
-        if let Some(write) = self.engine().offload.run(move || offloaded.begin_cancel(id)).await? {
+        if let Some(write) = engine.offload.run(move || offloaded.begin_cancel(id)).await? {
             CompletionFuture::new(write).await?;
         }
-        self.engine().offload.run(move || tracker.status(id)).await // withdrawing the job can sync
+        engine.offload.run(move || tracker.status(id)).await // withdrawing the job can sync
     }
 
     /// Returns the id of a job from the acknowledgement of [`push`](Queue::push), or of any other send to the queue's topic.
@@ -117,7 +128,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was sent to another topic, or with `acks=0`. Also the
     /// errors of [`status`](Queue::status).
     pub fn job_id(&self, sent: &RecordMetadata) -> Result<JobId> {
-        self.tracker()?.id_of_sent(sent)
+        self.call(GetIdOfSent { queue: self.shared_name(), sent: sent.clone() })
     }
 
     /// Returns the id of a job from the acknowledgement of [`push_after`](Queue::push_after) or [`push_at`](Queue::push_at).
@@ -130,7 +141,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was scheduled for another topic. Also the errors of
     /// [`status`](Queue::status).
     pub fn scheduled_job_id(&self, scheduled: ScheduledId) -> Result<JobId> {
-        self.tracker()?.id_of_scheduled(scheduled)
+        self.call(GetIdOfScheduled { queue: self.shared_name(), scheduled })
     }
 
     /// Returns the first `max` jobs that have not entered the queue yet, earliest first.
@@ -139,7 +150,7 @@ impl Queue {
     ///
     /// The errors of [`status`](Queue::status).
     pub fn scheduled_jobs(&self, max: usize) -> Result<Vec<JobInfo>> {
-        self.tracker()?.list_scheduled(max, copy_job)
+        self.list_jobs(true, max, copy_job)
     }
 
     /// Returns the first `max` jobs that are waiting, running or retrying: by priority, and then in the order of arrival.
@@ -148,7 +159,27 @@ impl Queue {
     ///
     /// The errors of [`status`](Queue::status).
     pub fn unfinished_jobs(&self, max: usize) -> Result<Vec<JobInfo>> {
-        self.tracker()?.list_unfinished(max, copy_job)
+        self.list_jobs(false, max, copy_job)
+    }
+
+    /// Converts the first `max` scheduled or unfinished jobs.
+    pub(crate) fn list_jobs<T>(
+        &self,
+        is_scheduled: bool,
+        max: usize,
+        convert: impl Fn(ListedJob<'_>) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let listed = match self.backend() {
+            Backend::Local(engine) => return list_jobs(&*tracker(engine, self.name())?, is_scheduled, max, convert),
+            Backend::Remote(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
+        };
+        let convert = |JobInfo { id, status, priority, key, value, headers }: JobInfo| {
+            // A deserializer takes the headers in their stored form.
+            let partition = TopicPartition::new(self.shared_name(), 0);
+            let record = JobRecord::from_consumed(&ConsumedRecord { headers, ..ConsumedRecord::new(partition, 0) })?;
+            convert(ListedJob { id, status, priority, key: key.as_deref(), value: &value, headers: record.headers() })
+        };
+        listed.into_iter().map(convert).collect()
     }
 
     /// Stops all workers of the queue from starting jobs, including those in other processes, until [`resume`](Queue::resume).
@@ -160,7 +191,7 @@ impl Queue {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted, and
     /// [`Closed`](ErrorKind::Closed). After a disk error the change may or may not be stored, and you can repeat the call.
     pub fn pause(&self) -> Result<()> {
-        self.tracker()?.set_paused(true)
+        self.call(SetPaused { queue: self.shared_name(), is_paused: true })
     }
 
     /// Lets the workers of a [paused](Queue::pause) queue start jobs again. The call blocks until the change is durable.
@@ -169,7 +200,7 @@ impl Queue {
     ///
     /// The same as [`pause`](Queue::pause).
     pub fn resume(&self) -> Result<()> {
-        self.tracker()?.set_paused(false)
+        self.call(SetPaused { queue: self.shared_name(), is_paused: false })
     }
 
     /// Returns whether the queue is [paused](Queue::pause).
@@ -179,7 +210,7 @@ impl Queue {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted, and
     /// [`Closed`](ErrorKind::Closed).
     pub fn is_paused(&self) -> Result<bool> {
-        Ok(self.tracker()?.is_paused())
+        self.call(GetPaused { queue: self.shared_name() })
     }
 }
 

@@ -46,7 +46,7 @@ pub struct Redriven {
 }
 
 impl DeadLetter {
-    pub(super) fn new(letter: ConsumedRecord) -> Option<Self> {
+    pub(crate) fn new(letter: ConsumedRecord) -> Option<Self> {
         let header = |name: &str| {
             let name = format!("{DEAD_LETTER_PREFIX}errors.{name}");
             let (_, value) = letter.headers.iter().find(|(header, _)| *header == name)?;
@@ -70,6 +70,11 @@ impl DeadLetter {
         JobId::parse(id.as_deref()?)
     }
 
+    /// Returns the partition number and the offset of the letter in the dead-letter topic.
+    pub(crate) fn position(&self) -> (i32, Offset) {
+        (self.letter.partition.partition(), self.letter.offset)
+    }
+
     /// Returns whether the dead letter holds a copy of its record.
     pub(super) fn contains_original_record(&self) -> bool {
         let is_copied =
@@ -86,19 +91,18 @@ impl DeadLetter {
     }
 }
 
-/// Reads up to `max` dead letters that were neither redriven nor discarded, continuing after the dead letter `after`.
+/// Reads up to `max` dead letters that were neither redriven nor discarded, continuing after the partition and offset `after`.
 ///
 /// `open_partition` takes a partition number. It returns that partition of the dead-letter topic, and a function that
 /// finds the first such dead letter at or after a given offset.
 pub(super) fn read_dead_letter_page<F: Fn(Offset) -> Offset>(
     partitions: i32,
-    after: Option<&DeadLetter>,
+    after: Option<(i32, Offset)>,
     max: usize,
     open_partition: impl Fn(i32) -> Result<(Arc<Partition>, F)>,
 ) -> Result<Vec<DeadLetter>> {
     let mut letters = Vec::new();
-    let (first, mut from) =
-        after.map_or((0, 0), |last| (last.letter.partition.partition(), last.letter.offset.saturating_add(1)));
+    let (first, mut from) = after.map_or((0, 0), |(partition, offset)| (partition, offset.saturating_add(1)));
     for number in first..partitions {
         let (partition, next_unhandled) = open_partition(number)?;
         letters.extend(read_unfinished_records(
@@ -168,6 +172,15 @@ impl Broker {
     ///
     /// The same as [`dead_letters`](Broker::dead_letters).
     pub fn dead_letters_page(&self, group: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
+        self.dead_letters_after(group, after.map(DeadLetter::position), max)
+    }
+
+    pub(crate) fn dead_letters_after(
+        &self,
+        group: &str,
+        after: Option<(i32, Offset)>,
+        max: usize,
+    ) -> Result<Vec<DeadLetter>> {
         self.engine().check_open()?;
         let Some(topic) = self.dead_letter_topic(group)? else { return Ok(Vec::new()) };
         read_dead_letter_page(self.topic(&topic)?.partitions(), after, max, |number| {

@@ -4,9 +4,11 @@ use std::fmt;
 
 use super::builder::TRACEPARENT_HEADER;
 use crate::consumer::ConsumerRecord;
+use crate::error::Result;
 use crate::jobs::application_headers;
 use crate::log::Records;
 use crate::record::{Headers, Record};
+use crate::schedule::encoding_error;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 /// The record of a job. It keeps the log's bytes alive without copying them.
@@ -18,6 +20,13 @@ pub struct JobRecord {
 impl JobRecord {
     pub(super) fn new(records: Records) -> Self {
         JobRecord { records }
+    }
+
+    /// Encodes a record that has come from another process.
+    pub(super) fn from_consumed(record: &ConsumedRecord) -> Result<Self> {
+        let records =
+            Records::from_consumed(&record.partition, std::slice::from_ref(record), record.offset.saturating_add(1));
+        records.map(JobRecord::new).map_err(|malformed| encoding_error(&malformed, 0))
     }
 
     pub(super) fn record(&self) -> Option<Record<'_>> {

@@ -10,23 +10,25 @@
 
 mod async_workers;
 mod builder;
-mod combiner;
+pub(crate) mod calls;
 mod control;
 mod dead_letters;
 mod deliveries;
 mod delivery;
 mod end;
-mod exchange;
-mod idle;
+mod gate;
 mod job_record;
+mod local;
 mod peek;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod queue;
 #[cfg(feature = "cron")]
 mod recurring;
 mod redrive;
+mod remote;
 mod share_consumer;
 mod signal;
+mod source;
 mod yielding;
 
 pub use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig, ShareOrder, ShareTopicOrder};
@@ -46,4 +48,5 @@ pub use delivery::Delivery;
 pub use end::{End, IntoEnd};
 pub use job_record::JobRecord;
 pub use queue::{Queue, QueueConfig};
+pub(crate) use remote::LentJobs;
 pub use share_consumer::{AcknowledgeType, ShareConsumer};

@@ -5,7 +5,7 @@ use super::job_record::to_consumed_record;
 use crate::broker::ReadOnlyBroker;
 use crate::error::{ErrorKind, Result};
 use crate::schedule::read_overdue_records;
-use crate::share::{UnfinishedRecords, redrive_tracking_group_id};
+use crate::share::{ShareRecordDescription, UnfinishedRecords, redrive_tracking_group_id};
 use crate::topic::{FetchOptions, Partition};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
@@ -53,6 +53,16 @@ impl ReadOnlyBroker {
         Ok(found)
     }
 
+    /// Returns the unfinished records of a partition that were delivered before, with their delivery counts and last failures, like
+    /// [`Broker::share_records`](crate::Broker::share_records). A record that a worker has now is listed as waiting.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`unfinished`](ReadOnlyBroker::unfinished).
+    pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
+        Ok(UnfinishedRecords::read(self.layout(), group, &*self.partition(partition)?)?.describe())
+    }
+
     /// Returns the unhandled dead letters like [`Broker::dead_letters`](crate::Broker::dead_letters), from a directory
     /// that another process may have open.
     ///
@@ -87,7 +97,7 @@ impl ReadOnlyBroker {
             found = partitions(group)?;
         }
         let Some((topic, partitions)) = found else { return Ok(Vec::new()) };
-        read_dead_letter_page(partitions, after, max, |number| {
+        read_dead_letter_page(partitions, after.map(DeadLetter::position), max, |number| {
             let partition = self.partition(&TopicPartition::new(topic.as_str(), number))?;
             let unfinished =
                 match UnfinishedRecords::read(self.layout(), &redrive_tracking_group_id(&topic), &partition) {

@@ -3,16 +3,20 @@
 use std::thread;
 use std::time::Duration;
 
-use super::deliveries::{Deliveries, run_handler};
+use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
+use super::deliveries::{Deliveries, Source, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
+use super::local::WorkerPool;
+use super::remote::RemotePool;
 use crate::broker::{Broker, Engine};
 use crate::client::ProducerRecord;
+use crate::clock::{Clock, SystemClock};
 use crate::config::{ProducerConfig, ShareConsumerConfig, ShareOrder, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::Tracker;
+use crate::ipc::{Client, Run, to_owned_properties};
 use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
-use crate::share::{Priority, ShareGroupDescription};
+use crate::share::{Priority, ShareGroupDescription, ShareMember};
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp};
@@ -32,7 +36,14 @@ pub struct Queue {
     name: Arc<str>,
     producer: Arc<Producer>,
     deliveries: Deliveries,
-    engine: Arc<Engine>,
+    backend: Backend,
+}
+
+/// Where a queue's calls run.
+#[derive(Clone, Debug)]
+pub(super) enum Backend {
+    Local(Arc<Engine>),
+    Remote(Arc<Client>),
 }
 
 /// The settings of a [`Queue`]. [`Broker::queue_with`] stores them with the queue.
@@ -57,7 +68,7 @@ pub struct QueueConfig {
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
-const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
+pub(super) const MAX_DURATION_SETTING: Duration = Duration::from_millis(i32::MAX as u64);
 
 /// How long an idle worker waits for a job before it checks whether the queue is empty.
 const QUEUE_EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -241,64 +252,106 @@ impl Broker {
     }
 
     fn open_queue(&self, name: &str, settings: Option<ShareConsumerConfig>, topic: TopicConfig) -> Result<Queue> {
-        check_topic_name(name)?;
-        self.engine().check_open()?;
         let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
-        let was_queue = self.engine().share_groups.has_ever_had_queue(name);
+        let (member, topic) = self.engine().open_queue(name, settings, topic)?;
+        Ok(Queue {
+            name: name.into(),
+            producer: Arc::new(self.producer(producer_config(topic.get_max_message_bytes()))?),
+            deliveries: Deliveries(Source::Local(WorkerPool::new(Arc::clone(self.engine()), member, job_timeout))),
+            backend: Backend::Local(Arc::clone(self.engine())),
+        })
+    }
+}
+
+impl Engine {
+    /// Creates a queue or stores its settings. Returns a member of its group, and the settings of its topic.
+    pub(super) fn open_queue(
+        &self,
+        name: &str,
+        settings: Option<ShareConsumerConfig>,
+        topic: TopicConfig,
+    ) -> Result<(Arc<ShareMember>, TopicConfig)> {
+        check_topic_name(name)?;
+        self.check_open()?;
+        let was_queue = self.share_groups.has_ever_had_queue(name);
         if !was_queue && Priority::split_topic(name).1 != Priority::Normal {
             let reason =
                 "the prefixes __priority-high. and __priority-low. are reserved for the priorities of other queues";
             return Err(Error::new(ErrorKind::InvalidTopic { topic: name.to_owned(), reason }));
         }
-        let member = self.engine().share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
-        let topic = match self.engine().create_topic_discarding_old_dead_letters(
-            name,
-            1,
-            topic.retention_share_hold(true),
-            was_queue,
-        ) {
-            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
-                let config = self.topic(name)?.config().clone();
-                if config.get_retention_share_hold() {
-                    config
-                } else {
-                    self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
+        let member = self.share_groups.join_queue(name, settings)?; // first, so that invalid settings create no topic
+        let topic =
+            match self.create_topic_discarding_old_dead_letters(name, 1, topic.retention_share_hold(true), was_queue) {
+                Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                    let config = self.topics.get(name)?.config().clone();
+                    if config.get_retention_share_hold() {
+                        config
+                    } else {
+                        self.alter_topic(name, config.retention_share_hold(true))?.config().clone()
+                    }
                 }
-            }
-            created => TopicConfig::clone(created?.config()),
-        };
+                created => TopicConfig::clone(created?.config()),
+            };
         member.subscribe(&[name])?;
-        let producer_config = ProducerConfig::new();
-        let producer_config = producer_config
-            .clone()
-            .max_request_size(topic.get_max_message_bytes().max(producer_config.get_max_request_size()));
-        Ok(Queue {
-            name: name.into(),
-            producer: Arc::new(self.producer(producer_config)?),
-            deliveries: Deliveries::new(Arc::clone(self.engine()), member, job_timeout),
-            engine: Arc::clone(self.engine()),
-        })
+        Ok((member, topic))
     }
 }
 
+fn producer_config(max_message_bytes: usize) -> ProducerConfig {
+    let defaults = ProducerConfig::new();
+    let max_request_size = max_message_bytes.max(defaults.get_max_request_size());
+    defaults.max_request_size(max_request_size)
+}
+
 impl Queue {
+    /// Opens a queue through the local socket. With a `config`, it replaces the queue's settings.
+    pub(crate) fn for_client(client: &Arc<Client>, name: &str, config: Option<QueueConfig>) -> Result<Self> {
+        check_topic_name(name)?;
+        let name: Arc<str> = name.into();
+        let (settings, topic) =
+            config.map_or((None, QueueConfig::new().topic), |config| (Some(config.group), config.topic));
+        let job_timeout = settings.as_ref().map(ShareConsumerConfig::get_max_poll_interval);
+        let settings = settings.map(|settings| to_owned_properties(settings.group_id(&*name).to_properties()));
+        let topic = to_owned_properties(topic.to_stored_properties());
+        let max_message_bytes = client.call(&OpenQueue { queue: Arc::clone(&name), settings, topic })?;
+        Ok(Queue {
+            producer: Arc::new(Producer::for_client(client, producer_config(max_message_bytes))?),
+            deliveries: Deliveries(Source::Remote(RemotePool::new(client, &name, job_timeout))),
+            backend: Backend::Remote(Arc::clone(client)),
+            name,
+        })
+    }
+
     /// Returns the queue's name, which is also the name of its topic and its group.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    pub(super) fn engine(&self) -> &Engine {
-        &self.engine
+    pub(super) fn shared_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
+    }
+
+    pub(super) fn backend(&self) -> &Backend {
+        &self.backend
     }
 
     pub(super) fn deliveries(&self) -> &Deliveries {
         &self.deliveries
     }
 
-    /// Returns the state of the queue's jobs. It is looked up for each call, because a handle outlives a deletion of its queue.
-    pub(crate) fn tracker(&self) -> Result<Arc<Tracker>> {
-        self.engine.check_open()?;
-        self.engine.jobs.tracker(&self.name)
+    /// Runs a call in the process that has the directory open.
+    pub(super) fn call<C: Run<Engine>>(&self, call: C) -> Result<C::Response> {
+        match &self.backend {
+            Backend::Local(engine) => call.run(engine),
+            Backend::Remote(client) => client.call(&call),
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        match &self.backend {
+            Backend::Local(engine) => engine.clock.now(),
+            Backend::Remote(_) => SystemClock.now(),
+        }
     }
 
     /// Returns the producer that adds the queue's jobs. Use it for records with headers, or for other topics.
@@ -360,7 +413,7 @@ impl Queue {
     }
 
     pub(crate) fn timestamp_after_delay(&self, delay: Duration) -> Timestamp {
-        self.engine.clock.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
+        self.now().saturating_add(Timestamp::try_from(delay.as_millis()).unwrap_or(Timestamp::MAX))
     }
 
     /// Adds a job that workers receive at `time`, in milliseconds since the Unix epoch. Otherwise it works like `push_after`.
@@ -455,11 +508,16 @@ impl Queue {
             return Ok(Some(job));
         }
         #[cfg(feature = "simulation")]
-        if !self.engine.linger_timer.has_thread() {
+        if let Backend::Local(engine) = &self.backend
+            && !engine.linger_timer.has_thread()
+        {
             self.producer.write_open_batches();
-            self.engine.run_due_background_tasks();
+            engine.run_due_background_tasks();
         }
-        self.tracker().map_or(Ok(()), |tracker| tracker.complete_replacements())?;
+        if let Source::Remote(pool) = &self.deliveries.0 {
+            pool.wait_for_ends();
+        }
+        self.call(CompleteReplacements { queue: self.shared_name() })?;
         self.deliveries.acquire(true)
     }
 
@@ -522,14 +580,7 @@ impl Queue {
     ///
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
-        self.engine.check_open()?;
-        // Count the overdue scheduled jobs first, and the jobs in the topic second. In the opposite order, a job that
-        // moves from the schedule to the topic between the two counts would be missed.
-        let overdue = Priority::ALL
-            .iter()
-            .map(|priority| Ok(self.engine.schedule.overdue(&priority.topic_of(&self.name))?.count));
-        let overdue = overdue.sum::<Result<u64>>()?;
-        Ok(overdue + self.engine.share_groups.queue_backlog(&self.name)?)
+        self.call(CountJobs { queue: self.shared_name() })
     }
 
     /// Returns whether all jobs are done.
@@ -547,7 +598,7 @@ impl Queue {
     ///
     /// The same as [`len`](Queue::len).
     pub fn oldest(&self) -> Result<Option<Duration>> {
-        let now = self.engine.clock.now();
+        let now = self.now();
         let sent = self.describe()?.partitions.iter().filter_map(|partition| partition.oldest).min();
         let age = |sent: Timestamp| Duration::from_millis(u64::try_from(now.saturating_sub(sent)).unwrap_or(0));
         Ok(sent.map(age))
@@ -559,8 +610,7 @@ impl Queue {
     ///
     /// The same as [`len`](Queue::len).
     pub fn describe(&self) -> Result<ShareGroupDescription> {
-        self.engine.check_open()?;
-        self.engine.describe_share_group(&self.name)
+        self.call(DescribeShareGroup { group: self.shared_name() })
     }
 }
 

@@ -1,11 +1,12 @@
 //! The calls for the recurring jobs of a queue.
 
+use super::calls::{DeclareRecurring, ListRecurring, RemoveRecurring, SetRecurringPaused, TriggerRecurring};
 use super::queue::Queue;
-use crate::client::ProducerRecord;
+use crate::client::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::jobs::{JobId, Payload, Recurrence, RecurringJob};
+use crate::jobs::{JobId, Recurrence, RecurringJob};
 
 /// Recurring jobs, with the feature `cron`. Each call that changes one blocks until the change is durable.
 impl Queue {
@@ -48,7 +49,11 @@ impl Queue {
     ///
     /// Also the errors of [`pause`](Queue::pause).
     pub fn recurring(&self, name: &str, recurrence: Recurrence, payload: impl AsRef<[u8]>) -> Result<()> {
-        self.tracker()?.declare_recurring(name, recurrence, Payload::of(&ProducerRecord::new("", &payload)))
+        self.declare_recurring(name, recurrence, OwnedRecord::from(&ProducerRecord::new("", &payload)))
+    }
+
+    pub(crate) fn declare_recurring(&self, name: &str, recurrence: Recurrence, record: OwnedRecord) -> Result<()> {
+        self.call(DeclareRecurring { queue: self.shared_name(), name: name.to_owned(), recurrence, record })
     }
 
     /// Returns the recurring jobs with their next runs, sorted by name.
@@ -57,7 +62,7 @@ impl Queue {
     ///
     /// The same as [`is_paused`](Queue::is_paused).
     pub fn recurring_jobs(&self) -> Result<Vec<RecurringJob>> {
-        Ok(self.tracker()?.list_recurring())
+        self.call(ListRecurring { queue: self.shared_name() })
     }
 
     /// Pushes a recurring job now, even if it is paused or its previous job is unfinished. Its next run does not change.
@@ -67,7 +72,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if there is no such entry, and the errors of a
     /// [push](super::JobBuilder::push).
     pub fn trigger_recurring(&self, name: &str) -> Result<JobId> {
-        self.tracker()?.trigger_recurring(name)
+        self.call(TriggerRecurring { queue: self.shared_name(), name: name.to_owned() })
     }
 
     /// Stops pushing a recurring job until [`resume_recurring`](Queue::resume_recurring).
@@ -76,7 +81,7 @@ impl Queue {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if there is no such entry, and the errors of [`pause`](Queue::pause).
     pub fn pause_recurring(&self, name: &str) -> Result<()> {
-        self.tracker()?.set_recurring_paused(name, true)
+        self.call(SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: true })
     }
 
     /// Resumes a recurring job with its next occurrence. Those during the pause do not count as missed.
@@ -85,7 +90,7 @@ impl Queue {
     ///
     /// The same as [`pause_recurring`](Queue::pause_recurring).
     pub fn resume_recurring(&self, name: &str) -> Result<()> {
-        self.tracker()?.set_recurring_paused(name, false)
+        self.call(SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: false })
     }
 
     /// Removes a recurring job, and returns whether it existed. Jobs that it has already pushed stay in the queue.
@@ -94,6 +99,6 @@ impl Queue {
     ///
     /// The errors of [`pause`](Queue::pause).
     pub fn remove_recurring(&self, name: &str) -> Result<bool> {
-        self.tracker()?.remove_recurring(name)
+        self.call(RemoveRecurring { queue: self.shared_name(), name: name.to_owned() })
     }
 }

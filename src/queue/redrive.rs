@@ -102,7 +102,7 @@ impl<'a> DeadLetterRedrive<'a> {
         };
         // Anywhere but in its own queue, the record is a new job without a key.
         let now = self.engine.clock.now();
-        let id_header = ticket.as_ref().map(|ticket| ticket.id_header(now, topic.config()));
+        let id_header = ticket.as_ref().map(RedriveTicket::id_header);
         let is_kept = |name: &str| match &id_header {
             Some((id_name, _)) => name != *id_name,
             None => !name.starts_with(JOB_HEADER_PREFIX),

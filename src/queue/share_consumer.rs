@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::deliveries::Deliveries;
+use super::deliveries::{Deliveries, Source};
+use super::local::WorkerPool;
 use super::yielding::yield_periodically;
 use crate::broker::{Broker, Engine};
 use crate::config::{AcknowledgementMode, AcquireMode, ShareConsumerConfig};
@@ -382,7 +383,8 @@ impl ShareConsumer {
     /// Unacknowledged records of the last poll are released.
     pub fn into_deliveries(mut self) -> Deliveries {
         self.release_records_or_log_error();
-        Deliveries::new(Arc::clone(&self.engine), Arc::clone(&self.member), Some(self.config.get_max_poll_interval()))
+        let lock_duration = Some(self.config.get_max_poll_interval());
+        Deliveries(Source::Local(WorkerPool::new(Arc::clone(&self.engine), Arc::clone(&self.member), lock_duration)))
     }
 
     /// Commits the acknowledgements, releases the other records, and leaves the group.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::delivery::Delivery;
 use crate::share::DeliveryStanding;
 use crate::sync::Arc;
-use crate::wait::{Waiter, Waiters};
+use crate::wait::Waiter;
 
 /// The reason why a handler should stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,22 +15,6 @@ pub(super) enum StopSignal {
     Released,
     Cancelled,
     Closing,
-}
-
-/// The registration of a waiter, which ends when this is dropped.
-pub(super) struct Registration<'a>(&'a Waiters, &'a Arc<Waiter>);
-
-impl<'a> Registration<'a> {
-    pub(super) fn new(list: &'a Waiters, waiter: &'a Arc<Waiter>) -> Self {
-        list.add_without_target(waiter);
-        Registration(list, waiter)
-    }
-}
-
-impl Drop for Registration<'_> {
-    fn drop(&mut self) {
-        self.0.remove(self.1);
-    }
 }
 
 impl Delivery {
@@ -52,7 +36,7 @@ impl Delivery {
     pub(super) async fn wait_until_handler_must_be_dropped(&self) -> StopSignal {
         match self.wait_for_signal(None, |signal| signal != StopSignal::Closing).await {
             Some(StopSignal::Cancelled) | None => {
-                let grace_end = self.pool().engine.clock.instant().checked_add(self.pool().cancel_grace());
+                let grace_end = self.lease().pool().clock().instant().checked_add(self.lease().cancel_grace());
                 self.wait_for_signal(grace_end, |signal| matches!(signal, StopSignal::TimedOut | StopSignal::Released))
                     .await;
                 StopSignal::Cancelled
@@ -62,25 +46,25 @@ impl Delivery {
     }
 
     fn stop_signal(&self) -> Option<StopSignal> {
-        if self.deadline() <= self.pool().engine.clock.instant() {
+        let lease = self.lease();
+        if lease.deadline() <= lease.pool().clock().instant() {
             return Some(StopSignal::TimedOut);
         }
-        match self.standing() {
+        match lease.standing() {
             DeliveryStanding::Lost => Some(StopSignal::Released),
             DeliveryStanding::CancelRequested => Some(StopSignal::Cancelled),
-            DeliveryStanding::Acquired => self.pool().is_closing().then_some(StopSignal::Closing),
+            DeliveryStanding::Acquired => lease.pool().gate().is_closing().then_some(StopSignal::Closing),
         }
     }
 
     /// Waits for a signal that `is_wanted` accepts, which must include `TimedOut`. Returns `None` if `until` passes first.
     async fn wait_for_signal(&self, until: Option<Instant>, is_wanted: fn(StopSignal) -> bool) -> Option<StopSignal> {
-        let (engine, waiter) = (&self.pool().engine, Arc::<Waiter>::default());
+        let (pool, waiter) = (self.lease().pool(), Arc::<Waiter>::default());
         loop {
-            let _registration = Registration::new(self.watchers(), &waiter);
-            let _ticket =
-                engine.deadlines.add(until.map_or(self.deadline(), |until| until.min(self.deadline())), &waiter);
+            let (_registration, deadline) = (pool.watchers().register(&waiter), self.lease().deadline());
+            let _ticket = pool.deadlines().add(until.map_or(deadline, |until| until.min(deadline)), &waiter);
             let signal = self.stop_signal().filter(|signal| is_wanted(*signal));
-            if signal.is_some() || until.is_some_and(|until| until <= engine.clock.instant()) {
+            if signal.is_some() || until.is_some_and(|until| until <= pool.clock().instant()) {
                 return signal;
             }
             waiter.woken().await;

@@ -13,6 +13,7 @@ use super::header::{
 };
 use super::malformed::Malformed;
 use super::record::Record;
+use super::stamp::BatchStamp;
 use super::varint::{varint_size, varlong_size, write_varint, write_varlong};
 use crate::sync::{Ordering, compiler_fence};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TimestampType};
@@ -221,6 +222,13 @@ impl BatchBuilder {
         self.fields.producer_id = id;
         self.fields.producer_epoch = epoch;
         self.fields.base_sequence = base_sequence;
+    }
+
+    /// Sets the stamp of the request that the batch stores, if it has one.
+    pub(crate) fn set_stamp(&mut self, stamp: Option<BatchStamp>) {
+        if let Some(stamp) = stamp {
+            self.set_producer(stamp.producer_id, 0, stamp.sequence);
+        }
     }
 
     /// Sets whether the records belong to a transaction.

@@ -75,6 +75,7 @@ mod header;
 mod malformed;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod record;
+mod stamp;
 mod stream;
 mod validate;
 #[cfg(test)]
@@ -95,6 +96,7 @@ pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;
 pub use record::{Header, Headers, Record};
+pub(crate) use stamp::BatchStamp;
 pub(crate) use stream::{DECOMPRESS_CHUNK_LEN, RecordStream};
 pub(crate) use validate::{BatchRejection, ValidationRules, validate};
 pub(crate) use varint::read_varlong;

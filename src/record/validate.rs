@@ -10,9 +10,9 @@ use super::header::{
     Attributes, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MAGIC, MAGIC_OFFSET, SIZE_FIELD_MIN,
 };
 use super::malformed::Malformed;
-use super::record::RecordIter;
+use super::record::{Header, Record, RecordIter};
 use crate::config::{TopicCompression, TopicConfig};
-use crate::types::{NO_TIMESTAMP, Timestamp, TimestampType};
+use crate::types::{JOB_HEADER_PREFIX, NO_TIMESTAMP, Timestamp, TimestampType};
 
 /// The topic settings that a batch is validated against.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +21,8 @@ pub(crate) struct ValidationRules {
     pub(crate) max_message_bytes: usize,
     /// Whether every record needs a key.
     pub(crate) compacted: bool,
+    /// See [`TopicConfig::reserves_job_headers`].
+    pub(crate) reserves_job_headers: bool,
     /// Whether the topic stores create times or the log append time.
     pub(crate) timestamp_type: TimestampType,
     /// How far before `now` a timestamp may be, in milliseconds.
@@ -47,6 +49,7 @@ impl ValidationRules {
         ValidationRules {
             max_message_bytes: config.get_max_message_bytes(),
             compacted: config.get_cleanup_policy().compacts(),
+            reserves_job_headers: config.reserves_job_headers(),
             timestamp_type: config.get_message_timestamp_type(),
             timestamp_before_max_ms: millis(config.get_message_timestamp_before_max()),
             timestamp_after_max_ms: millis(config.get_message_timestamp_after_max()),
@@ -154,8 +157,8 @@ const LEGACY_FORMAT_SIZE_FIELD_MIN: i32 = 14;
 /// Validates a client's batch and converts it to the form that the topic stores.
 ///
 /// `Ok(None)` means that `bytes` can be stored; its timestamp type and maximum timestamp were corrected in place. If
-/// the topic requires another codec, the re-encoded batch is returned. The log still has to set the offsets, the leader
-/// epoch and the append time.
+/// the topic requires another codec, or does not store some of the headers, the re-encoded batch is returned. The log
+/// still has to set the offsets, the leader epoch and the append time.
 ///
 /// No input can cause a panic, or use more memory than a small multiple of the limits in `rules`.
 pub(crate) fn validate(
@@ -174,7 +177,8 @@ pub(crate) fn validate(
     batch.check_records(record_bytes).map_err(BatchRejection::Malformed)?;
     let max_timestamp = check_keys_and_timestamps(&batch, record_bytes, rules)?;
     let target = rules.compression.codec_to_store(source);
-    if target != source {
+    let mut records = RecordIter::new(batch, record_bytes);
+    if target != source || rules.reserves_job_headers && records.any(|record| has_job_header(&record)) {
         return recompress_batch(&batch, record_bytes, target, rules).map(Some);
     }
     set_max_timestamp(bytes, TimestampType::CreateTime, max_timestamp);
@@ -273,7 +277,15 @@ fn check_keys_and_timestamps(
     if bad.is_empty() { Ok(max_timestamp) } else { Err(BatchRejection::Records(bad)) }
 }
 
-/// Re-encodes the batch's records with the codec `target`.
+fn is_job_header(header: &Header<'_>) -> bool {
+    header.key_bytes().starts_with(JOB_HEADER_PREFIX.as_bytes())
+}
+
+fn has_job_header(record: &Record<'_>) -> bool {
+    record.headers().any(|header| is_job_header(&header))
+}
+
+/// Re-encodes the batch's records with the codec `target`, and without the headers that the topic reserves.
 fn recompress_batch(
     batch: &Batch<'_>,
     record_bytes: &[u8],
@@ -292,7 +304,14 @@ fn recompress_batch(
         ..BatchFields::default()
     });
     for (delta, record) in (0..).zip(RecordIter::with_create_time(*batch, record_bytes)) {
-        builder.push_record(delta, &record);
+        if rules.reserves_job_headers && has_job_header(&record) {
+            let kept = record.headers().filter(|header| !is_job_header(header));
+            let kept: Vec<_> = kept.map(|header| (header.key(), header.value())).collect();
+            let headers = kept.iter().map(|(name, value)| (&**name, *value));
+            builder.push_at(delta, record.timestamp(), record.key(), record.value(), headers);
+        } else {
+            builder.push_record(delta, &record);
+        }
     }
     let rebuilt = builder.finish(target, rules.compression_level).map_err(|malformed| match malformed {
         Malformed::TooLarge { limit } => BatchRejection::TooLarge { size: HEADER_LEN + record_bytes.len(), limit },

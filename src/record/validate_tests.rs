@@ -18,6 +18,7 @@ fn rules() -> ValidationRules {
         allows_transactional: false,
         max_message_bytes: 100_000,
         compacted: false,
+        reserves_job_headers: false,
         timestamp_type: TimestampType::CreateTime,
         timestamp_before_max_ms: DAY,
         timestamp_after_max_ms: 1000,

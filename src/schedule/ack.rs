@@ -18,12 +18,21 @@ use crate::wait::{Completion, CompletionFuture};
 #[must_use = "the record may not be durable yet: call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct ScheduleAck {
     id: ScheduledId,
-    write: CompletionFuture<PendingWrite>,
+    /// `None` if the record is already durable.
+    write: Option<CompletionFuture<PendingWrite>>,
 }
 
 impl ScheduleAck {
     pub(crate) fn new(id: ScheduledId, write: PendingWrite) -> Self {
-        ScheduleAck { id, write: CompletionFuture::new(write) }
+        ScheduleAck { id, write: Some(CompletionFuture::new(write)) }
+    }
+
+    pub(crate) fn durable(id: ScheduledId) -> Self {
+        ScheduleAck { id, write: None }
+    }
+
+    pub(crate) fn pending_write(&self) -> Option<&PendingWrite> {
+        self.write.as_ref().map(CompletionFuture::completion)
     }
 
     /// Returns the id of the scheduled record. The id is not valid if [`wait`](ScheduleAck::wait) fails.
@@ -38,7 +47,7 @@ impl ScheduleAck {
     /// [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io) if the record may not be durable, and
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn wait(self) -> Result<ScheduledId> {
-        self.write.completion().wait().map(|()| self.id)
+        self.pending_write().map_or(Ok(()), PendingWrite::wait).map(|()| self.id)
     }
 
     /// Blocks like [`wait`](ScheduleAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -49,13 +58,13 @@ impl ScheduleAck {
     ///
     /// The errors of [`wait`](ScheduleAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<ScheduledId> {
-        let result = self.write.completion().wait_timeout(timeout);
+        let result = self.pending_write().map_or(Some(Ok(())), |write| write.wait_timeout(timeout));
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout))).map(|()| self.id)
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<ScheduledId>> {
-        Some(self.write.completion().try_get()?.map(|()| self.id))
+        Some(self.pending_write().map_or(Some(Ok(())), Completion::try_get)?.map(|()| self.id))
     }
 
     /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error.
@@ -67,6 +76,7 @@ impl Future for ScheduleAck {
     type Output = Result<ScheduledId>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.write).poll(context).map_ok(|()| self.id)
+        let polled = self.write.as_mut().map_or(Poll::Ready(Ok(())), |write| Pin::new(write).poll(context));
+        polled.map_ok(|()| self.id)
     }
 }

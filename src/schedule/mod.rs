@@ -56,4 +56,4 @@ pub(crate) use observer::{ScheduleObserver, SendDecision, StoredEntry};
 pub(crate) use overdue::{OverdueRecordStats, read_skipping_corruption};
 pub(crate) use read_only::{read_overdue_counts, read_overdue_records};
 pub(crate) use schedule::Schedule;
-pub(crate) use sending::{check_record_fits_topic, encode_for_topic};
+pub(crate) use sending::{check_record_fits_topic, encode_for_topic, encoding_error};

@@ -23,7 +23,7 @@ use crate::config::{BrokerConfig, CleanupPolicy, StoreFullPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::log::Records;
-use crate::record::{BatchBuilder, Compression};
+use crate::record::{BatchBuilder, BatchStamp, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, OnceLock, Ordering, RwLock, Weak};
 use crate::topic::{
     FetchOptions, InternalTopic, Partition, PendingWrite, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics,
@@ -103,8 +103,15 @@ enum EntryKind {
 }
 
 impl NewEntry {
-    fn new(record: &ProducerRecord<'_>, headers: &HeaderList<'_>, due_at: Timestamp, kind: EntryKind) -> Result<Self> {
+    fn new(
+        record: &ProducerRecord<'_>,
+        headers: &HeaderList<'_>,
+        due_at: Timestamp,
+        kind: EntryKind,
+        stamp: Option<BatchStamp>,
+    ) -> Result<Self> {
         let mut batch = BatchBuilder::new();
+        batch.set_stamp(stamp);
         batch.push(due_at, record.get_key(), record.get_value(), borrow_headers(headers));
         let limit = usize::try_from(SEGMENT_BYTES).unwrap_or(usize::MAX);
         let batch = batch.finish(Compression::None, None).map_err(|malformed| encoding_error(&malformed, limit))?;
@@ -211,8 +218,9 @@ impl Schedule {
         record: &ProducerRecord<'_>,
         partition: Option<i32>,
         at: Timestamp,
+        stamp: Option<BatchStamp>,
     ) -> Result<ScheduleAck> {
-        let mut entry = self.prepare(record, partition, at)?;
+        let mut entry = self.prepare(record, partition, at, stamp)?;
         loop {
             let slot = self.choose_slot(at)?;
             let appended = self.try_append(&mut entry, &slot);
@@ -229,6 +237,7 @@ impl Schedule {
         record: &ProducerRecord<'_>,
         partition: Option<i32>,
         at: Timestamp,
+        stamp: Option<BatchStamp>,
     ) -> Result<NewEntry> {
         if at < 0 {
             return Err(Error::illegal_argument(format!("cannot schedule a record for the negative timestamp {at}")));
@@ -242,7 +251,18 @@ impl Schedule {
         let topic = self.topics.get(record.get_topic())?;
         partition.map_or(Ok(()), |partition| topic.partition(partition).map(drop))?;
         check_record_fits_topic(topic.config(), record, at)?;
-        NewEntry::new(record, &headers_for_new_entry(record, partition), at, EntryKind::Add(topic))
+        NewEntry::new(record, &headers_for_new_entry(record, partition), at, EntryKind::Add(topic), stamp)
+    }
+
+    /// Returns the id and the write of the record that a repeated request has scheduled for `at`, if it has.
+    pub(crate) fn find_stamped(&self, stamp: BatchStamp, at: Timestamp) -> Result<Option<(ScheduledId, PendingWrite)>> {
+        for slot in self.topic()?.iter().flat_map(|slots| slots.partitions()) {
+            if let Some(batch) = slot.find_stamped(stamp)? {
+                let id = ScheduledId::new(at, slot.name().partition(), batch.base_offset());
+                return Ok(Some((id, PendingWrite::new(Arc::clone(slot), batch.end_offset()))));
+            }
+        }
+        Ok(None)
     }
 
     /// Cancels a scheduled record if it is not being sent yet. Returns whether it was cancelled. The cancellation is
@@ -253,7 +273,7 @@ impl Schedule {
             return Ok(false);
         }
         let empty = ProducerRecord { value: None, ..ProducerRecord::new(SCHEDULE_TOPIC, "") };
-        let mut entry = NewEntry::new(&empty, &cancellation_headers(id), id.at(), EntryKind::Cancel(id))?;
+        let mut entry = NewEntry::new(&empty, &cancellation_headers(id), id.at(), EntryKind::Cancel(id), None)?;
         while !self.position.read().may_have_started_sending(id) {
             let slot = self.choose_slot(id.at())?;
             let appended = self.try_append(&mut entry, &slot);

@@ -431,7 +431,7 @@ pub(crate) fn encode_for_topic<'b>(
 }
 
 /// Converts the failure to encode a batch into the error that the caller sees.
-pub(super) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
+pub(crate) fn encoding_error(malformed: &Malformed, limit: usize) -> Error {
     match malformed {
         Malformed::TooLarge { limit } => Error::new(ErrorKind::RecordTooLarge { size: *limit + 1, limit: *limit }),
         Malformed::UnsupportedCompression(codec) => Error::new(ErrorKind::UnsupportedCompression { codec: *codec }),

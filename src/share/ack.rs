@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Ordering};
 use crate::topic::PendingWrite;
-use crate::wait::{Completion, CompletionFuture, Waiter};
+use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
 
 /// The result of acknowledging a record.
 ///
@@ -18,6 +18,8 @@ use crate::wait::{Completion, CompletionFuture, Waiter};
 /// A successful acknowledgement is already in the log, and survives a process crash. Once this resolves, it is as durable as
 /// `share.coordinator.state.topic.durability` requires. If the acknowledgement failed and you drop this without reading the result,
 /// the error is logged.
+///
+/// Through a [`Connection`](crate::Connection), the acknowledgement is in the log only once this has resolved.
 #[derive(Debug)]
 pub struct ShareAck {
     write: CompletionFuture<AckStateLogWrite>,
@@ -25,40 +27,53 @@ pub struct ShareAck {
     is_result_returned_to_caller: AtomicBool,
 }
 
-/// The result of appending an acknowledgement to the share state log. It is `Ok(None)` if there was nothing to write.
 #[derive(Debug)]
-struct AckStateLogWrite(Result<Option<PendingWrite>>);
+enum AckStateLogWrite {
+    /// The result of appending the acknowledgement to the share state log. It is `Ok(None)` if there was nothing to write.
+    Local(Result<Option<PendingWrite>>),
+    Remote(Reply<()>),
+}
 
 impl Completion for AckStateLogWrite {
     type Output = Result<()>;
 
     fn try_get(&self) -> Option<Result<()>> {
-        match &self.0 {
-            Ok(Some(write)) => write.try_get(),
-            Ok(None) => Some(Ok(())),
-            Err(error) => Some(Err(error.clone())),
+        match self {
+            AckStateLogWrite::Local(Ok(Some(write))) => write.try_get(),
+            AckStateLogWrite::Local(Ok(None)) => Some(Ok(())),
+            AckStateLogWrite::Local(Err(error)) => Some(Err(error.clone())),
+            AckStateLogWrite::Remote(reply) => reply.try_get(),
         }
     }
 
     fn register(&self, waiter: &Arc<Waiter>) {
-        if let Ok(Some(write)) = &self.0 {
-            write.register(waiter);
+        match self {
+            AckStateLogWrite::Local(Ok(Some(write))) => write.register(waiter),
+            AckStateLogWrite::Local(_) => {}
+            AckStateLogWrite::Remote(reply) => reply.register(waiter),
         }
     }
 
     fn unregister(&self, waiter: &Arc<Waiter>) {
-        if let Ok(Some(write)) = &self.0 {
-            write.unregister(waiter);
+        match self {
+            AckStateLogWrite::Local(Ok(Some(write))) => write.unregister(waiter),
+            AckStateLogWrite::Local(_) => {}
+            AckStateLogWrite::Remote(reply) => reply.unregister(waiter),
         }
     }
 }
 
 impl ShareAck {
     pub(crate) fn new(write: Result<Option<PendingWrite>>) -> Self {
-        ShareAck {
-            write: CompletionFuture::new(AckStateLogWrite(write)),
-            is_result_returned_to_caller: AtomicBool::new(false),
-        }
+        ShareAck::with_state(AckStateLogWrite::Local(write))
+    }
+
+    pub(crate) fn from_reply(reply: Reply<()>) -> Self {
+        ShareAck::with_state(AckStateLogWrite::Remote(reply))
+    }
+
+    fn with_state(write: AckStateLogWrite) -> Self {
+        ShareAck { write: CompletionFuture::new(write), is_result_returned_to_caller: AtomicBool::new(false) }
     }
 
     /// Blocks until the acknowledgement is durable. Threads that wait at the same time share one fsync.
@@ -70,7 +85,12 @@ impl ShareAck {
     /// - [`Closed`](crate::ErrorKind::Closed), or a disk error.
     pub fn wait(self) -> Result<()> {
         self.mark_result_returned_to_caller();
-        self.write.completion().0.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), PendingWrite::wait)
+        match self.write.completion() {
+            AckStateLogWrite::Local(write) => {
+                write.as_ref().map_err(Clone::clone)?.as_ref().map_or(Ok(()), PendingWrite::wait)
+            }
+            AckStateLogWrite::Remote(reply) => reply.wait(),
+        }
     }
 
     /// Blocks like [`wait`](ShareAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -111,10 +131,11 @@ impl Future for ShareAck {
 
 impl Drop for ShareAck {
     fn drop(&mut self) {
-        if let Err(error) = &self.write.completion().0
-            && !self.is_result_returned_to_caller.load(Ordering::Relaxed)
-        {
-            tracing::warn!("the acknowledgement of a record failed: {error}");
+        let log = |error: &Error| tracing::warn!("the acknowledgement of a record failed: {error}");
+        match self.write.completion() {
+            _ if self.is_result_returned_to_caller.load(Ordering::Relaxed) => {}
+            AckStateLogWrite::Local(write) => write.as_ref().err().map_or((), log),
+            AckStateLogWrite::Remote(reply) => reply.log_failure(log),
         }
     }
 }

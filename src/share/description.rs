@@ -253,8 +253,12 @@ pub(super) fn oldest_record_timestamp(partition: &Partition, start_offset: Offse
 
 pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecordDescription>> {
     let (now, state) = (share.now(), share.lock_state_if_open()?);
-    let reason = |offset| SharePartition::failure_reason(&state, offset);
-    let held = state.in_flight.acquired_offset_runs().map(|(first, held)| ShareRecordDescription {
+    Ok(describe_in_flight_records(&state.in_flight, now))
+}
+
+pub(super) fn describe_in_flight_records(in_flight: &InFlightRecords, now: Micros) -> Vec<ShareRecordDescription> {
+    let reason = |offset| in_flight.annotations().failure_reason(offset).map(|reason| reason.to_string());
+    let held = in_flight.acquired_offset_runs().map(|(first, held)| ShareRecordDescription {
         first,
         last: held.last,
         state: ShareRecordState::ACQUIRED,
@@ -263,8 +267,8 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
         until: Some(duration_between(held.lock_expiry, now)),
         reason: reason(first),
     });
-    let waiting = state.in_flight.offset_runs_awaiting_delivery().map(|(first, last, until, delivery_count)| {
-        ShareRecordDescription {
+    let waiting =
+        in_flight.offset_runs_awaiting_delivery().map(|(first, last, until, delivery_count)| ShareRecordDescription {
             first,
             last,
             state: ShareRecordState::Waiting,
@@ -272,9 +276,8 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
             since: None,
             until: until.map(|until| duration_between(until, now)),
             reason: reason(first),
-        }
-    });
-    let dead = state.in_flight.archiving_offset_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
+        });
+    let dead = in_flight.archiving_offset_runs().map(|(first, last, delivery_count)| ShareRecordDescription {
         first,
         last,
         state: ShareRecordState::DeadLettering,
@@ -285,7 +288,7 @@ pub(super) fn describe_records(share: &SharePartition) -> Result<Vec<ShareRecord
     });
     let mut records: Vec<_> = held.chain(waiting).chain(dead).collect();
     records.sort_by_key(|record| record.first);
-    Ok(records)
+    records
 }
 
 fn duration_between(later: Micros, earlier: Micros) -> Duration {

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use uuid::Uuid;
 
-use super::description::{ShareGroupDescription, SharePartitionDescription, describe_state, oldest_record_timestamp};
+use super::description::{
+    ShareGroupDescription, SharePartitionDescription, ShareRecordDescription, describe_in_flight_records,
+    describe_state, oldest_record_timestamp,
+};
 use super::in_flight::{ClockReading, InFlightRecords};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
@@ -95,6 +98,10 @@ impl UnfinishedRecords {
         );
         in_flight.advance_start(log_start);
         Ok(UnfinishedRecords(in_flight))
+    }
+
+    pub(crate) fn describe(&self) -> Vec<ShareRecordDescription> {
+        describe_in_flight_records(&self.0, 0)
     }
 
     /// Returns the first unfinished offset at or after `from`.

@@ -11,6 +11,7 @@
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
 //! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
 //! - [`PinnedDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
+//! - [`Listener`], [`Stream`] and [`Poller`] are the socket through which other processes reach that broker.
 //!
 //! This layer has no notion of records. It contains most of the crate's `unsafe` code; the rest is in `record/crc.rs`,
 //! `kafka/flush.rs` and `kafka/headers.rs`. `tests/repository/layering.rs` checks the full list of files.
@@ -29,6 +30,7 @@ mod prefetch;
 mod running_mark;
 #[cfg(feature = "simulation")]
 mod simulated;
+mod socket_access;
 mod space;
 mod sync;
 mod system;
@@ -57,6 +59,7 @@ pub(crate) use prefetch::{prefetch, prefetch_lines};
 pub(crate) use running_mark::{RUNNING_MARKER_FILE, RunningMarker};
 #[cfg(feature = "simulation")]
 pub use simulated::{Cut, Fault, Held, Operation, OperationKind, SimulatedClock, SimulatedDisk, Survival, Survived};
+pub(crate) use socket_access::{FileId, PeerRights};
 pub(crate) use space::reserve::{DiskSpaceReserve, is_disk_full_error};
 pub(crate) use space::spare_files::is_disk_reserve_file;
 pub use sync::sync_many::SyncMethod;
@@ -77,4 +80,6 @@ use portable as file_system;
 #[cfg(all(unix, not(thalweg_portable)))]
 use unix as file_system;
 
-pub(crate) use file_system::{DirectoryScope, ForkGuard, PinnedDirectory, RealDisk, WriteMap};
+pub(crate) use file_system::{
+    DirectoryScope, ForkGuard, Listener, PinnedDirectory, Poller, RealDisk, Stream, WriteMap,
+};

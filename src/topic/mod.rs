@@ -34,7 +34,7 @@ pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
 pub(crate) use directory::file_names::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP,
-    ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, TEMP_FILE_NAME,
+    ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME,
     TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory,
     is_meta_properties, topic_name_from_file_name,
 };
@@ -45,6 +45,7 @@ pub use directory::report::{CheckpointReport, RecoveryReport};
 pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};
+pub(crate) use fetch::append_watch::AppendWatch;
 pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 pub use fetch::fetcher::{Fetcher, FetcherFuture};
 pub use fetch::future::FetchFuture;

@@ -34,7 +34,6 @@ pub(super) struct AcknowledgedRanges(BTreeMap<TopicPartition, (Uuid, Range<Offse
 impl AcknowledgedRanges {
     /// Records that `offsets` of the partition `name` were acknowledged to the producer. The records must already be
     /// durable. Returns false if these offsets were already recorded.
-    #[cfg(any(test, feature = "server"))]
     pub(super) fn extend(&mut self, name: &TopicPartition, topic_id: Uuid, offsets: Range<Offset>) -> bool {
         let is_listed = self.0.get(name).is_some_and(|(id, listed)| *id == topic_id && offsets.end <= listed.end);
         if !is_listed {

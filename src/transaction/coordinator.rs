@@ -70,6 +70,13 @@ impl TransactionCoordinator {
             {
                 return Err(Error::new(ErrorKind::ProducerFenced { transactional_id: id.to_owned() }));
             }
+            // A repeated request gets the epoch of the original, as in Kafka's `prepareIncrementProducerEpoch`. Another
+            // bump would fence the producer if the original is the one that arrives late.
+            let is_repeated = current_producer.is_some() && current_producer == guard.metadata.previous_producer;
+            if is_repeated && guard.metadata.state == TransactionState::Empty {
+                drop(guard);
+                return operation.sync().map(|()| current);
+            }
         }
         self.force_end(&operation, current_producer, deadline).inspect_err(|_| self.schedule_retry(&operation))?;
         let markers_synced = self.sync_commit_markers(&operation);

@@ -49,7 +49,6 @@ mod staged_commit;
 #[cfg(test)]
 mod staged_commit_tests;
 mod state_log;
-#[cfg(any(test, feature = "server"))]
 mod wire;
 
 pub(crate) use coordinator::TransactionCoordinator;

@@ -1,8 +1,8 @@
-//! The coordinator operations that the server needs for remote producers and admin clients.
+//! The coordinator operations for producers and admin clients in other processes.
 
 use super::coordinator::TransactionCoordinator;
-use super::entry::TransactionEntry;
-use super::record::TransactionMetadata;
+#[cfg(any(test, feature = "server"))]
+use super::{entry::TransactionEntry, record::TransactionMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::ProducerIdAndEpoch;
 use crate::topic::Partition;
@@ -66,6 +66,7 @@ impl TransactionCoordinator {
     }
 
     /// Returns the metadata of a transactional id, or `None` if the id is unknown.
+    #[cfg(any(test, feature = "server"))]
     pub(crate) fn describe(&self, id: &str) -> Option<TransactionMetadata> {
         initialized_metadata(&*self.entry(id).ok()?)
     }
@@ -78,6 +79,7 @@ impl TransactionCoordinator {
 }
 
 /// Returns a copy of the entry's metadata, or `None` if no producer has been initialized for it yet.
+#[cfg(any(test, feature = "server"))]
 fn initialized_metadata(entry: &TransactionEntry) -> Option<TransactionMetadata> {
     Some(entry.lock().metadata.clone()).filter(|metadata| 0 <= metadata.producer.epoch)
 }

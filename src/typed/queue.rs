@@ -10,7 +10,7 @@ use crate::client::OwnedRecord;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::ListedJob;
 #[cfg(feature = "cron")]
-use crate::jobs::{Payload, Recurrence};
+use crate::jobs::Recurrence;
 use crate::producer::{Ack, ScheduleAck};
 use crate::queue::{AsyncWorkers, Delivery, End, IntoEnd, JobBuilder, JobInfo, Queue as RawQueue, ShareAck};
 use crate::record::Headers;
@@ -102,9 +102,10 @@ impl<T: 'static> Queue<T> {
     /// [`Serialization`](ErrorKind::Serialization), and the errors of [`Queue::recurring`](RawQueue::recurring).
     #[cfg(feature = "cron")]
     pub fn recurring(&self, name: &str, recurrence: Recurrence, job: &T) -> Result<()> {
-        let payload =
-            self.producer.with_serialized(Record::new(self.raw.name(), job), |record| Ok(Payload::of(&record)))?;
-        self.raw.tracker()?.declare_recurring(name, recurrence, payload)
+        let record = self
+            .producer
+            .with_serialized(Record::new(self.raw.name(), job), |record| Ok(OwnedRecord::from(&record)))?;
+        self.raw.declare_recurring(name, recurrence, record)
     }
 
     /// Returns the first `max` scheduled jobs. See [`Queue::scheduled_jobs`](RawQueue::scheduled_jobs).
@@ -113,7 +114,7 @@ impl<T: 'static> Queue<T> {
     ///
     /// [`Serialization`](ErrorKind::Serialization) if a job is not a `T`, and the errors of the underlying call.
     pub fn scheduled_jobs(&self, max: usize) -> Result<Vec<JobInfo<T>>> {
-        self.raw.tracker()?.list_scheduled(max, |job| self.deserialize_listed(job))
+        self.raw.list_jobs(true, max, |job| self.deserialize_listed(job))
     }
 
     /// Returns the first `max` unfinished jobs. See [`Queue::unfinished_jobs`](RawQueue::unfinished_jobs).
@@ -122,7 +123,7 @@ impl<T: 'static> Queue<T> {
     ///
     /// The same as [`scheduled_jobs`](Queue::scheduled_jobs).
     pub fn unfinished_jobs(&self, max: usize) -> Result<Vec<JobInfo<T>>> {
-        self.raw.tracker()?.list_unfinished(max, |job| self.deserialize_listed(job))
+        self.raw.list_jobs(false, max, |job| self.deserialize_listed(job))
     }
 
     fn deserialize_listed(&self, job: ListedJob<'_>) -> Result<JobInfo<T>> {

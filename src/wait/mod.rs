@@ -2,32 +2,36 @@
 //!
 //! - [`Waiter`] is one waiting thread or task. [`Waiters`] wakes each waiter when a counter reaches its target.
 //! - [`Completion`] is the protocol for waiting on a result, as a blocking call or as a [`CompletionFuture`].
+//! - [`Reply`] is the completion of a request to another process.
 //! - [`Timer`] runs background tasks when they are due. [`Deadlines`] uses it to wake tasks that have a timeout, and
 //!   [`Offload`] to run their blocking calls.
 //!
 //! The module stores nothing on disk. It holds none of its own locks while a waker or a callback runs, because that is
 //! application code and may call back into the crate. Callers are responsible for their own locks.
 
+mod block_on;
 mod completion;
 mod deadlines;
 mod due_queue;
 mod offload;
-#[cfg(feature = "kafka")]
 mod oneshot;
 mod panics;
+mod registration;
+mod reply;
 mod timer;
 mod waiters;
 #[cfg(test)]
 mod waiters_tests;
 mod waker;
 
+pub(crate) use block_on::block_on;
 pub(crate) use completion::{Completion, CompletionFuture};
 pub(crate) use deadlines::{DeadlineRegistration, Deadlines};
 pub(crate) use due_queue::DueQueue;
 pub(crate) use offload::Offload;
-#[cfg(feature = "kafka")]
 pub(crate) use oneshot::OneShot;
 pub(crate) use panics::PanicCounter;
+pub(crate) use reply::{Reply, check_may_wait_for_replies, forbid_waiting_for_replies};
 pub(crate) use timer::{Timer, TimerTask};
 pub(crate) use waiters::{Waiter, Waiters};
 pub use waker::Waker;

@@ -26,7 +26,13 @@ impl<T> Default for OneShot<T> {
 
 impl<T> std::fmt::Debug for OneShot<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OneShot").field("is_complete", &self.0.lock().value.is_some()).finish()
+        f.debug_struct("OneShot").field("is_complete", &self.is_complete()).finish()
+    }
+}
+
+impl<T> OneShot<T> {
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.lock().value.is_some()
     }
 }
 

@@ -16,6 +16,8 @@ mod support;
 mod acknowledgements;
 mod admin;
 mod check;
+#[cfg(all(unix, not(thalweg_portable)))]
+mod connection;
 mod consumer;
 mod fetch;
 mod groups;

@@ -68,3 +68,25 @@ fn jobs_can_be_cancelled_and_finished_with_results_on_a_full_disk() {
     disk.remove_ballast(); // these few jobs free less space than the broker's reserve holds
     assert!(!push(rejected).unwrap().is_duplicate, "the rejected push holds its key");
 }
+
+#[test]
+fn other_process_fills_a_disk_and_drains_its_queue_after_a_restart() {
+    let disk = match SmallFileSystem::mount(FileSystem::Tmpfs) {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped: tmpfs cannot be mounted here: {reason}"),
+    };
+    let broker = Broker::open(disk.data()).unwrap();
+    let queue = Broker::connect(disk.data()).unwrap().queue("jobs").unwrap();
+    disk.fill_except(2 << 20);
+    let push = || queue.push([7; 2000]).and_then(|ack| ack.wait());
+    let (acknowledged, error) = (0..).find_map(|count| Some((count, push().err()?))).unwrap();
+    assert!(*error.kind() == ErrorKind::StorageFull && error.is_retriable(), "{error}");
+    disk.fill_completely();
+    broker.close().unwrap();
+
+    let _broker = Broker::open(disk.data()).unwrap();
+    let backlog = queue.len().unwrap() as usize;
+    assert!(500 < acknowledged && acknowledged <= backlog);
+    assert_eq!(queue.run_due(|_| ()).unwrap(), backlog);
+    push().unwrap();
+}

@@ -13,11 +13,12 @@ const LEVELS: &[&[&str]] = &[
     &["group"],
     &["schedule", "share", "transaction"],
     &["jobs"],
+    &["ipc"],
     &["broker", "check"],
     &["producer", "consumer"],
     &["queue"],
-    &["kafka", "server", "typed"],
-    &["admin", "fetch", "fuzzing", "manual", "simulation", "store", "testing"],
+    &["kafka", "server", "socket", "typed"],
+    &["admin", "fetch", "fuzzing", "manual", "open", "simulation", "store", "testing"],
 ];
 
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
@@ -35,8 +36,10 @@ const BASE_LAYER: &[(&str, &[&str])] = &[
 const THREADS: &[&str] = &[
     "queue/queue.rs",
     "broker/background/threads.rs",
+    "ipc/client/mod.rs",
     "kafka/threads.rs",
     "server/threads.rs",
+    "socket/listener.rs",
     "sys/sync/sync_pool.rs",
 ];
 const UNSAFE: &[&str] = &[
@@ -49,6 +52,7 @@ const UNSAFE: &[&str] = &[
     "sys/prefetch.rs",
     "sys/unix/process.rs",
     "sys/unix/record_lock.rs",
+    "sys/unix/socket/credentials.rs",
     "sys/sync/ring.rs",
     "sys/ticks.rs",
     "sys/unix/write_map.rs",

@@ -158,7 +158,7 @@ fn sources() -> BTreeMap<String, String> {
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = BTreeMap::new();
-    for folder in ["src", "tests"] {
+    for folder in ["src", "tests", "cli/tests"] {
         collect(root, root.join(folder), &mut found);
     }
     found

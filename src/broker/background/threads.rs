@@ -148,7 +148,7 @@ impl Threads {
     ) -> io::Result<()> {
         let signal = Arc::clone(&self.metrics_signal);
         self.spawn("thalweg-metrics", move || {
-            let engine = &publisher.engine;
+            let engine = publisher.engine();
             let panics = &engine.topics.flusher().sync_thread.panics;
             loop {
                 panics.catch("metrics publishing", || publisher.publish());

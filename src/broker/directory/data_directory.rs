@@ -2,18 +2,21 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use uuid::Uuid;
 
 use super::permissions::{check_writable, permission_error};
+use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
 use crate::topic::{
-    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, TEMP_FILE_NAME, encode_topic_id,
+    CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, SOCKET, TEMP_FILE_NAME, encode_topic_id,
     identifies_data_directory, is_meta_properties, read_text,
 };
+use crate::wait::Waiter;
 
 /// Entries that an uninitialized data directory may contain: files from an interrupted first open, and `lost+found`.
 const ENTRIES_ALLOWED_IN_NEW_DIRECTORY: [&str; 3] = [LOCK, TEMP_FILE_NAME, "lost+found"];
@@ -32,7 +35,24 @@ pub(in crate::broker) struct DataDirectory {
     pub(in crate::broker) lock: DataDirectoryLock,
 }
 
+/// How often an open tries to lock a directory that another broker has open.
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
 impl DataDirectory {
+    /// Opens the directory like [`open`](DataDirectory::open), and waits up to `timeout` of real time for its lock.
+    pub(in crate::broker) fn open_within(path: &Path, disk: &Arc<dyn Disk>, timeout: Duration) -> Result<Self> {
+        let deadline = SystemClock.instant() + timeout;
+        loop {
+            let (opened, now) = (DataDirectory::open(path, Arc::clone(disk)), SystemClock.instant());
+            if deadline <= now
+                || !opened.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. }))
+            {
+                return opened;
+            }
+            Waiter::default().wait_until(Some(deadline.min(now + LOCK_RETRY_INTERVAL)));
+        }
+    }
+
     /// Locks the directory, and creates it if it is missing.
     ///
     /// The clean-shutdown marker is removed before any log is loaded, so a crash from here on makes the next open run
@@ -44,8 +64,8 @@ impl DataDirectory {
         lock.lock(permission_error)?;
         let names: Vec<_> = list_entry_names(path, &*disk)?;
         check_writable(path, &names, &*disk)?;
-        if names.iter().any(|name| name == METRICS) {
-            let _ = disk.remove_file(&path.join(METRICS)); // stale metrics of a killed process
+        for left_by_killed_process in names.iter().filter(|name| [METRICS, SOCKET].contains(&name.as_str())) {
+            let _ = disk.remove_file(&path.join(left_by_killed_process));
         }
         let created = !names.iter().any(|name| identifies_data_directory(name));
         let is_journal_guard = || disk.entry(&path.join(CLEAN_SHUTDOWN)).is_ok_and(|entry| entry.is_dir);

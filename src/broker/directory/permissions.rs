@@ -62,7 +62,8 @@ pub(super) fn permission_error(operation: &'static str, path: &Path, error: io::
         }
         Some(FileOwner::Other { owner, user }) => format!(
             "{error}; it belongs to user {owner}, but this process runs as user {user}: open the data directory \
-             as {owner}, change its owner to {user} (chown -R), or use ReadOnlyBroker if you only need to read"
+             as {owner}, change its owner to {user} (chown -R) if {owner} no longer needs it, or use \
+             ReadOnlyBroker if you only need to read"
         ),
     };
     Error::io(operation, path, io::Error::new(error.kind(), reason))

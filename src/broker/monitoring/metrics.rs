@@ -292,9 +292,9 @@ impl MetricCollector {
         }
         let errors = mirrors.iter().filter_map(|(id, counts)| {
             let (error, time) = counts.last_error.as_ref()?;
-            Some((vec![id.clone(), error.to_string()], *time as f64 / 1000.0))
+            Some((vec![id.clone(), kind_name(error)], *time as f64 / 1000.0))
         });
-        let help = "Unix time of a mirror's most recent error";
+        let help = "Unix time of a mirror's most recent error, labelled with its `ErrorKind`";
         self.add("thalweg_mirror_last_error_seconds", MetricKind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
@@ -330,6 +330,11 @@ impl MetricCollector {
             self.add(name, kind, &["group", "topic"], help, samples);
         }
     }
+}
+
+/// Returns the name of the error's kind without its data, so that the label has a bounded number of values.
+fn kind_name(error: &crate::error::Error) -> String {
+    format!("{:?}", error.kind()).chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 #[cfg(test)]
@@ -381,6 +386,11 @@ mod tests {
         let queried: HashSet<_> =
             words.filter(|word| word.starts_with("kafka_") || word.starts_with("thalweg_")).collect();
         assert!(10 < queried.len() && queried.is_subset(&known), "{:?}", queried.difference(&known));
+    }
+
+    #[test]
+    fn error_label_has_no_text_of_the_error() {
+        assert_eq!(kind_name(&crate::error::Error::illegal_argument("offset 17")), "IllegalArgument");
     }
 
     #[test]

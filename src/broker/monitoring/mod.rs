@@ -7,4 +7,6 @@
 
 mod metrics;
 pub(super) mod publisher;
+#[cfg(feature = "metrics")]
+mod recorder;
 pub(super) mod stats;

@@ -1,27 +1,55 @@
 //! Export of metrics to a file in the data directory, and to the recorder of the `metrics` crate.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::metrics::{Metric, collect, to_text};
-use crate::broker::Engine;
+use crate::broker::{Broker, Engine};
 use crate::sync::Arc;
 use crate::sys::{Disk, OpenMode};
 use crate::topic::{METRICS, METRICS_TEMP, RecoveryReport};
 
 /// Collects and exports the broker's metrics on each call to `publish`.
 pub(in crate::broker) struct Publisher {
-    pub(in crate::broker) engine: Arc<Engine>,
-    pub(in crate::broker) recovery: RecoveryReport,
+    engine: Arc<Engine>,
+    recovery: RecoveryReport,
     /// The disk and the data directory, or `None` if the metrics file is disabled.
-    pub(in crate::broker) file_location: Option<(Arc<dyn Disk>, PathBuf)>,
+    file_location: Option<(Arc<dyn Disk>, PathBuf)>,
+    #[cfg(feature = "metrics")]
+    recorder: super::recorder::Recorder,
+}
+
+impl Broker {
+    /// Returns the current [metrics](crate::manual::metrics) in Prometheus's text format.
+    pub(crate) fn metrics_text(&self) -> String {
+        to_text(&collect(self.engine(), self.recovery()))
+    }
 }
 
 impl Publisher {
+    pub(in crate::broker) fn new(
+        engine: Arc<Engine>,
+        recovery: RecoveryReport,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Self {
+        Publisher {
+            file_location: engine.config.get_metrics_file().then(|| (Arc::clone(disk), dir.to_owned())),
+            #[cfg(feature = "metrics")]
+            recorder: super::recorder::Recorder::new(dir),
+            engine,
+            recovery,
+        }
+    }
+
+    pub(in crate::broker) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
     pub(in crate::broker) fn publish(&self) {
         let metrics = collect(&self.engine, &self.recovery);
         #[cfg(feature = "metrics")]
-        send_to_metrics_recorder(&metrics);
+        self.recorder.record(&metrics);
         if let Err(error) = self.write(&metrics) {
             tracing::warn!("could not write the metrics file: {error}");
         }
@@ -41,27 +69,6 @@ impl Publisher {
         if let Some((disk, dir)) = &self.file_location {
             let _ = disk.remove_file(&dir.join(METRICS_TEMP)); // left by a failed write
             let _ = disk.remove_file(&dir.join(METRICS)); // if this fails, the next open removes it
-        }
-    }
-}
-
-/// Passes the metrics to the recorder that the application has installed, if any.
-#[cfg(feature = "metrics")]
-fn send_to_metrics_recorder(collected: &[Metric]) {
-    use super::metrics::MetricKind;
-
-    for Metric { name, kind, labels, help, samples } in collected {
-        match kind {
-            MetricKind::Gauge => metrics::describe_gauge!(*name, *help),
-            MetricKind::Counter => metrics::describe_counter!(*name, *help),
-        }
-        for (values, number) in samples {
-            let pairs = labels.iter().zip(values);
-            let labels: Vec<_> = pairs.map(|(label, value)| metrics::Label::new(*label, value.clone())).collect();
-            match kind {
-                MetricKind::Gauge => metrics::gauge!(*name, labels).set(*number),
-                MetricKind::Counter => metrics::counter!(*name, labels).absolute(*number as u64),
-            }
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
     CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
     is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, parse_partition_dir, read_text,
     read_topic_file_copy, topic_name_from_file_name,
 };
@@ -78,8 +78,16 @@ impl DirectoryCheck<'_> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 7] =
-            [LOCK, METRICS, META_PROPERTIES, PRODUCER_IDS, WALL_CLOCK_FILE, CLEAN_SHUTDOWN, RUNNING_MARKER_FILE];
+        const KNOWN_FILE_NAMES: [&str; 8] = [
+            LOCK,
+            METRICS,
+            META_PROPERTIES,
+            PRODUCER_IDS,
+            WALL_CLOCK_FILE,
+            CLEAN_SHUTDOWN,
+            RUNNING_MARKER_FILE,
+            SOCKET,
+        ];
         for DiskEntry { name, is_dir, .. } in &self.directory.entries {
             if *is_dir
                 && name != CLEAN_SHUTDOWN // the guard of a journal

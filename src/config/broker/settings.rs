@@ -152,6 +152,69 @@ settings! {
         sync_barrier: bool = false;
         fn sync_barrier(barrier: bool) = barrier, get_sync_barrier;
 
+        /// `lock.timeout.ms` (not a Kafka key): how long an open waits for another broker to close the directory. Default 0,
+        /// range 0 to 2147483647.
+        ///
+        /// Set it if the new process of a deployment can start before the old one has exited.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().lock_timeout(std::time::Duration::from_secs(60));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "lock.timeout.ms" in "0 to 2147483647 milliseconds" if is_int_millis;
+        lock_timeout: Duration = Duration::ZERO;
+        fn lock_timeout(timeout: Duration) = in_whole_millis(timeout), get_lock_timeout;
+
+        /// `local.socket.enable` (not a Kafka key): whether [other processes](crate::manual::processes) can use the
+        /// broker through the socket `thalweg.sock` in the data directory. Default true.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().local_socket_enable(false);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "local.socket.enable" in "true or false";
+        local_socket_enable: bool = true;
+        fn local_socket_enable(is_enabled: bool) = is_enabled, get_local_socket_enable;
+
+        /// `local.socket.max.connections` (not a Kafka key): how many connections the local socket accepts. Each has a
+        /// thread and two file descriptors. Default 100, range 1 to 2147483647.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().local_socket_max_connections(500);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "local.socket.max.connections" in "1 to 2147483647" if is_count;
+        local_socket_max_connections: usize = 100;
+        fn local_socket_max_connections(count: usize) = count, get_local_socket_max_connections;
+
+        /// `local.socket.request.max.bytes` (not a Kafka key): the size limit of a request on the local socket, and
+        /// therefore of a record or job from another process. Default 8 MiB, range 65536 to 2147483647.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().local_socket_request_max_bytes(64 << 20);
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "local.socket.request.max.bytes" in "65536 to 2147483647 bytes" if |len| (1 << 16..=I32_MAX as usize).contains(len);
+        local_socket_request_max_bytes: usize = 8 << 20;
+        fn local_socket_request_max_bytes(len: usize) = len, get_local_socket_request_max_bytes;
+
+        /// `local.socket.timeout.ms` (not a Kafka key): how long another process may be unresponsive, for example
+        /// stopped in a debugger, before the broker releases its jobs and ends its connection. Default 30 seconds, range 100 to
+        /// 2147483647.
+        ///
+        /// ```
+        /// # use thalweg::BrokerConfig;
+        /// let config = BrokerConfig::new().local_socket_timeout(std::time::Duration::from_secs(5));
+        /// # assert_ne!(config, BrokerConfig::new());
+        /// ```
+        "local.socket.timeout.ms" in "100 to 2147483647 milliseconds" if |time| is_int_millis(time) && 100 <= time.as_millis();
+        local_socket_timeout: Duration = Duration::from_secs(30);
+        fn local_socket_timeout(timeout: Duration) = in_whole_millis(timeout), get_local_socket_timeout;
+
         /// `metrics.file` (not a Kafka key): whether the broker writes its [metrics](crate::manual::metrics) to `thalweg.prom`
         /// in the data directory, in Prometheus's text format. `thalweg top` and textfile collectors read that file. Default
         /// false.

@@ -14,6 +14,11 @@ const NON_DEFAULT_VALUES: &[(&str, &str)] = &[
     ("max.open.files", "20"),
     ("portable.topic.names", "true"),
     ("sync.barrier", "true"),
+    ("lock.timeout.ms", "1500"),
+    ("local.socket.enable", "false"),
+    ("local.socket.max.connections", "7"),
+    ("local.socket.request.max.bytes", "100000"),
+    ("local.socket.timeout.ms", "2500"),
     ("metrics.file", "true"),
     ("metrics.interval.ms", "1500"),
     ("log.flush.offset.checkpoint.interval.ms", "1000"),
@@ -84,6 +89,11 @@ fn properties_and_setters_set_the_same_fields() {
         .max_open_files(Some(20))
         .portable_topic_names(true)
         .sync_barrier(true)
+        .lock_timeout(Duration::from_millis(1500))
+        .local_socket_enable(false)
+        .local_socket_max_connections(7)
+        .local_socket_request_max_bytes(100_000)
+        .local_socket_timeout(Duration::from_millis(2500))
         .metrics_file(true)
         .metrics_interval(Duration::from_millis(1500))
         .log_flush_offset_checkpoint_interval(Duration::from_secs(1))

@@ -355,7 +355,7 @@ fn unknown_key_is_reported_with_most_similar_known_key() {
         ("auto.offset.rest", "auto.offset.reset"),
         ("max.pool.records", "max.poll.records"),
         ("max.pool.interval.ms", "max.poll.interval.ms"),
-        ("max.poll.timeout.ms", ""), // too different to be a typo
+        ("max.poll.timeout.ms", "max.poll.interval.ms"),
         ("partition.assignment.strategies", "partition.assignment.strategy"),
         ("value.deserialiser", "value.deserializer"),
         ("bootstrap.server", "bootstrap.servers"),

@@ -94,6 +94,7 @@ macro_rules! settings {
                 $(#[$doc])*
                 pub fn $setter(mut self, $arg: $arg_type) -> Self {
                     self.$field = $value;
+                    $crate::config::keys::mark_explicit!($table, self, $key);
                     self
                 }
             )*
@@ -116,6 +117,15 @@ macro_rules! settings {
     };
 }
 pub(super) use settings;
+
+/// Records that a setter was called. Only topics remember that.
+macro_rules! mark_explicit {
+    (TOPIC_KEYS, $config:ident, $key:literal) => {
+        $config.explicit.mark($key)
+    };
+    ($table:ident, $config:ident, $key:literal) => {};
+}
+pub(super) use mark_explicit;
 
 /// Expands to a function that checks whether a configuration field is in range. If no condition is given, the function
 /// accepts every value.
@@ -212,9 +222,17 @@ pub(super) fn check_value_ranges<C>(table: &'static [SettingKey<C>], config: &C)
 /// equally similar keys, the one that shares the longest prefix with `name` wins.
 pub(super) fn find_by_most_similar_key<T>(keys: impl Iterator<Item = (&'static str, T)>, name: &str) -> Option<T> {
     let common_prefix_len = |key: &str| key.bytes().zip(name.bytes()).take_while(|(own, other)| own == other).count();
-    let near =
-        keys.filter_map(|(key, value)| Some(((typo_distance(name, key)?, Reverse(common_prefix_len(key))), value)));
+    let distance =
+        |key: &str| typo_distance(name, key).or_else(|| differs_in_one_word(name, key).then_some(usize::MAX));
+    let near = keys.filter_map(|(key, value)| Some(((distance(key)?, Reverse(common_prefix_len(key))), value)));
     near.min_by_key(|(distance, _)| *distance).map(|(_, value)| value)
+}
+
+/// Returns whether two keys of at least four words differ in one, as `max.poll.timeout.ms` and `max.poll.interval.ms` do.
+fn differs_in_one_word(name: &str, key: &str) -> bool {
+    let count = key.split('.').count();
+    let differing = name.split('.').zip(key.split('.')).filter(|(typed, meant)| typed != meant).count();
+    4 <= count && name.split('.').count() == count && differing == 1
 }
 
 #[cold]

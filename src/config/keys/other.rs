@@ -20,7 +20,7 @@ pub(in crate::config) struct IgnoredKeys {
 /// A Kafka setting that this engine recognizes but does not implement.
 pub(in crate::config) struct IgnoredKey {
     /// The key's name. A trailing `*` matches all keys with that prefix.
-    name: &'static str,
+    pub(in crate::config) name: &'static str,
     /// A description of the accepted values. An error message prints it after the word "expected".
     pub(in crate::config) expected: &'static str,
     /// Returns whether the given value can be accepted, because ignoring it breaks no guarantee that the user expects.

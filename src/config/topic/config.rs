@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::settings::{TOPIC_KEYS, TopicConfig};
-use crate::config::keys::other::IGNORED_TOPIC_KEYS;
 use crate::config::keys::{self, whole_millis};
 use crate::error::{Error, ErrorKind, Result};
 use crate::types::Durability;
@@ -12,6 +11,12 @@ impl TopicConfig {
     /// Returns whether the topic keeps its records until share groups have finished them, and then deletes them.
     pub(crate) fn is_job_queue(&self) -> bool {
         self.get_retention_share_hold() && self.get_cleanup_policy().deletes()
+    }
+
+    /// Returns whether headers with the prefix `__job.` are removed from the records that applications write. The jobs
+    /// layer trusts them, so a copy would take the id or the key of another job.
+    pub(crate) fn reserves_job_headers(&self) -> bool {
+        self.get_retention_share_hold()
     }
 
     /// Creates a configuration with Kafka's defaults, with three exceptions that suit an engine without replicas:
@@ -42,10 +47,7 @@ impl TopicConfig {
     /// [`ErrorKind::InvalidConfig`] for an unknown key, a value of the wrong type or out of range, a value that
     /// requests an unsupported feature, such as `min.insync.replicas=2`, or conflicting values.
     pub fn from_properties<'a>(properties: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
-        let mut config = TopicConfig::new();
-        keys::apply_properties(TOPIC_KEYS, &IGNORED_TOPIC_KEYS, &mut config, properties)?;
-        config.check()?;
-        Ok(config)
+        TopicConfig::new().with_properties(properties)
     }
 
     /// Returns every key with its value, in a fixed order and in the format that
@@ -58,6 +60,20 @@ impl TopicConfig {
     /// ```
     pub fn to_properties(&self) -> Vec<(&'static str, String)> {
         keys::to_properties(TOPIC_KEYS, self)
+    }
+
+    pub(crate) fn has_log_append_time(&self) -> bool {
+        self.get_message_timestamp_type() == crate::types::TimestampType::LogAppendTime
+    }
+
+    /// Returns whether a setting is valid in Kafka, but needs replicas or tiered storage.
+    #[cfg(feature = "server")]
+    pub(crate) fn needs_cluster(key: &str, value: &str) -> bool {
+        match key {
+            "min.insync.replicas" => value.parse().is_ok_and(|count: i32| 1 < count),
+            "remote.storage.enable" => value.eq_ignore_ascii_case("true"),
+            _ => false,
+        }
     }
 
     /// Fails with [`ErrorKind::InvalidConfig`] if a value is out of range or values conflict.

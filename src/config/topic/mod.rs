@@ -4,6 +4,7 @@
 pub(super) mod cleanup_policy;
 pub(super) mod compression;
 pub(super) mod config;
+mod explicit;
 pub(super) mod settings;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::cleanup_policy::CleanupPolicy;
 use super::compression::TopicCompression;
 use super::config::{MAX_MESSAGE_BYTES_DEFAULT, NO_LIMIT, in_whole_millis};
+use super::explicit::ExplicitSettings;
 use crate::config::keys::{I32_MAX, Limit, Ratio, SettingKey, SettingValue, accepts, satisfies, settings};
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -116,7 +117,7 @@ settings! {
         /// With `true`, durable appends are faster, because the file does not grow. A full disk is detected only at a roll or
         /// at the first append, which fails with [`ErrorKind::StorageFull`]. Each partition in use takes `segment.bytes` of
         /// disk space immediately, and recovery after a crash scans that much. The setting has no effect if the file system
-        /// cannot reserve space.
+        /// cannot reserve space, or if the broker has a `store.max.bytes`.
         ///
         /// ```
         /// # use thalweg::TopicConfig;
@@ -465,5 +466,8 @@ settings! {
         "errors.deadletterqueue.group.enable" in "true or false";
         errors_deadletterqueue_group_enable: bool = false;
         fn errors_deadletterqueue_group_enable(enable: bool) = enable;
+    }
+    without keys {
+        explicit: ExplicitSettings = ExplicitSettings::default();
     }
 }

@@ -12,11 +12,11 @@ use crate::group::classic::ClassicGroup;
 use crate::group::description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};
 use crate::group::event::{GroupError, LeavingMember};
 use crate::group::group::{Group, GroupKind, offset_record};
-use crate::group::member::PROTOCOL_TYPE;
+use crate::group::member::{IN_PROCESS_CLIENT_HOST, PROTOCOL_TYPE};
 use crate::group::modern::{ConsumerMemberDescription, ConsumerProtocolGroup};
 use crate::group::protocol::Assignment;
 use crate::group::record::TopicIdPartition;
-use crate::sync::Arc;
+use crate::sync::{Arc, Ordering};
 use crate::topic::Partition;
 use crate::types::TopicPartition;
 
@@ -66,6 +66,7 @@ impl GroupCoordinator {
 
     /// Commits offsets on behalf of a group that has no members. Durable on return.
     pub(crate) fn alter_offsets(&self, name: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
+        self.remove_unreachable_members(name)?;
         let offsets: Vec<_> =
             offsets.iter().map(|(name, offset)| (name.clone(), offset.clone().without_source_topic_id())).collect();
         match self.commit(name, None, &offsets, &[], true, false) {
@@ -78,6 +79,7 @@ impl GroupCoordinator {
     /// Deletes a group's committed offsets for `partitions`. Durable on return.
     pub(crate) fn delete_offsets(&self, name: &str, partitions: &[TopicPartition]) -> Result<()> {
         self.log.existing_partition(name)?.ok_or_else(|| group_not_found(name))?; // do not create the partition just for this
+        self.remove_unreachable_members(name)?;
         let pending_write = self.build_and_append_records(name, true, |machine, _| {
             let group = machine.group(name).ok_or_else(|| group_not_found(name))?;
             let in_use = group.topics_in_use();
@@ -90,6 +92,37 @@ impl GroupCoordinator {
             Ok(partitions.into_iter().map(|partition| offset_record(name, partition, None)).collect())
         })?;
         pending_write.wait()
+    }
+
+    /// Records that remote members can reach this coordinator.
+    #[cfg(feature = "server")]
+    pub(crate) fn mark_server_bound(&self) {
+        self.has_had_server.store(true, Ordering::Relaxed);
+    }
+
+    /// Empties a group that has only remote members, if no server has been bound through which they could reach it.
+    ///
+    /// Such members were restored from the log. Every open restarts their sessions, so they would block a short-lived
+    /// process for ever. A member that is still alive gets `UNKNOWN_MEMBER_ID` from the next server, and rejoins.
+    pub(super) fn remove_unreachable_members(&self, name: &str) -> Result<()> {
+        let has_members = |group: &Group| listing(name, group).state != GroupState::Empty;
+        if self.has_had_server.load(Ordering::Relaxed) || !self.state().machine.group(name).is_some_and(has_members) {
+            return Ok(());
+        }
+        let members = self.describe(name)?.members;
+        if members.iter().any(|member| member.client_host == IN_PROCESS_CLIENT_HOST) {
+            return Ok(());
+        }
+        let leaving = |member: MemberDescription| LeavingMember {
+            member_id: Some(member.member_id),
+            instance_id: member.instance_id,
+        };
+        for outcome in self.leave_members(name, &Vec::from_iter(members.into_iter().map(leaving))) {
+            if let Err(GroupError::Unwritten(error)) = outcome {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Removes the static members with these instance ids, or all members if `instance_ids` is `None`.

@@ -50,7 +50,7 @@ use crate::client::PartitionAssignor;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
 use crate::error::Result;
-use crate::sync::{Arc, Mutex, MutexGuard, Weak};
+use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Weak};
 use crate::topic::{Partition, PendingWrite, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, Waiter};
@@ -74,6 +74,9 @@ pub(crate) struct GroupCoordinator {
     pub(super) in_process_members: Mutex<InProcessMembers>,
     /// Requests for the timer thread to create partitions of `__consumer_offsets`.
     pub(super) partition_creation_requests: Mutex<Vec<PartitionCreationRequest>>,
+    /// Whether a server has been bound since the directory was opened. `Server::bind` sets it before it accepts
+    /// connections. An administrative call that reads a stale `false` removes members, which then rejoin.
+    has_had_server: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -125,6 +128,7 @@ impl GroupCoordinator {
             }),
             in_process_members: Mutex::default(),
             partition_creation_requests: Mutex::default(),
+            has_had_server: AtomicBool::new(false),
         });
         let task: Weak<GroupCoordinator> = Arc::downgrade(&coordinator);
         timer.add(task);
@@ -134,6 +138,11 @@ impl GroupCoordinator {
         coordinator.state.lock().machine.finish_replay(now);
         // In-process members died with the previous process. Remove them before any new member can join.
         coordinator.expire_members(now.instant);
+        // The sessions of restored remote members must also expire if no request ever arrives.
+        let next = coordinator.state.lock().machine.next_deadline();
+        if let Some(next) = next {
+            coordinator.schedule_timer(next);
+        }
         Ok((coordinator, clamped))
     }
 

@@ -35,6 +35,7 @@ impl GroupCoordinator {
     /// remain.
     pub(crate) fn delete_group(&self, group: &str) -> Result<()> {
         let Some(partition) = self.log.existing_partition(group)? else { return Err(group_not_found(group)) };
+        self.remove_unreachable_members(group)?;
         let pending_write = {
             let mut state = self.state();
             let records = state.machine.group_tombstones(group, &state.pending_commits)?;

@@ -241,7 +241,7 @@ impl Tracker {
             topic => topic?,
         };
         let (id, write) =
-            self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, wakeups)?;
+            self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, None, wakeups)?;
         entry.retained_jobs.push(
             self.context().shares.retain_record(write.partition(), id.first_location().map_or(0, |at| at.offset)),
         );

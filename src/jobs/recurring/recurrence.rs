@@ -127,6 +127,18 @@ impl Recurrence {
         &self.time_zone
     }
 
+    pub(crate) fn get_missed_runs(&self) -> MissedRuns {
+        self.missed_runs
+    }
+
+    pub(crate) fn get_priority(&self) -> Priority {
+        self.priority
+    }
+
+    pub(crate) fn allows_overlap(&self) -> bool {
+        self.allows_overlap
+    }
+
     /// Checks all values, and parses the times.
     pub(super) fn calendar(&self) -> Result<Calendar> {
         if let MissedRuns::UpTo(count) = self.missed_runs

@@ -10,7 +10,7 @@ use crate::jobs::id::JobId;
 use crate::jobs::keys::{Holder, KeyHash, Replacement};
 use crate::jobs::push_ack::{PendingPush, Pushed};
 use crate::jobs::store::record::StoredKey;
-use crate::record::BatchBuilder;
+use crate::record::{BatchBuilder, BatchStamp};
 use crate::schedule::{ScheduleAck, check_record_fits_topic, encode_for_topic};
 use crate::share::{JOB_HEADER_PREFIX, JobLocation, Priority};
 use crate::sync::{Arc, Ordering};
@@ -27,6 +27,8 @@ pub(crate) struct NewJob<'a> {
     pub(crate) priority: Priority,
     pub(crate) due_at: Option<Timestamp>,
     pub(crate) key: Option<(&'a [u8], KeyMode)>,
+    /// The stamp of the request, if the job comes from another process.
+    pub(crate) stamp: Option<BatchStamp>,
 }
 
 /// What a push finds for its key.
@@ -43,7 +45,7 @@ enum Claim {
 impl Tracker {
     /// Stores a job, unless it is a duplicate. Nothing is changed if the job is invalid.
     pub(crate) fn push(self: &Arc<Self>, job: NewJob<'_>) -> Result<PendingPush> {
-        let NewJob { record, priority, due_at, key } = job;
+        let NewJob { record, priority, due_at, key, stamp } = job;
         let (queue, now) = (self.topic()?, self.context.clock.now());
         check_application_headers(record.get_headers())?;
         key.map_or(Ok(()), |(key, _)| check_key_len(key))?;
@@ -54,10 +56,32 @@ impl Tracker {
         self.ensure_index_if(key.is_some() || due_at.is_some())?;
         let topic = self.topic_for(priority)?;
         loop {
-            if let Some(pending) = self.try_push(&topic, &record, due_at, key, now)? {
+            if let Some(pending) = self.try_push(&topic, &record, due_at, key, now, stamp)? {
                 return Ok(pending);
             }
         }
+    }
+
+    /// Returns the job that a repeated request has already stored, if it has.
+    pub(crate) fn find_stamped(
+        self: &Arc<Self>,
+        stamp: BatchStamp,
+        due_at: Option<Timestamp>,
+    ) -> Result<Option<PendingPush>> {
+        // Recovery may not have completed a replacement yet, so the acknowledgement checks for one.
+        let pushed = |id, write| Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, true));
+        if let Some(due_at) = due_at {
+            let found = self.context.schedule.find_stamped(stamp, due_at)?;
+            return Ok(found.and_then(|(scheduled, write)| pushed(JobId::scheduled(self.tag(), scheduled), write)));
+        }
+        for (location, partition) in self.partitions()? {
+            if let Some(batch) = partition.find_stamped(stamp)? {
+                let id =
+                    JobId::at(self.tag(), JobLocation { offset: batch.base_offset(), ..location }, batch.timestamp);
+                return Ok(pushed(id, PendingWrite::new(partition, batch.end_offset())));
+            }
+        }
+        Ok(None)
     }
 
     /// Stores a valid job. Returns `None` if its claim was [overtaken](Claim::Overtaken).
@@ -68,17 +92,18 @@ impl Tracker {
         due_at: Option<Timestamp>,
         key: Option<(&[u8], KeyMode)>,
         now: Timestamp,
+        stamp: Option<BatchStamp>,
     ) -> Result<Option<PendingPush>> {
         let sequence = key.map_or(0, |_| self.next_key_sequence(now));
-        let header = key.map(|(key, mode)| JobKey::encode(key, mode, sequence));
+        let header = key.map(|(key, mode)| JobKey::encode(self.tag(), key, mode, sequence));
         let key = key.map(|(key, mode)| JobKey { hash: KeyHash::new(self.topic_id(), key), mode, sequence });
         let mut record = ProducerRecord { topic: topic.name(), ..record.clone() };
         record.headers.splice(..0, header.as_deref().map(|header| (KEY_HEADER, Some(header))));
 
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers()) as u64;
         let attempt = || match due_at {
-            Some(due_at) => self.push_scheduled(&record, due_at, key),
-            None => self.push_now(topic, &record, now, key),
+            Some(due_at) => self.push_scheduled(&record, due_at, key, stamp),
+            None => self.push_now(topic, &record, now, key, stamp),
         };
         match self.make_space(size).and_then(|()| attempt()) {
             Err(error) if *error.kind() == ErrorKind::StorageFull => {
@@ -102,10 +127,11 @@ impl Tracker {
         record: &ProducerRecord<'_>,
         now: Timestamp,
         key: Option<JobKey>,
+        stamp: Option<BatchStamp>,
     ) -> Result<Option<PendingPush>> {
         let mut wakeups = Wakeups::default(); // dropped after the lock
         let Some(key) = key else {
-            let (id, write) = self.append_job(topic, record, now, &mut wakeups)?;
+            let (id, write) = self.append_job(topic, record, now, stamp, &mut wakeups)?;
             return Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, false)));
         };
         let mut locked = self.lock();
@@ -114,7 +140,7 @@ impl Tracker {
             Claim::Overtaken => return Ok(None),
             Claim::Granted { replaces } => replaces,
         };
-        let (id, write) = self.append_job(topic, record, now, &mut wakeups)?;
+        let (id, write) = self.append_job(topic, record, now, stamp, &mut wakeups)?;
         locked.assign_key(key.hash, id, replaces);
         Ok(Some(PendingPush::new(self, Pushed { id, is_duplicate: false }, write, replaces.is_some())))
     }
@@ -124,9 +150,10 @@ impl Tracker {
         record: &ProducerRecord<'_>,
         due_at: Timestamp,
         key: Option<JobKey>,
+        stamp: Option<BatchStamp>,
     ) -> Result<Option<PendingPush>> {
         let schedule = &self.context.schedule;
-        let mut entry = schedule.prepare(record, None, due_at)?;
+        let mut entry = schedule.prepare(record, None, due_at, stamp)?;
         loop {
             let slot = schedule.choose_slot(due_at)?;
             let mut locked = self.lock();
@@ -152,9 +179,10 @@ impl Tracker {
         record: &ProducerRecord<'_>,
         partition: Option<i32>,
         due_at: Timestamp,
+        stamp: Option<BatchStamp>,
     ) -> Result<ScheduleAck> {
         let schedule = &self.context.schedule;
-        let mut entry = schedule.prepare(record, partition, due_at)?;
+        let mut entry = schedule.prepare(record, partition, due_at, stamp)?;
         loop {
             let slot = schedule.choose_slot(due_at)?;
             let mut locked = self.lock();
@@ -176,6 +204,7 @@ impl Tracker {
         topic: &Topic,
         record: &ProducerRecord<'_>,
         timestamp: Timestamp,
+        stamp: Option<BatchStamp>,
         wakeups: &mut Wakeups,
     ) -> Result<(JobId, PendingWrite)> {
         let count = topic.partition_count();
@@ -183,6 +212,7 @@ impl Tracker {
         let number = record.key.map_or_else(in_turn, |key| partition_for_key(key, count));
         let partition: &Arc<Partition> = topic.partition(number)?;
         let mut builder = BatchBuilder::new();
+        builder.set_stamp(stamp);
         let batch = encode_for_topic(&mut builder, topic.config(), record, timestamp)?;
         wakeups.wake_partition(partition);
         let appended = partition.append(batch, Durability::Os, false)?;

@@ -1,7 +1,6 @@
 //! Jobs that enter the queue at another position than their id names: scheduled jobs, and redriven dead letters.
 
 use super::{Locked, Tracker};
-use crate::config::TopicConfig;
 use crate::error::Result;
 use crate::jobs::headers::{ID_HEADER, JobKey, KEY_HEADER};
 use crate::jobs::id::JobId;
@@ -12,7 +11,7 @@ use crate::schedule::{ScheduledId, SendDecision};
 use crate::share::{JobLocation, Priority};
 use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite};
-use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// The reservation of a dead job's id and key, while its record is appended to the queue again. Dropping it without
 /// [`arrived`](RedriveTicket::arrived) leaves the job dead.
@@ -29,14 +28,9 @@ pub(crate) struct RedriveTicket {
 
 impl Tracker {
     /// Implements [`ScheduleObserver::before_send`](crate::schedule::ScheduleObserver::before_send).
-    pub(in crate::jobs) fn before_scheduled_send(
-        &self,
-        topic: &TopicConfig,
-        scheduled: ScheduledId,
-        headers: Headers<'_>,
-    ) -> SendDecision {
+    pub(in crate::jobs) fn before_scheduled_send(&self, scheduled: ScheduledId, headers: Headers<'_>) -> SendDecision {
         let id = JobId::scheduled(self.tag(), scheduled);
-        let send = || SendDecision::SendWithHeader(ID_HEADER, id.header_value(id.timestamp(), topic));
+        let send = || SendDecision::SendWithHeader(ID_HEADER, id.to_string());
         let mut locked = self.lock();
         let has_ended = locked.binding_outcome(id).is_some();
         let Some(index) = &mut locked.state.index else {
@@ -119,8 +113,8 @@ fn location_in(partition: &TopicPartition, offset: Offset) -> JobLocation {
 
 impl RedriveTicket {
     /// Returns the header that must come first in the job's new record.
-    pub(crate) fn id_header(&self, timestamp: Timestamp, topic: &TopicConfig) -> (&'static str, String) {
-        (ID_HEADER, self.id.header_value(timestamp, topic))
+    pub(crate) fn id_header(&self) -> (&'static str, String) {
+        (ID_HEADER, self.id.to_string())
     }
 
     /// Records where the job's new record was appended.

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | [`shared`] | when the journal is created, used, grown and removed |
 //! | [`writer`] | copying batches, group commit, and retirement |
+//! | [`pacing`] | when a sync waits for a thread that is about to commit again |
 //! | [`space`] | the choice of a file for the next frame |
 //! | [`directory`], [`format`] | the files and their bytes |
 //! | [`content`], [`replay`] | reading a journal after a crash, and restoring the segments from it |
@@ -33,6 +34,7 @@
 mod content;
 mod directory;
 mod format;
+mod pacing;
 mod replay;
 mod shared;
 mod space;

@@ -8,7 +8,9 @@ use uuid::Uuid;
 
 use super::directory::JournalDirectory;
 use super::format::{EntryLocation, FRAME_HEADER_LEN, FrameBuffer, Sequence, entry_len};
+use super::pacing::{self, SyncPacer};
 use super::space::{FramePosition, JournalSpace};
+use crate::clock::Stopwatch;
 use crate::error::Error;
 use crate::log::flush::sync_groups::{SyncGroups, SyncTurn};
 use crate::log::log::{Log, sync_failure_error};
@@ -69,6 +71,7 @@ struct WriterState<O> {
     unretired_bytes: usize,
     /// Whether entries are refused, because the journal is about to be removed.
     is_closed: bool,
+    pacer: SyncPacer,
 }
 
 #[derive(Debug)]
@@ -120,6 +123,7 @@ impl<O: LogOwner> JournalWriter<O> {
             covered: HashMap::default(),
             unretired_bytes: 0,
             is_closed: false,
+            pacer: SyncPacer::default(),
         };
         Ok(JournalWriter {
             id: directory.create()?,
@@ -165,18 +169,30 @@ impl<O: LogOwner> JournalWriter<O> {
         if !state.is_closed && self.failure.get().is_none() {
             commit.staged.extend(owners.iter().filter_map(|owner| state.stage(owner)));
         }
+        if !commit.staged.is_empty() {
+            state.pacer.on_commit_staged();
+        }
         let usage = state.usage();
         drop(state);
         on_staged(usage, !commit.staged.is_empty());
         if let Some(last) = commit.staged.iter().map(|staged| staged.sequence).max() {
             self.wait_until_durable(last);
+            pacing::on_commit_ended();
         }
     }
 
     /// Blocks until the frame `sequence` is durable or the journal has failed.
     fn wait_until_durable(&self, sequence: Sequence) {
+        let mut may_pause = true;
         while !self.is_durable(sequence) && self.failure.get().is_none() {
             let SyncTurn::Lead(mut leader) = self.groups.join(Some(sequence)) else { continue };
+            let pause = if may_pause && !self.is_durable(sequence) { self.state.lock().pacer.pause() } else { None };
+            if let Some(pause) = pause {
+                drop(leader); // the expected thread leads instead, so that the sync need not wait for a wake-up
+                std::thread::sleep(pause);
+                may_pause = false;
+                continue;
+            }
             let mut guard = FailOnPanic { writer: self, is_armed: true }; // dropped before `leader` wakes the group
             if !self.is_durable(sequence) && self.failure.get().is_none() {
                 self.write_oldest_frame(|sequence| leader.mark_sync_started(sequence));
@@ -195,6 +211,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let mut state = self.state.lock();
         let Some(UnwrittenFrame { sequence, position, mut buffer }) = state.unwritten.pop_front() else { return };
         let (file, oldest_needed) = (state.files.get(position.file).cloned(), state.oldest_needed.min(sequence));
+        let commits = state.pacer.on_sync_started();
         on_taken(sequence);
         drop(state);
         let bytes = buffer.finish(self.id, sequence, oldest_needed);
@@ -208,12 +225,14 @@ impl<O: LogOwner> JournalWriter<O> {
                 return;
             }
         };
+        let watch = Stopwatch::start();
         if let Err(error) = self.open_files.sync_times.measure(|| file.sync(SyncPoint::Journal)) {
             let _ = self.failure.set(JournalFailure::Sync(sync_failure_error(self.directory.path(), error)));
             return;
         }
         self.durable_below.store(sequence + 1, Ordering::Release);
         let mut state = self.state.lock();
+        state.pacer.on_sync_ended(commits, watch.elapsed());
         state.space.allow_reuse_below(oldest_needed);
         state.spare_buffers.push(buffer);
     }

@@ -40,7 +40,7 @@ use crate::error::{Error, Result};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
 use crate::log::view::SegmentList;
-use crate::record::{Batch, BatchHeader, ControlType, EndTransaction, RecordIter};
+use crate::record::{Batch, BatchHeader, BatchStamp, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
 use crate::sys::{OpenMode, SyncPoint};
@@ -270,6 +270,15 @@ impl ProducerStateManager {
         if let Err(index) = self.snapshot_offsets.binary_search(&offset) {
             self.snapshot_offsets.insert(index, offset);
         }
+    }
+
+    pub(in crate::log) fn find_stamped(
+        &mut self,
+        log: &Log,
+        stamp: BatchStamp,
+        now: Timestamp,
+    ) -> Result<Option<ProducerBatch>> {
+        self.with_loaded_states(log, now, |states| states.find_stamped(stamp))
     }
 
     /// Returns the last batch of every known producer.

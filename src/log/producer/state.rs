@@ -12,7 +12,7 @@ use std::collections::hash_map::Entry;
 use foldhash::fast::RandomState;
 
 use crate::error::ErrorKind;
-use crate::record::BatchHeader;
+use crate::record::{BatchHeader, BatchStamp};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
 
 /// Number of recent batches that are kept per producer for duplicate detection.
@@ -147,7 +147,7 @@ impl ProducerState {
             return SequenceCheck::Reject(ErrorKind::InvalidProducerEpoch { producer_id, epoch, current });
         }
         let expected = if current < epoch { 0 } else { self.next_sequence() };
-        if first != expected {
+        if first != expected && !(BatchStamp::is_stamp_id(producer_id) && expected < first) {
             return SequenceCheck::Reject(ErrorKind::OutOfOrderSequence { producer_id, sequence: first, expected });
         }
         if self.open_transaction_first_offset.is_some() && !header.is_transactional() {
@@ -196,6 +196,12 @@ impl ProducerStates {
             });
         }
         self.by_id.get(&producer_id).map_or(SequenceCheck::Append, |state| state.check_sequence(producer_id, header))
+    }
+
+    /// Returns the batch with this stamp, if it is the last batch of its producer id.
+    pub(in crate::log) fn find_stamped(&self, stamp: BatchStamp) -> Option<ProducerBatch> {
+        let last = self.by_id.get(&stamp.producer_id)?.recent_batches().last()?;
+        (last.first_sequence() == stamp.sequence).then_some(*last)
     }
 
     /// Returns the state of the batch's producer in the common case: the batch is not transactional, and has the

@@ -65,6 +65,8 @@ pub(in crate::producer) struct JoinRule {
     /// Whether records with a key may join, and whether those without one may.
     with_key: bool,
     without_key: bool,
+    /// Whether the topic removes job headers, so that a record with any must be sent individually.
+    reserves_job_headers: bool,
     /// Maximum size of the batch in bytes. No record of such a batch can be too large.
     pub(in crate::producer) len_max: usize,
 }
@@ -78,6 +80,7 @@ impl JoinRule {
             && record.durability == first.durability
             && record.partition == first.partition
             && if record.key.is_some() { self.with_key } else { self.without_key }
+            && !(self.reserves_job_headers && record.has_job_headers())
     }
 }
 
@@ -145,7 +148,7 @@ impl ProducerCore {
 
     #[inline(always)]
     fn push_to_known_queue(&self, queues: &TopicPartitionQueues, record: &ProducerRecord<'_>) -> Option<Ack> {
-        if queues.needs_all_steps || !queues.needs_only_size_check(record) {
+        if queues.needs_all_steps || !queues.limits.needs_only_size_check(record) {
             return None;
         }
         let choice = match record.partition {
@@ -154,7 +157,7 @@ impl ProducerCore {
             None => choose_by_key_or_sticky(record, &self.config, &queues.sticky, queues.partition_count()),
         };
         let queue = queues.queue(usize::try_from(choice.partition).ok()?)?;
-        queue.try_push(self, record, self.now(), queues.batch_size_max(), |size, is_complete| {
+        queue.try_push(self, record, self.now(), queues.limits.batch_size_max(), |size, is_complete| {
             if choice.is_sticky {
                 self.report_to_sticky_partitioner(queues, size, is_complete);
             }
@@ -336,8 +339,27 @@ impl ProducerCore {
     /// Validates the record against its topic, chooses its partition, and adds it to a batch.
     pub(in crate::producer) fn enqueue(&self, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
         let lookup = self.queues.look_up(self, attempt.record.topic).map_err(|error| self.lookup_failure(error))?;
+        if lookup.queues().limits.must_remove_job_headers(attempt.record) {
+            lookup.keep_for_next_send();
+            return self.enqueue_without_job_headers(attempt);
+        }
         let enqueued = self.enqueue_in_topic(lookup.queues(), attempt);
         lookup.keep_for_next_send();
+        enqueued
+    }
+
+    /// Enqueues a copy of the attempt's record that has no job headers. No following record joins it.
+    #[cold]
+    fn enqueue_without_job_headers(&self, attempt: &mut SendAttempt<'_, '_>) -> EnqueueResult {
+        let record = attempt.record.without_job_headers();
+        let mut copy = SendAttempt {
+            chosen_partition: attempt.chosen_partition,
+            granted: attempt.granted.take(),
+            ..SendAttempt::new(&record, attempt.timestamp, attempt.txn)
+        };
+        let enqueued = self.enqueue(&mut copy);
+        let SendAttempt { now, chosen_partition, granted, pushed, direct, .. } = copy;
+        *attempt = SendAttempt { now, chosen_partition, granted, pushed, direct, ..*attempt };
         enqueued
     }
 
@@ -355,6 +377,7 @@ impl ProducerCore {
         let SendAttempt { record, timestamp, .. } = *attempt;
         let now = if record.timestamp.is_some() { self.now() } else { timestamp };
         let size = queues
+            .limits
             .validate_record_and_estimate_size(record, timestamp, now)
             .map_err(|error| Box::new(SendFailure::Rejected(error)))?;
         let count = queues.partition_count();
@@ -401,8 +424,9 @@ impl ProducerCore {
         let is_partition_fixed = first.partition.is_some() || queues.partition_count() == 1;
         JoinRule {
             with_key: is_possible && is_partition_fixed,
-            without_key: is_possible && !queues.needs_key() && (is_partition_fixed || first.key.is_none()),
-            len_max: queues.batch_size_max(),
+            without_key: is_possible && !queues.limits.needs_key() && (is_partition_fixed || first.key.is_none()),
+            reserves_job_headers: queues.limits.reserves_job_headers(),
+            len_max: queues.limits.batch_size_max(),
         }
     }
 

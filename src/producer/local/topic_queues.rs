@@ -2,20 +2,17 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::time::Duration;
 
 use super::accumulator::{BatchLimits, PartitionQueue};
 use super::compression_ratio::CompressionRatio;
 use super::lazy_queues::LazyQueues;
 use super::producer_core::ProducerCore;
-use crate::client::ProducerRecord;
-use crate::config::{TopicCompression, TopicConfig};
+use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::partitioner::StickyPartitioner;
-use crate::record::{BatchBuilder, HEADER_LEN};
+use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
 use crate::sync::{Arc, RwLock};
 use crate::topic::{Topic, is_internal};
-use crate::types::{Compression, Timestamp, TimestampType};
 
 /// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
@@ -44,18 +41,7 @@ pub(in crate::producer) struct TopicPartitionQueues {
     partition_queues: LazyQueues,
     /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
-    limits: RecordLimits,
-}
-
-/// The limits that a record must meet for a topic.
-#[derive(Debug)]
-struct RecordLimits {
-    /// Maximum size in bytes of a batch with a single record, and the name of the setting that imposes it.
-    max_bytes_and_setting_name: (usize, &'static str),
-    /// Whether every record needs a key.
-    needs_key: bool,
-    /// How many milliseconds a timestamp may be in the past and in the future. `None` with `LogAppendTime`.
-    timestamp_before_and_after_max_ms: Option<(Timestamp, Timestamp)>,
+    pub(in crate::producer) limits: RecordLimits,
 }
 
 /// The queues of a topic, for one producer and one version of the broker's topic list.
@@ -216,6 +202,9 @@ impl TopicPartitionQueues {
                 partition_queues.get_or_create(number, || Arc::clone(queue));
             }
         }
+        let store_max = core.engine.topics.disk_usage().limit_bytes().and_then(|limit| usize::try_from(limit).ok());
+        let memory_and_store_limits =
+            [(core.memory.limit(), "buffer.memory"), (store_max.unwrap_or(usize::MAX), "store.max.bytes")];
         TopicPartitionQueues {
             name: Arc::clone(topic.name()),
             sticky: StickyPartitioner::new(limits.size),
@@ -224,7 +213,7 @@ impl TopicPartitionQueues {
                 || limits.linger.is_zero(),
             partition_count: topic.partitions().len(),
             partition_queues,
-            limits: RecordLimits::new(core, topic.config()),
+            limits: RecordLimits::new(topic.name(), topic.config(), &core.config, memory_and_store_limits),
             ratio,
         }
     }
@@ -245,101 +234,12 @@ impl TopicPartitionQueues {
     pub(in crate::producer) fn partition_count(&self) -> i32 {
         i32::try_from(self.partition_count).unwrap_or(i32::MAX) // bounded by MAX_PARTITIONS
     }
-
-    /// Returns whether every record needs a key.
-    pub(super) fn needs_key(&self) -> bool {
-        self.limits.needs_key
-    }
-
-    /// Returns whether `record` is valid if it fits into a batch of [`batch_size_max`](Self::batch_size_max) bytes, and
-    /// gets the current time as its timestamp.
-    #[inline(always)]
-    pub(in crate::producer) fn needs_only_size_check(&self, record: &ProducerRecord<'_>) -> bool {
-        record.timestamp.is_none() && (!self.limits.needs_key || record.key.is_some())
-    }
-
-    /// Validates a record against the topic's limits, and returns an upper bound on its size as a batch of one. Records
-    /// are validated individually, so that an invalid record does not fail a whole batch.
-    #[inline(always)]
-    pub(in crate::producer) fn validate_record_and_estimate_size(
-        &self,
-        record: &ProducerRecord<'_>,
-        timestamp: Timestamp,
-        now: Timestamp,
-    ) -> Result<usize> {
-        let limits = &self.limits;
-        if limits.needs_key && record.key.is_none() {
-            return Err(self.rejection(ErrorKind::InvalidRecord { reason: "a compacted topic needs a key" }, ""));
-        }
-        if let Some((before, after)) = limits.timestamp_before_and_after_max_ms
-            && timestamp != now
-        {
-            check_timestamp(timestamp, now, before, after).map_err(|kind| self.rejection(kind, ""))?;
-        }
-        let size_max = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
-        if size_max > limits.max_bytes_and_setting_name.0 {
-            self.check_exact_size(record, timestamp)?;
-        }
-        Ok(size_max)
-    }
-
-    #[cold]
-    fn check_exact_size(&self, record: &ProducerRecord<'_>, timestamp: Timestamp) -> Result<()> {
-        let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, record.get_headers());
-        if size <= self.batch_size_max() { Ok(()) } else { Err(self.too_large_error(size)) }
-    }
-
-    /// Returns the size in bytes of the largest batch that may be sent, before compression.
-    #[inline]
-    pub(in crate::producer) fn batch_size_max(&self) -> usize {
-        self.limits.max_bytes_and_setting_name.0
-    }
-
-    /// Returns the error for a batch of `size` bytes that exceeds [`batch_size_max`](Self::batch_size_max).
-    #[cold]
-    pub(in crate::producer) fn too_large_error(&self, size: usize) -> Error {
-        let (limit, setting) = self.limits.max_bytes_and_setting_name;
-        self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting)
-    }
-
-    /// Builds the error for a rejected record. It names the topic and the violated setting, because no partition has
-    /// been chosen yet.
-    #[cold]
-    fn rejection(&self, kind: ErrorKind, setting: &str) -> Error {
-        let by = if setting.is_empty() { "" } else { ", limited by " };
-        Error::new(kind).caused_by(Error::illegal_argument(format!("rejected for topic {}{by}{setting}", self.name)))
-    }
-}
-
-impl RecordLimits {
-    fn new(core: &ProducerCore, topic: &TopicConfig) -> Self {
-        let store_max = core.engine.topics.disk_usage().limit_bytes().and_then(|limit| usize::try_from(limit).ok());
-        let millis = |limit: Duration| Timestamp::try_from(limit.as_millis()).unwrap_or(Timestamp::MAX);
-        let timestamps = (topic.get_message_timestamp_type() == TimestampType::CreateTime).then(|| {
-            (millis(topic.get_message_timestamp_before_max()), millis(topic.get_message_timestamp_after_max()))
-        });
-        // With compression, an oversized record may still fit, so the log checks the size instead.
-        let is_compressed = batch_limits(core, topic).compression != Compression::None;
-        let batch_max = (!is_compressed).then(|| (batch_size_max(topic), "max.message.bytes or segment.bytes"));
-        let limits = [(core.config.get_max_request_size(), "max.request.size"), (core.memory.limit(), "buffer.memory")];
-        let store_max = store_max.map(|limit| (limit, "store.max.bytes"));
-        let limits = batch_max.into_iter().chain(limits).chain(store_max);
-        RecordLimits {
-            max_bytes_and_setting_name: limits.min_by_key(|(limit, _)| *limit).unwrap_or((HEADER_LEN, "")),
-            needs_key: topic.get_cleanup_policy().compacts(),
-            timestamp_before_and_after_max_ms: timestamps,
-        }
-    }
 }
 
 /// Returns the batch settings for a topic, combining the producer's and the topic's configuration.
 pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig) -> BatchLimits {
     let config = &core.config;
-    let compression = topic.get_compression_type().codec_to_store(config.get_compression_type());
-    let level = match topic.get_compression_type() {
-        TopicCompression::Producer => config.get_compression_level(compression),
-        TopicCompression::Codec(codec) => topic.get_compression_level(codec),
-    };
+    let (compression, level) = stored_compression(config, topic);
     BatchLimits {
         size: config.get_batch_size().min(batch_size_max(topic)).min(core.memory.limit()),
         linger: config.get_linger(),
@@ -349,26 +249,4 @@ pub(in crate::producer) fn batch_limits(core: &ProducerCore, topic: &TopicConfig
         durability: topic.get_durability(),
         is_job_queue: topic.is_job_queue(),
     }
-}
-
-/// Returns the size in bytes of the largest batch that the topic's logs accept.
-#[inline]
-fn batch_size_max(topic: &TopicConfig) -> usize {
-    topic.get_max_message_bytes().min(usize::try_from(topic.get_segment_bytes()).unwrap_or(usize::MAX))
-}
-
-fn check_timestamp(
-    timestamp: Timestamp,
-    now: Timestamp,
-    before: Timestamp,
-    after: Timestamp,
-) -> std::result::Result<(), ErrorKind> {
-    let reason = if now.saturating_sub(timestamp) > before {
-        "the timestamp is older than message.timestamp.before.max.ms allows"
-    } else if timestamp.saturating_sub(now) > after {
-        "the timestamp is further in the future than message.timestamp.after.max.ms allows"
-    } else {
-        return Ok(());
-    };
-    Err(ErrorKind::InvalidTimestamp { timestamp, reason })
 }

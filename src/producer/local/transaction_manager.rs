@@ -8,7 +8,9 @@ use super::producer_core::ProducerCore;
 use crate::client::{ConsumerGroupMetadata, OffsetAndMetadata};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupError, MemberIdentity, TransactionalCommit};
-use crate::producer::transactions::{TxnOperation, abortable_error, not_transactional_error};
+use crate::producer::transactions::{
+    TxnOperation, TxnPhase, abortable_error, is_fatal, not_transactional_error, wrong_phase_error,
+};
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::types::TopicPartition;
@@ -35,17 +37,6 @@ pub(in crate::producer) struct TransactionManager {
     /// Whether the transaction has been registered with the coordinator. Set under the read lock of `phase`, and read
     /// after a phase change.
     has_partitions: AtomicBool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TxnPhase {
-    Uninitialized,
-    Ready,
-    Open,
-    /// The transaction accepts no more records, and its batches are being written.
-    Flushing,
-    Committing,
-    Aborting,
 }
 
 impl LocalProducer {
@@ -309,30 +300,11 @@ fn group_member_identity(consumer: &ConsumerGroupMetadata) -> Result<Option<Memb
     }
 }
 
-fn is_fatal(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::ProducerFenced { .. } | ErrorKind::InvalidProducerIdMapping { .. })
-}
-
 /// Returns the error for a send whose transaction ended while the send was in progress.
 pub(super) fn transaction_ended_error() -> Error {
     Error::illegal_state(
         "the transaction ended before the record was added: let every send return before you commit or abort",
     )
-}
-
-fn wrong_phase_error(phase: TxnPhase) -> Error {
-    Error::illegal_state(match phase {
-        TxnPhase::Uninitialized => "the producer has a transactional.id: call init_transactions first",
-        TxnPhase::Ready => "no transaction is open: call begin_transaction first",
-        TxnPhase::Open => "a transaction is open: commit or abort it first",
-        TxnPhase::Flushing | TxnPhase::Committing => {
-            "a commit of the transaction has already started: if it failed, call commit_transaction or \
-             abort_transaction"
-        }
-        TxnPhase::Aborting => {
-            "an abort of the transaction has already started: if it failed, call abort_transaction again"
-        }
-    })
 }
 
 #[cfg(test)]
@@ -359,8 +331,7 @@ mod tests {
         producer.send(ProducerRecord::new("t", "in memory")).unwrap().detach();
         let core = match &producer.backend {
             ProducerBackend::Local(local) => local.core(),
-            #[cfg(feature = "kafka")]
-            ProducerBackend::Cluster(_) => unreachable!(),
+            ProducerBackend::Remote(_) => unreachable!(),
         };
         // Simulate a close that has got this far after the commit checked that the producer is open.
         core.close();

@@ -7,7 +7,6 @@ use crate::share::queue::{JobLocation, QueueControls, QueueEvent};
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
 use crate::types::Offset;
-use crate::wait::Waiters;
 
 /// Whether the handler of a delivery should continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,12 +104,6 @@ impl SharePartition {
                 || state.handlers_outliving_delivery.contains(range.delivery_id)
                     && state.in_flight.can_reacquire_expired(range, delivery_count)
         })
-    }
-
-    /// Returns the waiters that are woken when the [standing](SharePartition::standing_of) of a delivery may have
-    /// changed, except when its lock expires.
-    pub(crate) fn delivery_watchers(&self) -> &Waiters {
-        self.group.delivery_watchers()
     }
 
     /// Reports the records that written `changes` have finished. The caller must hold the `state` lock.

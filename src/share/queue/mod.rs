@@ -20,10 +20,8 @@ use crate::error::Result;
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::Partition;
+pub(crate) use crate::types::JOB_HEADER_PREFIX;
 use crate::types::Offset;
-
-/// The prefix of the headers that the jobs layer adds to a record. They precede the application's headers.
-pub(crate) const JOB_HEADER_PREFIX: &str = "__job.";
 
 /// Returns whether the jobs layer has added headers to `record`.
 pub(crate) fn has_job_headers(record: &Record<'_>) -> bool {

@@ -8,12 +8,14 @@ mod directory;
 mod disk;
 mod no_map;
 mod process;
+mod socket;
 
 pub(crate) use directory::{DirectoryScope, PinnedDirectory};
 pub(crate) use disk::RealDisk;
 pub(super) use no_map::Mapping;
 pub(crate) use no_map::WriteMap;
 pub(crate) use process::ForkGuard;
+pub(crate) use socket::{Listener, Poller, Stream};
 
 /// Returns the number of maps that a process may have, which is 0 in this implementation.
 pub(super) fn maps_allowed() -> usize {

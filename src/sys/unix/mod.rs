@@ -20,6 +20,7 @@ mod process;
 mod real_disk;
 #[cfg_attr(target_os = "linux", allow(unsafe_code, reason = "one fcntl call; see the SAFETY comments"))]
 mod record_lock;
+mod socket;
 #[allow(unsafe_code, reason = "a writable memory map; see the SAFETY comment")]
 mod write_map;
 
@@ -30,4 +31,5 @@ pub(super) use mapping::Mapping;
 pub(super) use overlay::map_follows_writes;
 pub(crate) use process::ForkGuard;
 pub(crate) use real_disk::RealDisk;
+pub(crate) use socket::{Listener, Poller, Stream};
 pub(crate) use write_map::WriteMap;

@@ -24,6 +24,8 @@ pub(crate) const WALL_CLOCK_TEMP: &str = "wall-clock.tmp";
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// The temporary file for replacing [`METRICS`].
 pub(crate) const METRICS_TEMP: &str = "thalweg.prom.tmp";
+/// The socket on which the running broker serves other processes.
+pub(crate) const SOCKET: &str = "thalweg.sock";
 /// The file that marks a directory as a backup that may contain open transactions. The first broker that opens the
 /// backup aborts those transactions, and then removes this file.
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";

@@ -20,7 +20,8 @@
 //! that do. It has no `=`, because the first release would parse such a line as a setting.
 //!
 //! All settings are written, including defaults, so that a topic keeps its settings when a later release changes a
-//! default.
+//! default. A line such as `explicit: retention.ms min.insync.replicas:1` lists those that were given explicitly, with the
+//! values of keys that have no effect. It has no `=` either, so older releases skip it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -98,6 +99,10 @@ impl TopicFile {
         for (key, value) in self.config.to_properties() {
             let _ = writeln!(text, "{key}={value}"); // writing to a String cannot fail
         }
+        let explicit = self.config.explicit_list();
+        if !explicit.is_empty() {
+            _ = writeln!(text, "{EXPLICIT_SETTINGS_PREFIX} {explicit}");
+        }
         let crc = crc32fast::hash(text.as_bytes());
         let _ = writeln!(text, "crc32={crc:08x}");
         text
@@ -134,6 +139,7 @@ impl TopicFile {
                 partitions_with_directory.split_whitespace().map(number).collect::<Option<BTreeSet<i32>>>()
             },
         );
+        let explicit = body.lines().find_map(|line| line.strip_prefix(EXPLICIT_SETTINGS_PREFIX)).unwrap_or_default();
         Ok(TopicFile {
             state,
             id: value("topic.id").and_then(parse_topic_id).ok_or("the topic id is missing")?,
@@ -143,7 +149,9 @@ impl TopicFile {
                     partitions_with_directory.ok_or("the list of materialized partitions is invalid")
                 })
                 .transpose()?,
-            config: TopicConfig::from_properties(settings).map_err(|error| error.to_string())?,
+            config: TopicConfig::from_properties(settings)
+                .map_err(|error| error.to_string())?
+                .with_explicit_list(explicit),
         })
     }
 
@@ -167,6 +175,9 @@ fn verify_and_strip_checksum(text: &str) -> Result<&str, String> {
 
 /// The prefix of the line in a topic file that lists the partitions whose directory has been created.
 const CREATED_PARTITIONS_PREFIX: &str = "made:";
+
+/// The prefix of the line in a topic file that lists the settings that were given explicitly.
+const EXPLICIT_SETTINGS_PREFIX: &str = "explicit:";
 
 const NON_CONFIG_KEYS: [&str; 4] = ["version", "state", "topic.id", "partitions"];
 

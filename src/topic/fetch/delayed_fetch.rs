@@ -1,8 +1,8 @@
 //! The size limits of a fetch, and its wait for `min_bytes`, like Kafka's `DelayedFetch`.
 
 use std::borrow::Borrow;
-use std::time::Instant;
 
+use super::append_watch::{AppendWatch, wait_for_appends};
 use super::options::FetchOptions;
 use crate::config::IsolationLevel;
 use crate::error::Result;
@@ -21,6 +21,8 @@ pub(crate) struct FetchLimits {
     pub(crate) may_span_segments: bool,
     /// Wakes async fetches at their deadlines. It is `None` in a read-only broker, which has no timer thread.
     pub(crate) async_wait_deadlines: Option<Arc<Deadlines>>,
+    /// The announcements of the directory's writer, if that is another process.
+    pub(crate) append_watch: Option<Box<dyn AppendWatch>>,
     /// Number of consumer positions that were reset because they were past the log end. Consumers increment it, and
     /// only statistics read it.
     pub(crate) resets_past_log_end_count: AtomicU64,
@@ -302,8 +304,7 @@ impl Partition {
                 return if fetched.is_empty() { Err(error) } else { Ok(fetched) };
             }
             let parked = DelayedFetch::new(&waiter, [(self, Some(&fetched))], missing_bytes);
-            let until = self.next_poll_time(deadline);
-            waiter.wait_until(until);
+            wait_for_appends([(self, fetched.high_watermark())].into_iter(), &waiter, deadline);
             drop(parked);
             let is_expired = deadline.is_some_and(|deadline| deadline <= self.clock().instant());
             let mut pass = FetchAttempt::new(options, self.fetch_limits());
@@ -314,23 +315,7 @@ impl Partition {
             }
         }
     }
-
-    /// Returns the time at which a waiting fetch must read the partition again, even if nothing wakes it. That is
-    /// normally `deadline`. If another process writes the log, no wake-ups arrive, so the result is at most
-    /// `POLL_INTERVAL` from now.
-    pub(crate) fn next_poll_time(&self, deadline: Option<Instant>) -> Option<Instant> {
-        match self.opened_log() {
-            Some(log) if log.is_written_by_other_process() => {
-                let next = self.clock().instant() + POLL_INTERVAL;
-                Some(deadline.map_or(next, |deadline| deadline.min(next)))
-            }
-            _ => deadline,
-        }
-    }
 }
-
-/// The polling interval for a log that another process writes.
-const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use super::append_watch::wait_for_appends;
 use super::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 use super::future::AsyncFetchWait;
 use super::options::FetchOptions;
@@ -143,9 +144,11 @@ impl Fetcher {
             let Some(first) = self.partitions.first() else { return results };
             let clock = first.partition.clock();
             let deadline = *deadline.get_or_insert_with(|| clock.instant().checked_add(self.options.max_wait));
-            let until = self.partitions.iter().fold(deadline, |until, entry| entry.partition.next_poll_time(until));
             let parked = self.register_delayed_fetch(&results, missing);
-            self.waiter.wait_until(until);
+            let seen = self.partitions.iter().zip(&results);
+            let seen =
+                seen.map(|(entry, result)| (&*entry.partition, result.as_ref().map_or(0, Fetched::high_watermark)));
+            wait_for_appends(seen, &self.waiter, deadline);
             drop(parked);
             let is_expired = deadline.is_some_and(|deadline| deadline <= clock.instant());
             is_last_pass = self.waiter.take_interruption() || is_expired;

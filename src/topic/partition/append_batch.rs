@@ -3,8 +3,8 @@
 use super::Partition;
 use crate::config::Acks;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{AppendInfo, Log, PooledDecompressor};
-use crate::record::{BatchRejection, ValidationRules, validate};
+use crate::log::{AppendInfo, Log, PooledDecompressor, ProducerBatch};
+use crate::record::{BatchRejection, BatchStamp, ValidationRules, validate};
 use crate::sync::Arc;
 use crate::topic::topic_name::is_internal;
 use crate::types::{Durability, Offset, Timestamp};
@@ -30,7 +30,8 @@ impl Partition {
     /// appended, or none.
     ///
     /// The call always validates every record, and assigns the offsets. The batch is stored as it is if its codec matches the
-    /// topic's `compression.type`. Otherwise it is recompressed.
+    /// topic's `compression.type`. Otherwise it is recompressed. A job queue also removes the headers that start with
+    /// `__job.`.
     ///
     /// With [`Acks::All`], the call returns when the records are as durable as the topic's [`Durability`] requires, and consumers
     /// can see them. Concurrent calls share one sync. With other values, it returns when the batch is in the log. The
@@ -75,7 +76,7 @@ impl Partition {
         let synced_by_caller = waits && self.requires_fsync(Durability::Os)?;
         self.log_if_batch_is_acceptable(batch.len())?; // reject it before paying for the copy
         let append = |checked: &mut [u8]| self.append(checked, Durability::Os, synced_by_caller);
-        let appended = self.validate_and_append(&mut batch.to_vec(), false, usize::MAX, append)?;
+        let appended = self.validate_and_append(&mut batch.to_vec(), false, None, append)?;
         let end = appended.last_offset + 1;
         if waits && !self.meets_durability(end, Durability::Os)? {
             self.sync_to(end)?;
@@ -87,19 +88,19 @@ impl Partition {
     /// header in place and does not wait for a sync.
     ///
     /// If `allow_transactional` is set, `append` must check that a transactional batch belongs to an open transaction.
-    /// `max_decompressed_bytes` limits the decompressed size of the records, in addition to the topic's limit.
+    /// `max_decompressed_bytes` replaces the topic's limit on the decompressed size of the records.
     pub(crate) fn validate_and_append(
         &self,
         batch: &mut [u8],
         allow_transactional: bool,
-        max_decompressed_bytes: usize,
+        max_decompressed_bytes: Option<usize>,
         append: impl FnOnce(&mut [u8]) -> Result<AppendInfo>,
     ) -> Result<AppendedBatch> {
         let log = self.log_if_batch_is_acceptable(batch.len())?;
         let rules = ValidationRules::from_config(&log.config(), self.clock().now());
         let rules = ValidationRules {
             allows_transactional: allow_transactional,
-            decompressed_bytes_max: rules.decompressed_bytes_max.min(max_decompressed_bytes),
+            decompressed_bytes_max: max_decompressed_bytes.unwrap_or(rules.decompressed_bytes_max),
             ..rules
         };
         let rebuilt = validate(batch, &rules, &mut PooledDecompressor::take());
@@ -117,6 +118,11 @@ impl Partition {
             log_append_time: appended.log_append_time,
             is_duplicate: appended.is_duplicate,
         })
+    }
+
+    /// Returns where a repeated request was stored, if it was.
+    pub(crate) fn find_stamped(&self, stamp: BatchStamp) -> Result<Option<ProducerBatch>> {
+        if self.has_directory() { self.log()?.find_stamped(stamp, self.clock().now()) } else { Ok(None) }
     }
 
     /// Returns the log if it can accept an external batch of `size` bytes.

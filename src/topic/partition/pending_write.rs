@@ -46,6 +46,11 @@ impl PendingWrite {
         &self.partition
     }
 
+    /// Returns the partition and the offset to sync, unless the write is complete.
+    pub(crate) fn sync_target(&self) -> Option<(Arc<Partition>, Offset)> {
+        (self.is_complete().ok() == Some(false)).then(|| (Arc::clone(&self.partition), self.end_offset))
+    }
+
     /// Blocks until the write is complete. The calling thread performs the fsync unless another thread is already syncing.
     pub(crate) fn wait(&self) -> Result<()> {
         if self.is_complete()? { Ok(()) } else { self.partition.sync_to(self.end_offset) }

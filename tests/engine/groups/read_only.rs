@@ -32,7 +32,7 @@ fn copy_as_if_killed(from: &Path) -> tempfile::TempDir {
             if entry.path().is_dir() {
                 fs::create_dir(&to).unwrap();
                 copy(&entry.path(), &to);
-            } else {
+            } else if entry.path().is_file() {
                 fs::copy(entry.path(), to).unwrap();
             }
         }

@@ -5,6 +5,7 @@
 mod async_workers;
 mod cancel;
 mod damage;
+mod forwarding;
 mod limits;
 mod logging;
 #[cfg(feature = "cron")]

@@ -368,22 +368,3 @@ fn queue_that_uses_no_job_feature_stores_no_job_state() {
     Background::of(&w.broker).run().unwrap();
     assert!(w.restart(Restart::Close).broker.topic("__thalweg_jobs").is_err());
 }
-
-#[test]
-fn job_with_the_copied_headers_of_another_has_its_own_id() {
-    let w = World::new();
-    let original = w.q.job("original").delay(SECOND).push().wait().unwrap().id;
-    w.advance(HOUR);
-    let job = w.take();
-    assert_eq!(job.id(), original);
-    let partition = w.broker.partition(&TopicPartition::new("q", 0)).unwrap();
-    let stored = partition.fetch(0, &Default::default()).unwrap().decode(true).unwrap();
-    let header = stored.iter().next().unwrap().headers().get("__job.id").unwrap().value().unwrap();
-    job.set_result("result").unwrap();
-    job.accept().wait().unwrap();
-
-    let follow_up = ProducerRecord::new("q", "follow-up").header("__job.id", Some(header));
-    w.q.producer().send(follow_up).unwrap().wait().unwrap();
-    let job = w.take();
-    assert!(job.text() == "follow-up" && job.id() != original);
-}

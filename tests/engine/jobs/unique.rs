@@ -261,13 +261,14 @@ fn invalid_job_is_rejected_and_changes_nothing() {
 }
 
 #[test]
-fn malformed_job_headers_from_a_producer_are_ignored() {
+fn malformed_job_headers_from_before_the_topic_was_a_queue_are_ignored() {
     let w = World::new();
+    w.broker.create_topic("later", 1, thalweg::TopicConfig::new()).unwrap();
     for (name, value) in
         [("__job.id", "x"), ("__job.id", "1-2-3-4"), ("__job.key", "replace:x"), ("__job.recurring", "::")]
     {
-        w.q.producer().send(ProducerRecord::new("q", "job").header(name, Some(value))).unwrap().wait().unwrap();
+        w.q.producer().send(ProducerRecord::new("later", "job").header(name, Some(value))).unwrap().wait().unwrap();
     }
-    unique(&w, "key");
-    assert_eq!(w.restart(Restart::Kill).run_all().len(), 5);
+    w.broker.queue("later").unwrap().job("job").unique("key").push().wait().unwrap();
+    assert_eq!(w.restart(Restart::Kill).broker.queue("later").unwrap().run_due(|_| ()).unwrap(), 5);
 }

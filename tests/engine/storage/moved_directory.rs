@@ -3,9 +3,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::time::Duration;
 
 use thalweg::{
-    Broker, ErrorKind, ProducerConfig, ProducerRecord, Result, Severity, TopicConfig, TopicPartition, verify,
+    Broker, BrokerConfig, ErrorKind, ProducerConfig, ProducerRecord, Result, Severity, TopicConfig, TopicPartition,
+    verify,
 };
 
 use crate::support::{open, send_each};
@@ -106,4 +108,20 @@ fn directory_stays_locked_after_lock_file_is_removed() {
     assert!(dir.path().join(".lock").exists(), "the lock file should be recreated for other processes");
     broker.close().unwrap();
     open(dir.path()).unwrap();
+}
+
+#[test]
+fn open_waits_for_the_lock_up_to_its_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let open_within = |timeout| Broker::open_with(dir.path(), BrokerConfig::new().lock_timeout(timeout));
+    let old = Broker::open(dir.path()).unwrap();
+    let error = open_within(Duration::from_millis(50)).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::DirectoryLocked { .. }), "{error}");
+    std::thread::scope(|scope| {
+        let new = scope.spawn(|| open_within(Duration::from_secs(600)));
+        old.create_topic("t", 1, TopicConfig::new()).unwrap();
+        old.close().unwrap();
+        let new = new.join().unwrap().unwrap();
+        assert!(new.recovery().clean && new.topic("t").is_ok());
+    });
 }

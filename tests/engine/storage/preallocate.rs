@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use thalweg::{DumpOptions, RepairOptions, Severity, TopicConfig, dump, repair, verify};
+use thalweg::{Broker, BrokerConfig, DumpOptions, RepairOptions, Severity, TopicConfig, dump, repair, verify};
 
 use crate::support::{TestDir, all_values, no_fsync, open, send_each, tp};
 
@@ -24,7 +24,7 @@ fn copy(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             fs::create_dir(&to).unwrap();
             copy(&entry.path(), &to);
-        } else {
+        } else if entry.path().is_file() {
             fs::copy(entry.path(), &to).unwrap();
         }
     }
@@ -103,4 +103,17 @@ fn preallocated_tail_does_not_count_toward_retention_bytes() {
     assert!(CAPACITY < partition.size().unwrap() && partition.size().unwrap() < 2 * CAPACITY);
     assert_eq!(partition.log_start().unwrap(), 0);
     assert_eq!(all_values(&broker), values(30));
+}
+
+#[test]
+fn size_limit_disables_preallocation() {
+    let store = TestDir::new();
+    let open_with_limit = || Broker::open_with(store.dir.path(), BrokerConfig::new().store_max_bytes(Some(16 << 20)));
+    let config = TopicConfig::new().segment_bytes(128 << 20).preallocate(true);
+    open_with_limit().unwrap().create_topic(tp(0).topic(), 1, config).unwrap();
+    for _ in 0..2 {
+        let broker = open_with_limit().unwrap();
+        send_each(&broker, values(1));
+        assert!(fs::metadata(store.file("00000000000000000000.log")).unwrap().len() < 16 << 20);
+    }
 }

@@ -7,6 +7,8 @@
 mod compaction;
 mod journal;
 mod share_groups;
+#[cfg(not(thalweg_portable))]
+mod socket;
 
 use std::fs;
 use std::net::TcpListener;
@@ -324,7 +326,7 @@ fn copy_all(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             fs::create_dir(&to).unwrap();
             copy_all(&entry.path(), &to);
-        } else {
+        } else if entry.path().is_file() {
             fs::copy(entry.path(), &to).unwrap();
         }
     }

@@ -7,9 +7,10 @@ pub(crate) const LANES: [(&str, i32); 7] =
     [("kept", 0), ("kept", 1), ("kept", 2), ("retained", 0), ("retained", 1), ("deletable", 0), ("deletable", 1)];
 
 /// Builds a record id from the child's run, the sender, the lane, and the sender's sequence number in that lane.
+/// The id is never 0, which stands for a corrupt record.
 pub(crate) fn id(run: u64, sender: u64, lane: usize, sequence: u64) -> u64 {
     assert!(sender < 16 && sequence < 1 << 28);
-    (run & 0xff_ffff) << 40 | sender << 36 | (lane as u64) << 32 | sequence
+    1 << 63 | (run & 0x7f_ffff) << 40 | sender << 36 | (lane as u64) << 32 | sequence
 }
 
 /// Splits a record id into a key for its run, sender and lane, and its sequence number.

@@ -1,4 +1,4 @@
-//! The producer for a Kafka cluster, independent of the client library that talks to it.
+//! The producer for a broker in another process, independent of the transport that reaches it.
 //!
 //! Partitions are chosen here, with the same partitioners as for a local broker.
 
@@ -13,28 +13,40 @@ use super::interceptors::Interceptors;
 use super::local::callbacks::is_in_callback;
 use super::partitioner::{StickyPartitioner, choose_partition};
 use super::producer::{Producer, ProducerBackend, TrySendError};
+use super::schedule::{check_can_schedule, must_choose_partition_when_scheduling};
 use super::send_all::SentAll;
 use super::send_future::SendFuture;
 use super::stats::{ProducerCounters, ProducerStats};
 use super::transactions::{TxnOperation, abortable_error, not_transactional_error};
-use crate::client::ProducerRecord;
+use crate::client::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::Client;
 use crate::schedule::ScheduleAck;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
-use crate::wait::{Deadlines, OneShot};
+use crate::wait::{CompletionFuture, Deadlines, OneShot, block_on, check_may_wait_for_replies};
 
 /// The result of a metadata request: the topic's partition count, or `None` if the topic does not exist.
 pub(crate) type PartitionCount = Result<Option<i32>>;
 
-/// The operations that a producer needs from a Kafka client library.
+/// The operations that a producer needs from a Kafka client library, or from the local socket.
 pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     /// Requests a topic's partition count. The result arrives asynchronously.
     fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>>;
+
+    /// Returns a number that changes when the partition counts must be requested again. The default never changes.
+    fn metadata_generation(&self) -> u64 {
+        0
+    }
+
+    /// Returns whether a sender can expect a response to a metadata request. If not, it keeps using an outdated count.
+    fn can_wait_for_metadata(&self) -> bool {
+        true
+    }
 
     /// Queues a record, and completes `delivery` when its delivery report arrives. Returns `false` if the client's
     /// buffer is full.
@@ -43,6 +55,24 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     ///
     /// The record was rejected permanently.
     fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<DeliveryReport>) -> Result<bool>;
+
+    /// Sends the queued records now, so that later requests cannot overtake them.
+    fn send_open_batches(&self) {}
+
+    /// Schedules a record, whose partition is set unless the broker is to choose it.
+    fn schedule(&self, _record: &ProducerRecord<'_>, _at: Timestamp) -> Result<ScheduleAck> {
+        Err(Error::illegal_state(
+            "a Kafka cluster does not support scheduled records: schedule them on a local broker, and mirror it",
+        ))
+    }
+
+    /// Returns whether the queued records are still delivered after the producer was dropped.
+    fn sends_after_drop(&self) -> bool {
+        false
+    }
+
+    /// Called once, when the producer has been closed or dropped.
+    fn on_closed(&self) {}
 
     /// Returns a signal that completes when buffer space may be available again.
     fn buffer_space_signal(&self) -> Arc<OneShot<()>>;
@@ -61,19 +91,19 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
 
     fn schemas(&self) -> Arc<dyn Schemas>;
 
-    /// Fails if the `Cluster` handle has been closed.
+    /// Fails if the handle that created the producer has been closed.
     fn check_open(&self) -> Result<()>;
 }
 
-/// A producer that sends to a Kafka cluster.
+/// A producer that sends through a [`ProducerTransport`].
 #[derive(Debug)]
-pub(super) struct ClusterProducer {
+pub(super) struct RemoteProducer {
     config: ProducerConfig,
     interceptors: Interceptors,
     topics: Arc<MetadataCache>,
     closed: AtomicBool,
-    /// The error of the first record in the current transaction that was rejected before it reached the Kafka client
-    /// library. The library never saw that record, so this producer must fail the commit itself.
+    /// The error of the first record in the current transaction that was rejected before it reached the
+    /// transport. The transport never saw that record, so this producer must fail the commit itself.
     first_rejection: Mutex<Option<Error>>,
     created_at: Instant,
     /// Only the transaction timings are recorded in these counters.
@@ -94,6 +124,8 @@ struct TopicMetadata {
     partitions: i32,
     sticky: StickyPartitioner,
     fetched_at: Instant,
+    /// The transport's [generation](ProducerTransport::metadata_generation) before the count was requested.
+    generation: u64,
 }
 
 #[derive(Debug)]
@@ -104,9 +136,9 @@ struct MetadataCache {
 }
 
 impl MetadataCache {
-    fn insert(&self, name: &str, partitions: i32) -> Arc<TopicMetadata> {
+    fn insert(&self, name: &str, partitions: i32, generation: u64) -> Arc<TopicMetadata> {
         let sticky = StickyPartitioner::new(self.batch_size);
-        let known = Arc::new(TopicMetadata { partitions, sticky, fetched_at: SystemClock.instant() });
+        let known = Arc::new(TopicMetadata { partitions, sticky, fetched_at: SystemClock.instant(), generation });
         self.by_name.lock().insert(name.into(), Arc::clone(&known));
         known
     }
@@ -120,9 +152,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Producer {
     /// Creates a producer that sends through `writer`. `config` must already be validated.
-    pub(crate) fn for_cluster(config: ProducerConfig, writer: Box<dyn ProducerTransport>) -> Self {
+    pub(crate) fn for_remote_broker(config: ProducerConfig, writer: Box<dyn ProducerTransport>) -> Self {
         Producer {
-            backend: ProducerBackend::Cluster(Box::new(ClusterProducer {
+            backend: ProducerBackend::Remote(Box::new(RemoteProducer {
                 interceptors: Interceptors::new(&config),
                 topics: Arc::new(MetadataCache { batch_size: config.get_batch_size(), by_name: Mutex::default() }),
                 config,
@@ -137,19 +169,19 @@ impl Producer {
     }
 }
 
-impl ClusterProducer {
+impl RemoteProducer {
     pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Ack> {
-        pollster::block_on(self.send_inner(record, true))
+        block_on(self.send_inner(record, true))
     }
 
     pub(super) fn try_send<'a>(&self, record: ProducerRecord<'a>) -> std::result::Result<Ack, TrySendError<'a>> {
-        let result = pollster::block_on(self.send_inner(record.clone(), false));
+        let result = block_on(self.send_inner(record.clone(), false));
         result.map_err(|error| TrySendError { record, error })
     }
 
     pub(super) fn send_async<'a>(&'a self, record: ProducerRecord<'a>) -> SendFuture<'a> {
         let sending: Pin<Box<dyn Future<Output = Result<Ack>> + Send + 'a>> = Box::pin(self.send_inner(record, true));
-        SendFuture::for_cluster(sending)
+        SendFuture::for_remote_broker(sending)
     }
 
     pub(super) fn send_all<'a>(&self, records: impl IntoIterator<Item = ProducerRecord<'a>>) -> Result<SentAll> {
@@ -162,7 +194,7 @@ impl ClusterProducer {
     }
 
     pub(super) fn partitions_for(&self, name: &str) -> Result<Vec<TopicPartition>> {
-        let topic = pollster::block_on(self.topic(name, None, self.max_block_deadline()))?;
+        let topic = block_on(self.topic(name, None, self.max_block_deadline()))?;
         Ok((0..topic.partitions).map(|number| TopicPartition::new(name, number)).collect())
     }
 
@@ -187,10 +219,21 @@ impl ClusterProducer {
         Ok(())
     }
 
-    pub(super) fn schedule(&self, _: ProducerRecord<'_>, _: Timestamp) -> Result<ScheduleAck> {
-        Err(Error::illegal_state(
-            "a Kafka cluster does not support scheduled records: schedule them on a local broker, and mirror it",
-        ))
+    pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
+        self.check_open()?;
+        check_can_schedule(&self.config)?;
+        let intercepted = (!self.interceptors.is_empty()).then(|| self.interceptors.on_send(&record));
+        let mut record = intercepted.as_ref().map_or(record, OwnedRecord::as_record);
+        if must_choose_partition_when_scheduling(&record, &self.config) {
+            let topic = block_on(self.topic(record.topic, None, Some(SystemClock.instant())))?;
+            record.partition =
+                Some(choose_partition(&record, &self.config, &topic.sticky, topic.partitions)?.partition);
+        }
+        self.transport.schedule(&record, at)
+    }
+
+    pub(super) fn write_open_batches(&self) {
+        self.transport.send_open_batches();
     }
 
     pub(super) fn schemas(&self) -> Arc<dyn Schemas> {
@@ -231,12 +274,16 @@ impl ClusterProducer {
             return Ok(());
         }
         let deadline = if is_in_callback() { Some(SystemClock.instant()) } else { deadline };
-        if self.transport.flush(deadline) {
+        let is_flushed = self.transport.flush(deadline);
+        if !is_flushed {
+            self.transport.fail_undelivered_records();
+        }
+        self.transport.on_closed();
+        if is_flushed {
             return Ok(());
         }
-        self.transport.fail_undelivered_records();
-        let what = "the producer was closed before the cluster acknowledged all records; the remaining records failed"
-            .to_owned();
+        let what =
+            "the producer was closed before all records were acknowledged; the remaining records failed".to_owned();
         Err(Error::new(ErrorKind::Timeout { what }))
     }
 
@@ -324,45 +371,54 @@ impl ClusterProducer {
             let size = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
             topic.sticky.on_append(size, true, topic.partitions, |_| 0);
         }
-        Ok(Ack::from_cluster_delivery(delivery))
+        Ok(Ack::from_delivery_report(delivery))
     }
 
     /// Returns a topic's metadata. Waits until `deadline` for the topic, and for `partition` if one is given, to exist.
     async fn topic(&self, name: &str, partition: Option<i32>, deadline: Option<Instant>) -> Result<Arc<TopicMetadata>> {
         let now = SystemClock.instant();
         let is_enough = |topic: &Arc<TopicMetadata>| partition.is_none_or(|number| number < topic.partitions);
+        let is_usable = |topic: &Arc<TopicMetadata>| {
+            topic.generation == self.transport.metadata_generation() || !self.transport.can_wait_for_metadata()
+        };
         let known = self.topics.by_name.lock().get(name).cloned();
-        if let Some(known) = known.filter(is_enough) {
+        if let Some(known) = known.filter(is_enough).filter(is_usable) {
             if known.fetched_at + METADATA_MAX_AGE <= now {
-                self.refresh_metadata(name, known.partitions);
+                self.refresh_metadata(name, known.partitions, known.generation);
             }
             return Ok(known);
         }
         check_topic_name(name)?;
+        check_may_wait_for_replies()?;
         loop {
             self.check_open()?;
+            let generation = self.transport.metadata_generation();
             let response = self.transport.request_partition_count(name);
             // Wait for the metadata response even after `deadline`, because without a response it is unknown whether
             // the topic exists.
-            let response = response.wait_async(self.transport.deadlines(), None).await;
-            let missing = match response.unwrap_or(Ok(None)) {
+            let response = if self.transport.can_wait_for_metadata() {
+                CompletionFuture::new(response).await
+            } else {
+                let what = "the broker cannot be reached".to_owned();
+                let response = response.wait_async(self.transport.deadlines(), deadline).await;
+                response.unwrap_or_else(|| Err(Error::new(ErrorKind::Timeout { what })))
+            };
+            let missing = match response {
                 Ok(Some(partitions)) => {
-                    let known = self.topics.insert(name, partitions);
+                    let known = self.topics.insert(name, partitions, generation);
                     if is_enough(&known) {
                         return Ok(known);
                     }
                     crate::topic::unknown_partition_error(name, partition.unwrap_or(0), partitions)
                 }
                 Ok(None) => Error::new(ErrorKind::UnknownTopicOrPartition { topic: name.to_owned(), partition: None }),
+                Err(error) if matches!(error.kind(), ErrorKind::NotRunning { .. }) => return Err(error), // it has waited
                 Err(error) if error.is_retriable() => error,
                 Err(error) => return Err(error),
             };
             let now = SystemClock.instant();
             if deadline.is_some_and(|deadline| deadline <= now) {
-                let what = format!(
-                    "the topic or partition was not found on the cluster within {:?}",
-                    self.config.get_max_block()
-                );
+                let what = format!("the topic or partition was not found within {:?}", self.config.get_max_block());
                 return Err(Error::new(ErrorKind::Timeout { what }).caused_by(missing));
             }
             let retry_at = Some(deadline.map_or(now + RETRY_INTERVAL, |deadline| deadline.min(now + RETRY_INTERVAL)));
@@ -371,28 +427,32 @@ impl ClusterProducer {
     }
 }
 
-impl ClusterProducer {
+impl RemoteProducer {
     /// Refreshes a topic's partition count in the background. The cached count stays in use until the response arrives.
-    fn refresh_metadata(&self, name: &str, partitions: i32) {
-        self.topics.insert(name, partitions); // resets the age, so that other senders do not refresh too
+    fn refresh_metadata(&self, name: &str, partitions: i32, generation: u64) {
+        self.topics.insert(name, partitions, generation); // resets the age, so that other senders do not refresh too
         let (topics, name) = (Arc::clone(&self.topics), name.to_owned());
         self.transport.request_partition_count(&name).on_complete(Box::new(move |response| {
             if let Ok(Some(now)) = response
                 && now != partitions
             {
-                topics.insert(&name, now);
+                topics.insert(&name, now, generation);
             }
         }));
     }
 }
 
-impl Drop for ClusterProducer {
+impl Drop for RemoteProducer {
     fn drop(&mut self) {
-        if let Err(error) = self.close_until(SystemClock.instant().checked_add(CLOSE_ON_DROP_TIMEOUT)) {
+        if self.transport.sends_after_drop() && !self.closed.swap(true, Ordering::AcqRel) {
+            self.transport.flush(SystemClock.instant().checked_add(Client::DROP_TIMEOUT)); // the process may be about to exit
+            self.transport.on_closed();
+        } else if let Err(error) = self.close_until(SystemClock.instant().checked_add(CLOSE_ON_DROP_TIMEOUT)) {
             tracing::warn!("error while dropping a producer: {error}");
         }
     }
 }
 
-/// How long dropping a producer waits for the cluster to acknowledge its records.
-const CLOSE_ON_DROP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long dropping a cluster's producer waits for its records to be acknowledged. A new producer first needs a
+/// producer id, which librdkafka requests at intervals of 500 ms.
+const CLOSE_ON_DROP_TIMEOUT: Duration = Duration::from_secs(3);

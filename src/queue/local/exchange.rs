@@ -5,8 +5,8 @@
 //! its next delivery just as if it had written them itself.
 
 use super::combiner::{Combiner, RequestSlot};
-use super::deliveries::WorkerPool;
-use super::delivery::Delivery;
+use super::delivery::LocalDelivery;
+use super::pool::WorkerPool;
 use crate::error::{Error, Result};
 use crate::share::{AckAction, BatchedStateWrite, DeferredWakeups, ShareAck, StagedAcquisition};
 use crate::sync::{Arc, CachePadded};
@@ -19,13 +19,13 @@ const COMBINER_COUNT: usize = 16;
 pub(super) struct JobExchanger([CachePadded<Combiner<Exchange>>; COMBINER_COUNT]);
 
 /// One worker's storage for its exchanges.
-pub(super) type ExchangeSlot = Arc<RequestSlot<Exchange>>;
+pub(in crate::queue) type ExchangeSlot = Arc<RequestSlot<Exchange>>;
 
 /// One worker's exchange. All fields are empty between exchanges.
 #[derive(Debug, Default)]
-pub(super) struct Exchange {
+pub(in crate::queue) struct Exchange {
     /// The finished job, which becomes the next job if there is one.
-    job: Option<Delivery>,
+    job: Option<LocalDelivery>,
     /// The outcome of the finished job, until it is staged.
     end: Option<AckAction>,
     staged_end: Option<Arc<BatchedStateWrite>>,
@@ -41,10 +41,10 @@ impl JobExchanger {
         &self,
         pool: &WorkerPool,
         slot: &ExchangeSlot,
-        job: Delivery,
+        job: LocalDelivery,
         end: AckAction,
-    ) -> Option<Delivery> {
-        let index = job.topic_partition().partition().unsigned_abs() as usize % COMBINER_COUNT;
+    ) -> Option<LocalDelivery> {
+        let index = job.record().topic_partition().partition().unsigned_abs() as usize % COMBINER_COUNT;
         {
             let mut exchange = slot.lock();
             exchange.job = Some(job);

@@ -36,7 +36,7 @@ struct CombinerState<T> {
 
 /// The storage for one thread's request, which the leader replaces with the response. It is reused for each request.
 #[derive(Debug, Default)]
-pub(super) struct RequestSlot<T> {
+pub(in crate::queue) struct RequestSlot<T> {
     value: Mutex<T>,
     /// Set by the leader when its round has ended, and cleared by the owner before it queues the slot. The owner also
     /// reads it under the combiner's lock before it leads or sleeps, and then cannot see a stale `false`.

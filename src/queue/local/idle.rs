@@ -8,7 +8,7 @@ use crate::wait::Waiter;
 
 /// The idle workers of a pool. The first one waits on the log for new records.
 #[derive(Debug, Default)]
-pub(super) struct IdleWorkers(Mutex<VecDeque<Arc<Waiter>>>);
+pub(in crate::queue) struct IdleWorkers(Mutex<VecDeque<Arc<Waiter>>>);
 
 /// A worker's entry in the idle queue. Dropping it removes the worker from the queue.
 #[derive(Debug)]

@@ -1,0 +1,87 @@
+//! Opening a data directory, which starts the broker and then its local socket.
+
+use std::path::{Path, PathBuf};
+
+use crate::broker::{BackgroundMode, Broker};
+use crate::clock::SystemClock;
+use crate::config::{BrokerConfig, ConnectionConfig};
+use crate::error::{Error, Result};
+use crate::socket::{Connection, SocketListener};
+use crate::sync::Arc;
+use crate::sys::RealDisk;
+
+impl Broker {
+    /// Opens a data directory, and recovers it after a crash. A missing directory is created.
+    ///
+    /// [`recovery`](Broker::recovery) reports what was found. A damaged partition does not prevent the others from opening.
+    ///
+    /// # Errors
+    ///
+    /// - [`DirectoryLocked`](crate::ErrorKind::DirectoryLocked) if the directory is already open.
+    /// - [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory) if it contains something else.
+    /// - [`Io`](crate::ErrorKind::Io) if this user lacks write permission for a file that the broker appends to.
+    ///
+    /// In these three cases, the directory is unchanged apart from its lock file. Other errors of the operating system
+    /// are also reported as `Io`.
+    pub fn open(directory: impl AsRef<Path>) -> Result<Self> {
+        Broker::open_with(directory, BrokerConfig::new())
+    }
+
+    /// Opens a data directory like [`open`](Broker::open), with the given settings. They apply until the broker is closed.
+    ///
+    /// ```
+    /// use thalweg::{Broker, BrokerConfig, StoreFullPolicy};
+    ///
+    /// # fn main() -> thalweg::Result<()> {
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let dir = dir.path();
+    /// let config = BrokerConfig::new().store_max_bytes(Some(1 << 30)).store_full_policy(StoreFullPolicy::DropOldest);
+    /// let broker = Broker::open_with(dir, config)?;
+    /// println!("{}", broker.stats());
+    /// # broker.close()
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`open`](Broker::open), and [`InvalidConfig`](crate::ErrorKind::InvalidConfig).
+    pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
+        config.check()?;
+        let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());
+        let disk = RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier());
+        let broker =
+            Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, BackgroundMode::Threads)?;
+        if is_listening && let Some(listener) = SocketListener::start(&broker, &path) {
+            broker.attach(Box::new(listener));
+        }
+        Ok(broker)
+    }
+
+    /// Connects to the process that has a data directory open. See [Other processes](crate::manual::processes).
+    ///
+    /// # Errors
+    ///
+    /// - [`NotRunning`](crate::ErrorKind::NotRunning) if no process listens on the directory's socket.
+    /// - [`Io`](crate::ErrorKind::Io) if this user may not write to the directory, and on Windows.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if that process does not respond, or has no connection left.
+    pub fn connect(directory: impl AsRef<Path>) -> Result<Connection> {
+        Broker::connect_with(directory, ConnectionConfig::new())
+    }
+
+    /// Connects like [`connect`](Broker::connect), with the given settings.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`connect`](Broker::connect).
+    pub fn connect_with(directory: impl AsRef<Path>, config: ConnectionConfig) -> Result<Connection> {
+        Connection::connect(&absolute_path(directory.as_ref())?, &config)
+    }
+}
+
+/// Makes a path absolute, because the process may change its working directory later.
+fn absolute_path(path: &Path) -> Result<PathBuf> {
+    if path.as_os_str().is_empty() {
+        return Err(Error::illegal_argument("the path of the data directory is empty"));
+    }
+    std::path::absolute(path).map_err(|error| Error::io("resolve the path of the data directory", path, error))
+}

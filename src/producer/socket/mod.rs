@@ -1,0 +1,25 @@
+//! The producer for a data directory that another process has open.
+//!
+//! [`transport`] batches the records and sends the batches, [`transactions`] tracks the open transaction, and [`calls`] has
+//! the requests with the owner's side of them.
+
+pub(crate) mod calls;
+mod partition_queue;
+mod transactions;
+mod transport;
+
+use self::transport::SocketTransport;
+use super::producer::Producer;
+use crate::config::ProducerConfig;
+use crate::error::Result;
+use crate::ipc::Client;
+use crate::sync::Arc;
+
+impl Producer {
+    /// Creates a producer that sends through the local socket.
+    pub(crate) fn for_client(client: &Arc<Client>, config: ProducerConfig) -> Result<Self> {
+        config.check()?;
+        client.check_open()?;
+        Ok(Producer::for_remote_broker(config.clone(), Box::new(SocketTransport::new(client, config))))
+    }
+}

@@ -1,0 +1,160 @@
+//! The operations on a queue other than working on it. A handle runs them directly, or sends them to the directory's owner.
+
+use std::cell::Cell;
+
+use super::control::JobInfo;
+pub(crate) use super::remote::calls::{ClosePool, EndJob, RenewJob, SetJobProgress, TakeJob, WatchJobs};
+use crate::broker::Engine;
+use crate::client::{OwnedRecord, RecordMetadata};
+use crate::config::{ShareConsumerConfig, TopicConfig};
+use crate::error::{Error, Result};
+use crate::ipc::{PendingAppend, Properties, calls, wire_struct, with_borrowed_properties};
+use crate::jobs::{JobCompletion, JobId, JobStatus, KeyMode, ListedJob, NewJob, Pushed, Tracker};
+#[cfg(feature = "cron")]
+use crate::jobs::{Payload, Recurrence, RecurringJob};
+use crate::record::BatchStamp;
+use crate::schedule::ScheduledId;
+use crate::share::{Priority, ShareGroupDescription};
+use crate::sync::Arc;
+use crate::topic::PendingWrite;
+use crate::types::Timestamp;
+
+/// The largest total size of the jobs in one listing for another process.
+const LISTING_BYTES_MAX: usize = 64 << 20;
+
+/// What a listed job counts toward that size, in addition to its content.
+const LISTED_JOB_OVERHEAD_BYTES: usize = 256;
+
+/// Returns the state of a queue's jobs. It is looked up for each call, because a handle outlives a deletion of its queue.
+pub(super) fn tracker(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
+    engine.check_open()?;
+    engine.jobs.tracker(queue)
+}
+
+calls! {
+    /// Creates a queue or changes its settings, and returns its topic's `max.message.bytes`.
+    30 Idempotent OpenQueue { queue: Arc<str>, settings: Option<Properties>, topic: Properties } -> usize = |engine: &Engine| {
+        let settings = settings.as_ref().map(with_borrowed_properties).map(ShareConsumerConfig::from_properties);
+        let topic = TopicConfig::from_stored_properties(with_borrowed_properties(&topic))?;
+        engine.open_queue(&queue, settings.transpose()?, topic).map(|(_, topic)| topic.get_max_message_bytes())
+    };
+    31 Deduplicated PushJob {
+        queue: Arc<str>,
+        record: OwnedRecord,
+        priority: Priority,
+        due_at: Option<Timestamp>,
+        key: Option<(Vec<u8>, KeyMode)>,
+        stamp: BatchStamp,
+    } -> Pushed;
+    32 Idempotent GetJobStatus { queue: Arc<str>, id: JobId } -> JobStatus = |engine: &Engine| {
+        tracker(engine, &queue)?.status(id)
+    };
+    33 LongPoll AwaitJob { queue: Arc<str>, id: JobId } -> JobStatus;
+    34 Idempotent CancelJob { queue: Arc<str>, id: JobId } -> JobStatus = |engine: &Engine| {
+        let tracker = tracker(engine, &queue)?;
+        tracker.begin_cancel(id)?.as_ref().map_or(Ok(()), PendingWrite::wait)?;
+        tracker.status(id)
+    };
+    35 Idempotent GetIdOfSent { queue: Arc<str>, sent: RecordMetadata } -> JobId = |engine: &Engine| {
+        tracker(engine, &queue)?.id_of_sent(&sent)
+    };
+    36 Idempotent GetIdOfScheduled { queue: Arc<str>, scheduled: ScheduledId } -> JobId = |engine: &Engine| {
+        tracker(engine, &queue)?.id_of_scheduled(scheduled)
+    };
+    37 Idempotent ListJobs { queue: Arc<str>, is_scheduled: bool, max: usize } -> Vec<JobInfo> = |engine: &Engine| {
+        let size = Cell::new(0);
+        list_jobs(&*tracker(engine, &queue)?, is_scheduled, max, |job| copy_job_within_limit(job, &size))
+    };
+    38 Idempotent SetPaused { queue: Arc<str>, is_paused: bool } -> () = |engine: &Engine| {
+        tracker(engine, &queue)?.set_paused(is_paused)
+    };
+    39 Idempotent GetPaused { queue: Arc<str> } -> bool = |engine: &Engine| Ok(tracker(engine, &queue)?.is_paused());
+    40 Idempotent CountJobs { queue: Arc<str> } -> u64 = |engine: &Engine| {
+        engine.check_open()?;
+        // Count the overdue scheduled jobs first, and the jobs in the topic second. In the opposite order, a job that
+        // moves from the schedule to the topic between the two counts would be missed.
+        let overdue = Priority::ALL.iter().map(|priority| Ok(engine.schedule.overdue(&priority.topic_of(&queue))?.count));
+        Ok(overdue.sum::<Result<u64>>()? + engine.share_groups.queue_backlog(&queue)?)
+    };
+    41 Idempotent DescribeShareGroup { group: Arc<str> } -> ShareGroupDescription = |engine: &Engine| {
+        engine.check_open()?;
+        engine.describe_share_group(&group)
+    };
+    42 Idempotent CompleteReplacements { queue: Arc<str> } -> () = |engine: &Engine| {
+        tracker(engine, &queue).map_or(Ok(()), |tracker| tracker.complete_replacements())
+    };
+}
+
+#[cfg(feature = "cron")]
+calls! {
+    43 Idempotent DeclareRecurring {
+        queue: Arc<str>,
+        name: String,
+        recurrence: Recurrence,
+        record: OwnedRecord,
+    } -> () = |engine: &Engine| {
+        tracker(engine, &queue)?.declare_recurring(&name, recurrence, Payload::of(&record.as_record()))
+    };
+    44 Idempotent ListRecurring { queue: Arc<str> } -> Vec<RecurringJob> = |engine: &Engine| {
+        Ok(tracker(engine, &queue)?.list_recurring())
+    };
+    45 AtMostOnce TriggerRecurring { queue: Arc<str>, name: String } -> JobId = |engine: &Engine| {
+        tracker(engine, &queue)?.trigger_recurring(&name)
+    };
+    46 Idempotent SetRecurringPaused { queue: Arc<str>, name: String, is_paused: bool } -> () = |engine: &Engine| {
+        tracker(engine, &queue)?.set_recurring_paused(&name, is_paused)
+    };
+    47 AtMostOnce RemoveRecurring { queue: Arc<str>, name: String } -> bool = |engine: &Engine| {
+        tracker(engine, &queue)?.remove_recurring(&name)
+    };
+}
+
+wire_struct! { JobInfo { id, status, priority, key, value, headers } }
+
+impl PushJob {
+    pub(crate) fn serve(self, engine: &Engine, is_repeated: bool) -> Result<PendingAppend> {
+        let PushJob { queue, record, priority, due_at, key, stamp } = self;
+        let (tracker, stamp) = (tracker(engine, &queue)?, stamp.check()?);
+        let pending = match if is_repeated { tracker.find_stamped(stamp, due_at)? } else { None } {
+            Some(stored) => stored,
+            None => {
+                let key = key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
+                tracker.push(NewJob { record: record.as_record(), priority, due_at, key, stamp: Some(stamp) })?
+            }
+        };
+        Ok(PendingAppend::new(Some(pending.write().clone()), move || pending.wait()))
+    }
+}
+
+impl AwaitJob {
+    pub(crate) fn serve(&self, engine: &Engine) -> JobCompletion {
+        JobCompletion::new(tracker(engine, &self.queue), self.id)
+    }
+}
+
+pub(super) fn list_jobs<T>(
+    tracker: &Tracker,
+    is_scheduled: bool,
+    max: usize,
+    convert: impl Fn(ListedJob<'_>) -> Result<T>,
+) -> Result<Vec<T>> {
+    if is_scheduled { tracker.list_scheduled(max, convert) } else { tracker.list_unfinished(max, convert) }
+}
+
+/// Copies a job, and adds its size to `total`.
+fn copy_job_within_limit(job: ListedJob<'_>, total: &Cell<usize>) -> Result<JobInfo> {
+    if LISTING_BYTES_MAX < total.get() {
+        let reason = format!(
+            "the listing has more than {LISTING_BYTES_MAX} bytes, which is the limit for a connection: list fewer jobs"
+        );
+        return Err(Error::illegal_argument(reason));
+    }
+    let value = job.value.to_vec();
+    let job = JobInfo::new(job, value);
+    let header_bytes: usize =
+        job.headers.iter().map(|(name, value)| name.len() + value.as_ref().map_or(0, Vec::len)).sum();
+    total.set(
+        total.get() + LISTED_JOB_OVERHEAD_BYTES + job.key.as_ref().map_or(0, Vec::len) + job.value.len() + header_bytes,
+    );
+    Ok(job)
+}

@@ -1,0 +1,253 @@
+//! The state that the workers of one pool share, and their acquisitions.
+
+use std::time::Duration;
+
+use super::delivery::LocalDelivery;
+use super::exchange::{ExchangeSlot, JobExchanger};
+use super::idle::IdleWorkers;
+use crate::broker::Engine;
+use crate::clock::Clock;
+use crate::error::Result;
+use crate::queue::end::End;
+use crate::queue::gate::PoolGate;
+use crate::queue::source::Pool;
+use crate::queue::yielding::yield_periodically;
+use crate::share::{AcquireRequest, ShareMember, StagedAcquisition};
+use crate::sync::Arc;
+use crate::wait::{Deadlines, Waiter, Waiters};
+
+#[derive(Debug)]
+pub(in crate::queue) struct WorkerPool {
+    pub(super) engine: Arc<Engine>,
+    share_member: Arc<ShareMember>,
+    /// The acquisition lock duration, or `None` to use the job timeout in the queue's settings.
+    lock_duration: Option<Duration>,
+    idle_workers: IdleWorkers,
+    exchanger: JobExchanger,
+    gate: PoolGate,
+}
+
+impl WorkerPool {
+    pub(in crate::queue) fn new(
+        engine: Arc<Engine>,
+        share_member: Arc<ShareMember>,
+        lock_duration: Option<Duration>,
+    ) -> Arc<Self> {
+        let (idle_workers, exchanger, gate) = Default::default();
+        Arc::new(WorkerPool { engine, share_member, lock_duration, idle_workers, exchanger, gate })
+    }
+
+    /// Returns the duration of a worker's acquisition lock.
+    pub(super) fn lock_duration(&self) -> Duration {
+        self.lock_duration.unwrap_or_else(|| self.share_member.group.job_timeout())
+    }
+
+    fn acquire_request(&self, is_for_in_process_handler: bool) -> AcquireRequest {
+        AcquireRequest {
+            member_number: self.share_member.member_number,
+            max_records: 1,
+            max_bytes: usize::MAX,
+            whole_batches: false,
+            is_first_record_of_poll: true,
+            lock_duration: self.lock_duration(),
+            is_for_in_process_handler,
+        }
+    }
+
+    /// Stages the acquisition of a handler's next job. Its previous delivery must still be active, so that a concurrent
+    /// `close` waits for this acquisition.
+    pub(super) fn stage_next_job(&self) -> Option<StagedAcquisition> {
+        if self.gate.is_closing() || self.engine.check_open().is_err() {
+            return None;
+        }
+        self.share_member.try_stage_acquisition(self.acquire_request(true))
+    }
+
+    /// Ends a handler's job, and returns its next job if one is available now. A failure to end the job is logged.
+    #[inline]
+    pub(in crate::queue) fn exchange(
+        &self,
+        slot: &ExchangeSlot,
+        mut job: LocalDelivery,
+        end: End,
+    ) -> Option<LocalDelivery> {
+        let (action, _) = job.prepare_end(end); // an error has failed the job, and is logged
+        self.exchanger.exchange(self, slot, job, action)
+    }
+
+    /// Acquires one record. If `is_for_in_process_handler` is set, a record is skipped while a job handler is still
+    /// processing an earlier delivery of it, or of another record with the same key.
+    pub(in crate::queue) fn acquire(
+        self: &Arc<Self>,
+        is_for_in_process_handler: bool,
+    ) -> Result<Option<LocalDelivery>> {
+        self.engine.check_open()?;
+        self.gate.enter();
+        let request = self.acquire_request(is_for_in_process_handler);
+        let taken = if self.gate.is_closing() { Ok(None) } else { self.share_member.acquire(request) };
+        match taken {
+            Ok(Some(acquired)) => Ok(Some(LocalDelivery::new(self, acquired))),
+            nothing => {
+                self.gate.leave();
+                nothing.map(|_| None)
+            }
+        }
+    }
+
+    pub(in crate::queue) fn acquire_within(
+        self: &Arc<Self>,
+        timeout: Duration,
+        is_for_in_process_handler: bool,
+    ) -> Result<Option<LocalDelivery>> {
+        let clock = &self.engine.clock;
+        let deadline = clock.instant().checked_add(timeout);
+        if let Some(delivery) = self.acquire(is_for_in_process_handler)? {
+            return Ok(Some(delivery));
+        }
+        let waiter = Arc::<Waiter>::default();
+        let idle_entry = self.idle_workers.register_idle_worker(&waiter);
+        loop {
+            let _watch = if idle_entry.is_first_idle_worker() {
+                Some(self.share_member.watch_for_available_records(&waiter)?)
+            } else {
+                None
+            };
+            let taken = self.acquire(is_for_in_process_handler)?;
+            let is_timed_out = || deadline.is_some_and(|deadline| deadline <= clock.instant());
+            if taken.is_some() || self.gate.is_closing() || is_timed_out() {
+                return Ok(taken);
+            }
+            waiter.wait_until(deadline);
+        }
+    }
+
+    pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<LocalDelivery>> {
+        yield_periodically().await;
+        if let Some(delivery) = self.acquire(false)? {
+            return Ok(Some(delivery));
+        }
+        let waiter = Arc::<Waiter>::default();
+        loop {
+            // An async task registers its own waiter instead of joining the queue of idle worker threads. Its future
+            // may stop being polled at any time, so other workers must not depend on it to wake them.
+            let _watch = self.share_member.watch_for_available_records(&waiter)?;
+            let taken = self.acquire(false)?;
+            if taken.is_some() || self.gate.is_closing() {
+                return Ok(taken);
+            }
+            waiter.woken().await;
+        }
+    }
+
+    /// Waits for the next record for an async handler. Only the first of the `idle` workers waits on the log.
+    pub(in crate::queue) async fn take_for_async_handler(
+        self: &Arc<Self>,
+        idle: &IdleWorkers,
+    ) -> Result<Option<LocalDelivery>> {
+        yield_periodically().await;
+        if let Some(delivery) = self.acquire_for_async_handler().await? {
+            return Ok(Some(delivery));
+        }
+        let waiter = Arc::<Waiter>::default();
+        let idle_entry = idle.register_idle_worker(&waiter);
+        loop {
+            if idle_entry.is_first_idle_worker() {
+                if self.share_member.must_resolve_subscription() {
+                    let member = Arc::clone(&self.share_member);
+                    self.engine.offload.run(move || member.prefetch()).await;
+                }
+                let _watch = self.share_member.watch_for_available_records(&waiter)?;
+                let taken = self.acquire_for_async_handler().await?;
+                if taken.is_some() || self.gate.is_closing() {
+                    return Ok(taken); // leaving the idle queue wakes the next worker
+                }
+                waiter.woken().await;
+            } else {
+                waiter.woken().await;
+            }
+        }
+    }
+
+    /// Acquires one record, on the timer thread if that may have to wait for the disk.
+    async fn acquire_for_async_handler(self: &Arc<Self>) -> Result<Option<LocalDelivery>> {
+        self.engine.check_open()?;
+        if !self.share_member.acquisition_may_block() {
+            return self.acquire(true);
+        }
+        let this = Arc::clone(self);
+        let acquire = move || {
+            this.share_member.prefetch();
+            let mut taken = this.acquire(true)?;
+            taken.iter_mut().for_each(LocalDelivery::release_on_drop); // in case the task is dropped meanwhile
+            Ok(taken)
+        };
+        self.engine.offload.run(acquire).await
+    }
+
+    /// Acquires a record for the session of another process, whose thread polls the future whenever it is woken. The first
+    /// poll always tries to acquire. Unless `acquires_after_wait` is set, the result is `None` after the first wait.
+    pub(in crate::queue) async fn take_for_other_process(
+        self: &Arc<Self>,
+        is_for_handler: bool,
+        acquires_after_wait: bool,
+    ) -> Result<Option<LocalDelivery>> {
+        if let Some(delivery) = self.acquire(is_for_handler)? {
+            return Ok(Some(delivery));
+        }
+        let waiter = Arc::<Waiter>::default();
+        let idle_entry = acquires_after_wait.then(|| self.idle_workers.register_idle_worker(&waiter));
+        loop {
+            let must_watch = idle_entry.as_ref().is_none_or(|entry| entry.is_first_idle_worker());
+            let _watch = must_watch.then(|| self.share_member.watch_for_available_records(&waiter)).transpose()?;
+            let taken = self.acquire(is_for_handler)?;
+            if taken.is_some() || self.gate.is_closing() {
+                return Ok(taken);
+            }
+            waiter.woken().await;
+            if !acquires_after_wait {
+                return Ok(None);
+            }
+        }
+    }
+}
+
+impl Pool for WorkerPool {
+    fn group_name(&self) -> &str {
+        self.share_member.group.name()
+    }
+
+    #[inline]
+    fn gate(&self) -> &PoolGate {
+        &self.gate
+    }
+
+    fn check_open(&self) -> Result<()> {
+        self.engine.check_open()
+    }
+
+    fn clock(&self) -> &dyn Clock {
+        &*self.engine.clock
+    }
+
+    fn deadlines(&self) -> &Deadlines {
+        &self.engine.deadlines
+    }
+
+    fn watchers(&self) -> &Waiters {
+        self.share_member.group.delivery_watchers()
+    }
+
+    fn wake_idle_workers(&self) {
+        self.idle_workers.wake_all();
+        self.share_member.wake_watchers();
+    }
+
+    fn release_all(&self) -> Result<u64> {
+        if self.engine.check_open().is_err() {
+            return Ok(0); // the broker released them when it closed
+        }
+        let released = self.share_member.release_all(false);
+        self.share_member.leave();
+        released
+    }
+}

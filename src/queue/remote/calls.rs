@@ -1,0 +1,68 @@
+//! The requests of workers in another process. [`LentJobs`](super::LentJobs) serves them.
+
+use std::time::Duration;
+
+use crate::ipc::{calls, wire_enum, wire_struct};
+use crate::jobs::JobId;
+use crate::queue::end::End;
+use crate::share::{DeliveryStanding, Priority};
+use crate::sync::Arc;
+use crate::types::ConsumedRecord;
+
+/// The number of a delivery. It is random across sessions, so that an owner never mistakes one from an earlier session.
+pub(super) type DeliveryNumber = u64;
+
+calls! {
+    /// Acquires a job. Without one, it waits.
+    50 LongPoll TakeJob {
+        pool: PoolSpec,
+        is_for_handler: bool,
+        /// Whether to acquire after the wait. Otherwise the response only says that it is worth asking again.
+        acquires_after_wait: bool,
+    } -> Option<LentJob>;
+    /// Ends a delivery. Without an `end`, the job is released and uses no attempt.
+    51 AtMostOnce EndJob { delivery: DeliveryNumber, end: Option<End>, result: Option<Vec<u8>>, waits_for_sync: bool } -> ();
+    /// Renews a delivery's lock, and returns the time until it expires.
+    52 Idempotent RenewJob { delivery: DeliveryNumber } -> Duration;
+    53 Idempotent SetJobProgress { delivery: DeliveryNumber, text: String } -> ();
+    /// Waits until deliveries of the pool have been cancelled or released, and returns them.
+    54 LongPoll WatchJobs { pool: PoolSpec } -> Vec<(DeliveryNumber, DeliveryStanding)>;
+    /// Releases the jobs of a pool without using attempts, and returns their number.
+    55 Idempotent ClosePool { pool: u64 } -> u64;
+}
+
+/// A pool of workers. The owner opens it when a request first names it, so that a new session needs no setup.
+#[derive(Clone, Debug)]
+pub(crate) struct PoolSpec {
+    /// A number that is unique in the client's process.
+    pub(super) number: u64,
+    pub(super) queue: Arc<str>,
+    /// `None` to use the queue's stored setting.
+    pub(super) job_timeout: Option<Duration>,
+}
+
+/// A job that the owner has acquired for a remote worker.
+#[derive(Clone, Debug)]
+pub(crate) struct LentJob {
+    pub(super) record: ConsumedRecord,
+    pub(super) terms: LeaseTerms,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaseTerms {
+    pub(super) delivery: DeliveryNumber,
+    pub(super) id: JobId,
+    pub(super) priority: Priority,
+    pub(super) delivery_count: i16,
+    pub(super) time_left: Duration,
+    pub(super) cancel_grace: Duration,
+    pub(super) max_result_bytes: usize,
+}
+
+wire_struct! {
+    PoolSpec { number, queue, job_timeout }
+    LentJob { record, terms }
+    LeaseTerms { delivery, id, priority, delivery_count, time_left, cancel_grace, max_result_bytes }
+}
+
+wire_enum! { End { 0 Accept, 1 Fail(reason), 2 Postpone(delay), 3 Reject(reason) } }

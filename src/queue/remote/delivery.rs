@@ -1,0 +1,207 @@
+//! A job that a worker has received through the local socket.
+
+use std::time::{Duration, Instant};
+
+use super::calls::{DeliveryNumber, EndJob, LeaseTerms, LentJob, RenewJob, SetJobProgress};
+use super::pool::{ActiveDelivery, RemotePool};
+use crate::clock::{Clock, SystemClock};
+use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::JobId;
+use crate::queue::end::End;
+use crate::queue::job_record::JobRecord;
+use crate::queue::source::{Lease, Pool, reason_for_drop};
+use crate::share::{DeliveryStanding, Priority, ShareAck};
+use crate::sync::{Arc, Mutex};
+use crate::wait::Reply;
+
+/// The longest reason of a failure that is sent. The owner stores less than this.
+const REASON_BYTES_MAX: usize = 16 << 10;
+
+/// The bytes of a request that are reserved for what accompanies a job's result.
+const END_OVERHEAD_BYTES: usize = 256;
+
+#[derive(Debug)]
+pub(in crate::queue) struct RemoteDelivery {
+    pool: Arc<RemotePool>,
+    /// `None` once the delivery has ended.
+    active: Option<ActiveDelivery>,
+    record: JobRecord,
+    terms: LeaseTerms,
+    /// The client's session in which the job was acquired. The owner releases the job when that session ends.
+    session_number: u64,
+    deadline: Mutex<Instant>,
+    result: Mutex<Option<Vec<u8>>>,
+    progress: Arc<Mutex<ProgressUpdates>>,
+    /// Whether dropping the delivery releases the job without using an attempt, instead of failing it.
+    is_released_on_drop: bool,
+}
+
+/// A job has one update of its progress in flight, so that a handler cannot queue them faster than the owner reads them.
+#[derive(Debug, Default)]
+struct ProgressUpdates {
+    is_in_flight: bool,
+    unsent: Option<String>,
+}
+
+/// Sends the latest progress, unless an update is in flight.
+fn send_progress(
+    pool: &Arc<RemotePool>,
+    delivery: DeliveryNumber,
+    updates: &Arc<Mutex<ProgressUpdates>>,
+) -> Result<()> {
+    let mut state = updates.lock();
+    let is_idle = !state.is_in_flight;
+    let Some(text) = state.unsent.take_if(|_| is_idle) else { return Ok(()) };
+    let (own_pool, own_updates) = (Arc::clone(pool), Arc::clone(updates));
+    let on_response = move |_| {
+        own_updates.lock().is_in_flight = false;
+        let _ = send_progress(&own_pool, delivery, &own_updates); // the handler's next update reports an error
+    };
+    pool.client().submit(&SetJobProgress { delivery, text }, on_response)?;
+    state.is_in_flight = true;
+    Ok(())
+}
+
+impl RemoteDelivery {
+    /// Receives a job on the connection's thread. Dropping it releases it, until a worker has [claimed](Self::claim) it.
+    pub(super) fn new(active: ActiveDelivery, LentJob { record, terms }: LentJob) -> Result<Self> {
+        let (pool, record) = (Arc::clone(active.pool()), JobRecord::from_consumed(&record)?);
+        pool.track(terms.delivery);
+        Ok(RemoteDelivery {
+            session_number: pool.client().session_number(),
+            pool,
+            active: Some(active),
+            record,
+            terms,
+            deadline: Mutex::new(deadline_after(terms.time_left)),
+            result: Mutex::default(),
+            progress: Arc::default(),
+            is_released_on_drop: true,
+        })
+    }
+
+    pub(super) fn claim(mut self) -> Self {
+        self.is_released_on_drop = false;
+        self
+    }
+
+    pub(in crate::queue) fn record(&self) -> &JobRecord {
+        &self.record
+    }
+
+    pub(in crate::queue) fn release_on_drop(&mut self) {
+        self.is_released_on_drop = true;
+    }
+
+    /// Ends the job. The acknowledgement resolves once the end is in the owner's log, and durable if `waits_for_sync` is set.
+    pub(in crate::queue) fn end(mut self, end: End, waits_for_sync: bool) -> ShareAck {
+        ShareAck::from_reply(self.send_end(Some(end), waits_for_sync))
+    }
+
+    fn send_end(&mut self, mut end: Option<End>, waits_for_sync: bool) -> Reply<()> {
+        if let Err(error) = self.pool.client().check_not_forked() {
+            std::mem::forget(self.active.take()); // its locks may be held by a thread of the parent
+            return Reply::ready(Err(error));
+        }
+        if let Some(End::Fail(reason) | End::Reject(reason)) = &mut end {
+            self.log_failure(reason);
+            let len = (0..=REASON_BYTES_MAX).rfind(|len| reason.is_char_boundary(*len));
+            reason.truncate(len.unwrap_or(0));
+        }
+        let (delivery, offset) = (self.terms.delivery, self.record.offset());
+        let in_flight = self.active.take().map(|active| RemotePool::begin_end(active, delivery));
+        if let Err(error) = self.pool.check_open().and_then(|()| self.check_session()) {
+            return Reply::ready(Err(error));
+        }
+        let result = self.result.get_mut().take().filter(|_| end == Some(End::Accept));
+        let (reply, slot) = Reply::pending();
+        let on_response = move |response: Result<()>| {
+            slot.complete(response.map_err(|error| with_offset(error, offset)));
+            drop(in_flight);
+        };
+        let submitted = self.pool.client().submit(&EndJob { delivery, end, result, waits_for_sync }, on_response);
+        submitted.map_or_else(|error| Reply::ready(Err(error)), |_| reply)
+    }
+
+    fn check_session(&self) -> Result<()> {
+        if self.session_number == self.pool.client().session_number() {
+            return Ok(());
+        }
+        let cause = Error::illegal_state("the connection was lost while the job was running");
+        Err(Error::new(ErrorKind::InvalidRecordState { offset: self.record.offset() }).caused_by(cause))
+    }
+}
+
+/// Completes the error for a delivery that the owner no longer knows.
+fn with_offset(error: Error, offset: i64) -> Error {
+    match error.kind() {
+        ErrorKind::InvalidRecordState { offset: -1 } => Error::new(ErrorKind::InvalidRecordState { offset }),
+        _ => error,
+    }
+}
+
+fn deadline_after(time_left: Duration) -> Instant {
+    SystemClock.instant() + time_left.min(Duration::from_secs(u32::MAX.into()))
+}
+
+impl Lease for RemoteDelivery {
+    fn pool(&self) -> &dyn Pool {
+        &*self.pool
+    }
+
+    fn id(&self) -> JobId {
+        self.terms.id
+    }
+
+    fn priority(&self) -> Priority {
+        self.terms.priority
+    }
+
+    fn delivery_count(&self) -> i16 {
+        self.terms.delivery_count
+    }
+
+    fn set_progress(&self, text: String) -> Result<()> {
+        if self.check_session().is_err() {
+            return Ok(()); // like the progress of a job whose lock has expired, it is not shown
+        }
+        self.pool.check_open()?;
+        self.progress.lock().unsent = Some(text);
+        send_progress(&self.pool, self.terms.delivery, &self.progress)
+    }
+
+    fn max_result_bytes(&self) -> Result<usize> {
+        Ok(self.terms.max_result_bytes.min(self.pool.client().request_bytes_max().saturating_sub(END_OVERHEAD_BYTES)))
+    }
+
+    fn set_result(&self, result: Vec<u8>) {
+        *self.result.lock() = Some(result);
+    }
+
+    fn renew(&self) -> Result<()> {
+        self.check_session()?;
+        let renewed = self.pool.client().call(&RenewJob { delivery: self.terms.delivery });
+        *self.deadline.lock() = deadline_after(renewed.map_err(|error| with_offset(error, self.record.offset()))?);
+        Ok(())
+    }
+
+    fn deadline(&self) -> Instant {
+        *self.deadline.lock()
+    }
+
+    fn standing(&self) -> DeliveryStanding {
+        self.check_session().map_or(DeliveryStanding::Lost, |()| self.pool.standing_of(self.terms.delivery))
+    }
+
+    fn cancel_grace(&self) -> Duration {
+        self.terms.cancel_grace
+    }
+}
+
+impl Drop for RemoteDelivery {
+    fn drop(&mut self) {
+        if self.active.is_some() {
+            self.send_end((!self.is_released_on_drop).then(|| End::Fail(reason_for_drop())), false);
+        }
+    }
+}

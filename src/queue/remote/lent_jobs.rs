@@ -1,0 +1,197 @@
+//! The owner's side of the workers of one session.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::calls::{
+    ClosePool, DeliveryNumber, EndJob, LeaseTerms, LentJob, PoolSpec, RenewJob, SetJobProgress, TakeJob, WatchJobs,
+};
+use crate::broker::Engine;
+use crate::error::{Error, ErrorKind, Result};
+use crate::queue::delivery::{check_progress_len, check_result_len};
+use crate::queue::job_record::to_consumed_record;
+use crate::queue::local::{LocalDelivery, WorkerPool};
+use crate::queue::source::{Lease, Pool};
+use crate::share::{AckAction, DeliveryStanding};
+use crate::sync::Arc;
+use crate::topic::check_topic_name;
+use crate::types::ConsumedRecord;
+use crate::wait::Waiter;
+
+/// The largest number of open pools of a session.
+const POOLS_MAX: usize = 1000;
+
+/// The largest number of jobs that a session may hold.
+const DELIVERIES_MAX: usize = 20_000;
+
+/// The pools and deliveries that the owner keeps for one session. Dropping it releases the jobs, and counts their attempts.
+#[derive(Debug)]
+pub(crate) struct LentJobs {
+    engine: Arc<Engine>,
+    pools: RefCell<HashMap<u64, Arc<WorkerPool>>>,
+    deliveries: RefCell<HashMap<DeliveryNumber, Lent>>,
+    last_delivery: Cell<DeliveryNumber>,
+    is_closed: Cell<bool>,
+}
+
+#[derive(Debug)]
+struct Lent {
+    delivery: LocalDelivery,
+    pool: u64,
+    /// The standing that the client knows.
+    reported: DeliveryStanding,
+}
+
+impl LentJobs {
+    pub(crate) fn new(engine: &Arc<Engine>) -> Rc<Self> {
+        Rc::new(LentJobs {
+            engine: Arc::clone(engine),
+            pools: RefCell::default(),
+            deliveries: RefCell::default(),
+            last_delivery: Cell::new(Uuid::new_v4().as_u64_pair().0),
+            is_closed: Cell::new(false),
+        })
+    }
+
+    fn pool(&self, spec: &PoolSpec) -> Result<Arc<WorkerPool>> {
+        if self.is_closed.get() {
+            return Err(Error::new(ErrorKind::Closed));
+        }
+        if let Some(pool) = self.pools.borrow().get(&spec.number) {
+            return Ok(Arc::clone(pool));
+        }
+        if POOLS_MAX <= self.pools.borrow().len() {
+            return Err(Error::illegal_state(format!("a connection can work on at most {POOLS_MAX} queue handles")));
+        }
+        check_topic_name(&spec.queue)?;
+        let member = self.engine.share_groups.join_queue(&spec.queue, None)?;
+        member.subscribe(&[&spec.queue])?;
+        let job_timeout = spec.job_timeout.map(|timeout| timeout.min(crate::queue::queue::MAX_DURATION_SETTING));
+        let pool = WorkerPool::new(Arc::clone(&self.engine), member, job_timeout);
+        self.pools.borrow_mut().insert(spec.number, Arc::clone(&pool));
+        Ok(pool)
+    }
+
+    pub(crate) async fn take(self: Rc<Self>, request: TakeJob) -> Result<Option<LentJob>> {
+        let pool = self.pool(&request.pool)?;
+        let taken = pool.take_for_other_process(request.is_for_handler, request.acquires_after_wait).await?;
+        let Some(mut delivery) = taken else { return Ok(None) };
+        if DELIVERIES_MAX <= self.deliveries.borrow().len() {
+            delivery.release_on_drop();
+            return Err(Error::illegal_state(format!("a connection can hold at most {DELIVERIES_MAX} jobs")));
+        }
+        Ok(Some(self.lend(delivery, request.pool.number)))
+    }
+
+    fn lend(&self, delivery: LocalDelivery, pool: u64) -> LentJob {
+        self.last_delivery.set(self.last_delivery.get().wrapping_add(1));
+        let terms = LeaseTerms {
+            delivery: self.last_delivery.get(),
+            id: delivery.id(),
+            priority: delivery.priority(),
+            delivery_count: delivery.delivery_count(),
+            time_left: self.time_left(&delivery),
+            cancel_grace: delivery.cancel_grace(),
+            max_result_bytes: self.engine.share_groups.job_limits(delivery.pool().group_name()).max_result_bytes,
+        };
+        let partition = delivery.record().topic_partition();
+        let record = delivery.record().record().map(|record| to_consumed_record(partition, &record));
+        let record = record.unwrap_or_else(|| ConsumedRecord::new(partition.clone(), -1));
+        self.deliveries
+            .borrow_mut()
+            .insert(terms.delivery, Lent { delivery, pool, reported: DeliveryStanding::Acquired });
+        LentJob { record, terms }
+    }
+
+    fn time_left(&self, delivery: &LocalDelivery) -> Duration {
+        delivery.deadline().saturating_duration_since(self.engine.clock.instant())
+    }
+
+    pub(crate) async fn end(self: Rc<Self>, request: EndJob) -> Result<()> {
+        let removed = self.deliveries.borrow_mut().remove(&request.delivery);
+        let mut delivery = removed.ok_or_else(unknown_delivery_error)?.delivery;
+        delivery.release_on_drop();
+        let Some(end) = request.end else { return Ok(()) };
+        if let Some(result) = request.result {
+            // The limit may have been lowered since the worker checked it. The job has succeeded either way.
+            match delivery.max_result_bytes().and_then(|limit| check_result_len(&result, limit)) {
+                Ok(()) => delivery.set_result(result),
+                Err(error) => tracing::warn!("the result of job {} is not stored: {error}", delivery.id()),
+            }
+        }
+        let mut ack = delivery.submit_async(end).await;
+        if request.waits_for_sync { ack.await } else { ack.try_wait().unwrap_or(Ok(())) }
+    }
+
+    pub(crate) fn renew(&self, request: &RenewJob) -> Result<Duration> {
+        let deliveries = self.deliveries.borrow();
+        let delivery = &deliveries.get(&request.delivery).ok_or_else(unknown_delivery_error)?.delivery;
+        delivery.renew().map(|()| self.time_left(delivery))
+    }
+
+    pub(crate) fn set_progress(&self, request: SetJobProgress) -> Result<()> {
+        check_progress_len(&request.text)?;
+        let deliveries = self.deliveries.borrow();
+        deliveries.get(&request.delivery).ok_or_else(unknown_delivery_error)?.delivery.set_progress(request.text)
+    }
+
+    pub(crate) async fn watch(self: Rc<Self>, request: WatchJobs) -> Result<Vec<(DeliveryNumber, DeliveryStanding)>> {
+        let (pool, waiter) = (self.pool(&request.pool)?, Arc::<Waiter>::default());
+        loop {
+            let _registration = pool.watchers().register(&waiter);
+            let changes = self.take_changed_standings(request.pool.number);
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
+            waiter.woken().await;
+        }
+    }
+
+    fn take_changed_standings(&self, pool: u64) -> Vec<(DeliveryNumber, DeliveryStanding)> {
+        let mut deliveries = self.deliveries.borrow_mut();
+        let changed = deliveries.iter_mut().filter(|(_, lent)| lent.pool == pool).filter_map(|(number, lent)| {
+            let standing = lent.delivery.standing();
+            (std::mem::replace(&mut lent.reported, standing) != standing).then_some((*number, standing))
+        });
+        changed.collect()
+    }
+
+    pub(crate) fn close_pool(&self, request: &ClosePool) -> Result<u64> {
+        let Some(pool) = self.pools.borrow_mut().remove(&request.pool) else { return Ok(0) };
+        pool.gate().begin_close();
+        pool.wake_idle_workers();
+        let released = pool.release_all();
+        self.release_where(|lent| lent.pool == request.pool, &AckAction::ReleaseUncounted);
+        released
+    }
+
+    /// Stops lending, and releases all jobs without counting their attempts, because the client or the owner is closing.
+    pub(crate) fn close(&self) {
+        self.is_closed.set(true);
+        for pool in self.pools.borrow().values() {
+            pool.gate().begin_close(); // or a waiting request would acquire a released job
+        }
+        self.release_where(|_| true, &AckAction::ReleaseUncounted);
+    }
+
+    fn release_where(&self, is_selected: impl Fn(&Lent) -> bool, action: &AckAction) {
+        let released: Vec<_> = self.deliveries.borrow_mut().extract_if(|_, lent| is_selected(lent)).collect();
+        for (_, lent) in released {
+            lent.delivery.abandon(action.clone());
+        }
+    }
+}
+
+impl Drop for LentJobs {
+    fn drop(&mut self) {
+        self.release_where(|_| true, &AckAction::Release);
+    }
+}
+
+fn unknown_delivery_error() -> Error {
+    Error::new(ErrorKind::InvalidRecordState { offset: -1 })
+}

@@ -1,0 +1,80 @@
+//! The administrative calls of a [`Connection`](super::Connection).
+
+use std::path::PathBuf;
+
+use crate::broker::{Broker, Compacted, OffsetReset};
+use crate::client::OffsetAndMetadata;
+use crate::config::TopicConfig;
+use crate::error::Result;
+use crate::group::{GroupDescription, GroupListing};
+use crate::ipc::{Properties, calls, wire_enum, wire_struct, with_borrowed_properties};
+use crate::schedule::ScheduledId;
+use crate::share::ShareRecordDescription;
+use crate::topic::{CheckpointReport, TopicDescription};
+use crate::types::{Offset, TopicPartition};
+
+type Offsets = Vec<(TopicPartition, Offset)>;
+
+calls! {
+    60 Idempotent ListTopics {} -> Vec<TopicDescription> = |broker: &Broker| Ok(broker.topics());
+    61 AtMostOnce CreateTopic { name: String, partitions: i32, config: Properties } -> TopicDescription = |broker: &Broker| {
+        broker.create_topic(&name, partitions, TopicConfig::from_stored_properties(with_borrowed_properties(&config))?)
+    };
+    62 Idempotent AlterTopic { name: String, config: Properties } -> TopicDescription = |broker: &Broker| {
+        broker.alter_topic(&name, keep_unmentioned_settings(broker.topic(&name)?.config(), &config)?)
+    };
+    63 AtMostOnce CreatePartitions { name: String, count: i32 } -> TopicDescription = |broker: &Broker| {
+        broker.create_partitions(&name, count)
+    };
+    64 AtMostOnce DeleteTopic { name: String } -> () = |broker: &Broker| broker.delete_topic(&name);
+    65 AtMostOnce DeleteRecords { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
+        broker.partition(&partition)?.delete_records(before)
+    };
+    66 Idempotent ListGroups {} -> Vec<GroupListing> = |broker: &Broker| Ok(broker.groups());
+    67 Idempotent DescribeGroup { group: String } -> GroupDescription = |broker: &Broker| broker.group(&group);
+    68 Idempotent PlanGroupOffsets { group: String, partitions: Vec<TopicPartition>, to: OffsetReset } -> Offsets = |broker: &Broker| {
+        broker.plan_group_offsets(&group, &partitions, to)
+    };
+    69 AtMostOnce ResetGroupOffsets { group: String, partitions: Vec<TopicPartition>, to: OffsetReset } -> Offsets = |broker: &Broker| {
+        broker.reset_group_offsets(&group, &partitions, to)
+    };
+    70 Idempotent AlterGroupOffsets { group: String, offsets: Vec<(TopicPartition, OffsetAndMetadata)> } -> () = |broker: &Broker| {
+        broker.alter_group_offsets(&group, &offsets)
+    };
+    71 AtMostOnce DeleteGroupOffsets { group: String, partitions: Vec<TopicPartition> } -> () = |broker: &Broker| {
+        broker.delete_group_offsets(&group, &partitions)
+    };
+    72 AtMostOnce RemoveGroupMembers { group: String, instance_ids: Option<Vec<String>> } -> () = |broker: &Broker| {
+        let instance_ids = instance_ids.as_ref().map(|ids| ids.iter().map(String::as_str).collect::<Vec<_>>());
+        broker.remove_group_members(&group, instance_ids.as_deref())
+    };
+    73 AtMostOnce DeleteGroup { group: String } -> () = |broker: &Broker| broker.delete_group(&group);
+    74 Idempotent DescribeShareRecords { group: String, partition: TopicPartition } -> Vec<ShareRecordDescription> = |broker: &Broker| {
+        broker.share_records(&group, &partition)
+    };
+    75 Idempotent PlanShareGroupOffsets { group: String, partitions: Vec<TopicPartition>, to: OffsetReset } -> Offsets = |broker: &Broker| {
+        broker.plan_share_group_offsets(&group, &partitions, to)
+    };
+    76 AtMostOnce ResetShareGroupOffsets { group: String, partitions: Vec<TopicPartition>, to: OffsetReset } -> Offsets = |broker: &Broker| {
+        broker.reset_share_group_offsets(&group, &partitions, to)
+    };
+    77 AtMostOnce DeleteShareGroupOffsets { group: String, topic: String } -> () = |broker: &Broker| {
+        broker.delete_share_group_offsets(&group, &topic)
+    };
+    78 AtMostOnce CancelScheduled { id: ScheduledId } -> bool = |broker: &Broker| broker.cancel_scheduled(id);
+    79 Idempotent EnforceRetention {} -> u64 = |broker: &Broker| broker.enforce_retention();
+    80 Idempotent Compact {} -> Compacted = |broker: &Broker| broker.compact_now();
+    81 AtMostOnce Checkpoint { target: PathBuf } -> CheckpointReport = |broker: &Broker| broker.checkpoint(target);
+    82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
+}
+
+wire_struct! { Compacted { bytes_read, bytes_written, bytes_removed, records_removed } }
+wire_enum! { OffsetReset { 0 Earliest, 1 Latest, 2 To(offset), 3 ShiftBy(count), 4 ToTime(time), 5 ByDuration(age) } }
+
+/// Returns the settings `requested`, with the `current` values of those that the client's release does not know.
+fn keep_unmentioned_settings(current: &TopicConfig, requested: &Properties) -> Result<TopicConfig> {
+    let (current, always_listed) = (current.to_properties(), TopicConfig::new().to_properties());
+    let kept = current.iter().filter(|(key, _)| always_listed.iter().any(|(listed, _)| listed == key));
+    let kept = kept.map(|(key, value)| (*key, value.as_str()));
+    TopicConfig::from_stored_properties(kept.chain(with_borrowed_properties(requested)))
+}

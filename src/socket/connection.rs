@@ -1,0 +1,337 @@
+//! The handle through which another process uses a running broker.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::admin_calls::*;
+use crate::broker::{Broker, ClientSchemas, Compacted, Engine, OffsetReset};
+use crate::client::OffsetAndMetadata;
+use crate::clock::{Clock, SystemClock};
+use crate::config::{ConnectionConfig, ProducerConfig, TopicConfig};
+#[cfg(doc)]
+use crate::error::ErrorKind;
+use crate::error::Result;
+use crate::group::{GroupDescription, GroupListing};
+use crate::ipc::{Client, Properties, Run, to_owned_properties};
+use crate::producer::Producer;
+use crate::producer::calls::DescribeTopic;
+use crate::queue::calls::DescribeShareGroup;
+use crate::queue::{Queue, QueueConfig};
+use crate::schedule::ScheduledId;
+use crate::serialization::Schemas;
+use crate::share::{ShareGroupDescription, ShareRecordDescription};
+use crate::sync::Arc;
+use crate::topic::{CheckpointReport, TopicDescription};
+use crate::types::{Offset, TopicPartition};
+use crate::wait::Waiter;
+
+/// How often a process that waits for an owner tries to connect.
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A connection to the process that has a data directory open, from [`Broker::connect`].
+///
+/// It gives the same producers and queues as a [`Broker`], and each method behaves like the broker's method of that name. If the
+/// owner restarts, the connection is restored. [Other processes](crate::manual::processes) lists the differences.
+///
+/// ```
+/// use thalweg::Broker;
+///
+/// # fn main() -> thalweg::Result<()> {
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let dir = dir.path();
+/// let application = Broker::open(dir)?;
+/// # if !dir.join("thalweg.sock").exists() { return Ok(()) } // this platform has no local socket
+///
+/// let connection = Broker::connect(dir)?; // usually in another process
+/// connection.queue("mails")?.push("to: ann")?.wait()?;
+/// connection.close()?;
+///
+/// assert_eq!(application.queue("mails")?.len()?, 1);
+/// # application.close()
+/// # }
+/// ```
+///
+/// A program that should also work while no application runs can convert a broker of its own with [`From`].
+///
+/// # Errors
+///
+/// Every call, also of the producers and queues, can fail with two more errors:
+///
+/// - [`NotRunning`](ErrorKind::NotRunning) if the owner has not returned within the
+///   [reconnect timeout](ConnectionConfig::reconnect_timeout). It is safe to repeat the call.
+/// - [`ConnectionLost`](ErrorKind::ConnectionLost) if the call may or may not have taken effect.
+#[derive(Debug)]
+pub struct Connection(Owner);
+
+#[derive(Debug)]
+enum Owner {
+    ThisProcess(Broker),
+    OtherProcess(Arc<Client>),
+}
+
+/// The connection calls the broker directly, and closes it when it is closed or dropped.
+impl From<Broker> for Connection {
+    fn from(broker: Broker) -> Self {
+        Connection(Owner::ThisProcess(broker))
+    }
+}
+
+impl Connection {
+    pub(crate) fn connect(directory: &Path, config: &ConnectionConfig) -> Result<Self> {
+        let started = SystemClock.instant();
+        loop {
+            let (connected, now) = (Client::connect(directory, config.get_reconnect_timeout()), SystemClock.instant());
+            match connected {
+                Err(error) if error.is_retriable() && now.duration_since(started) < config.get_connect_timeout() => {
+                    Waiter::default().wait_until(Some(now + CONNECT_RETRY_INTERVAL));
+                }
+                connected => return connected.map(|client| Connection(Owner::OtherProcess(client))),
+            }
+        }
+    }
+
+    /// Returns the broker if the connection was converted from one.
+    pub fn broker(&self) -> Option<&Broker> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => Some(broker),
+            Owner::OtherProcess(_) => None,
+        }
+    }
+
+    /// Returns the id of the process that has the directory open, or `None` while the connection is lost. It is the id
+    /// within that process's own container, if it has one.
+    pub fn owner_process_id(&self) -> Option<u32> {
+        match &self.0 {
+            Owner::ThisProcess(_) => Some(std::process::id()),
+            Owner::OtherProcess(client) => client.session().map(|session| session.process_id),
+        }
+    }
+
+    /// See [`Broker::producer`].
+    pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.producer(config),
+            Owner::OtherProcess(client) => Producer::for_client(client, config),
+        }
+    }
+
+    /// See [`Broker::queue`].
+    pub fn queue(&self, name: &str) -> Result<Queue> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.queue(name),
+            Owner::OtherProcess(client) => Queue::for_client(client, name, None),
+        }
+    }
+
+    /// See [`Broker::queue_with`].
+    pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.queue_with(name, config),
+            Owner::OtherProcess(client) => Queue::for_client(client, name, Some(config)),
+        }
+    }
+
+    /// See [`Broker::schemas`].
+    pub fn schemas(&self) -> Arc<dyn Schemas> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.schemas(),
+            Owner::OtherProcess(client) => Arc::new(ClientSchemas::new(client)),
+        }
+    }
+
+    /// See [`Broker::topic`].
+    pub fn topic(&self, name: &str) -> Result<TopicDescription> {
+        self.call_engine(DescribeTopic { name: name.into() })
+    }
+
+    /// See [`Broker::topics`].
+    pub fn topics(&self) -> Result<Vec<TopicDescription>> {
+        self.administer(ListTopics {})
+    }
+
+    /// See [`Broker::create_topic`].
+    pub fn create_topic(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<TopicDescription> {
+        self.change_topics(CreateTopic { name: name.to_owned(), partitions, config: checked_properties(&config)? })
+    }
+
+    /// See [`Broker::alter_topic`].
+    pub fn alter_topic(&self, name: &str, config: TopicConfig) -> Result<TopicDescription> {
+        self.change_topics(AlterTopic { name: name.to_owned(), config: checked_properties(&config)? })
+    }
+
+    /// See [`Broker::create_partitions`].
+    pub fn create_partitions(&self, name: &str, count: i32) -> Result<TopicDescription> {
+        self.change_topics(CreatePartitions { name: name.to_owned(), count })
+    }
+
+    /// See [`Broker::delete_topic`].
+    pub fn delete_topic(&self, name: &str) -> Result<()> {
+        self.change_topics(DeleteTopic { name: name.to_owned() })
+    }
+
+    /// See [`Partition::delete_records`](crate::Partition::delete_records).
+    pub fn delete_records(&self, partition: &TopicPartition, before: Offset) -> Result<Offset> {
+        self.administer(DeleteRecords { partition: partition.clone(), before })
+    }
+
+    /// See [`Broker::groups`].
+    pub fn groups(&self) -> Result<Vec<GroupListing>> {
+        self.administer(ListGroups {})
+    }
+
+    /// See [`Broker::group`].
+    pub fn group(&self, group: &str) -> Result<GroupDescription> {
+        self.administer(DescribeGroup { group: group.to_owned() })
+    }
+
+    /// See [`Broker::plan_group_offsets`].
+    pub fn plan_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.administer(PlanGroupOffsets { group: group.to_owned(), partitions: partitions.to_vec(), to })
+    }
+
+    /// See [`Broker::reset_group_offsets`].
+    pub fn reset_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.administer(ResetGroupOffsets { group: group.to_owned(), partitions: partitions.to_vec(), to })
+    }
+
+    /// See [`Broker::alter_group_offsets`].
+    pub fn alter_group_offsets(&self, group: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Result<()> {
+        self.administer(AlterGroupOffsets { group: group.to_owned(), offsets: offsets.to_vec() })
+    }
+
+    /// See [`Broker::delete_group_offsets`].
+    pub fn delete_group_offsets(&self, group: &str, partitions: &[TopicPartition]) -> Result<()> {
+        self.administer(DeleteGroupOffsets { group: group.to_owned(), partitions: partitions.to_vec() })
+    }
+
+    /// See [`Broker::remove_group_members`].
+    pub fn remove_group_members(&self, group: &str, instance_ids: Option<&[&str]>) -> Result<()> {
+        let instance_ids = instance_ids.map(|ids| ids.iter().map(ToString::to_string).collect());
+        self.administer(RemoveGroupMembers { group: group.to_owned(), instance_ids })
+    }
+
+    /// See [`Broker::delete_group`].
+    pub fn delete_group(&self, group: &str) -> Result<()> {
+        self.administer(DeleteGroup { group: group.to_owned() })
+    }
+
+    /// See [`Broker::share_group`].
+    pub fn share_group(&self, group: &str) -> Result<ShareGroupDescription> {
+        self.call_engine(DescribeShareGroup { group: group.into() })
+    }
+
+    /// See [`Broker::share_records`].
+    pub fn share_records(&self, group: &str, partition: &TopicPartition) -> Result<Vec<ShareRecordDescription>> {
+        self.administer(DescribeShareRecords { group: group.to_owned(), partition: partition.clone() })
+    }
+
+    /// See [`Broker::plan_share_group_offsets`].
+    pub fn plan_share_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.administer(PlanShareGroupOffsets { group: group.to_owned(), partitions: partitions.to_vec(), to })
+    }
+
+    /// See [`Broker::reset_share_group_offsets`].
+    pub fn reset_share_group_offsets(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+        to: OffsetReset,
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
+        self.administer(ResetShareGroupOffsets { group: group.to_owned(), partitions: partitions.to_vec(), to })
+    }
+
+    /// See [`Broker::delete_share_group_offsets`].
+    pub fn delete_share_group_offsets(&self, group: &str, topic: &str) -> Result<()> {
+        self.administer(DeleteShareGroupOffsets { group: group.to_owned(), topic: topic.to_owned() })
+    }
+
+    /// See [`Broker::cancel_scheduled`].
+    pub fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
+        self.administer(CancelScheduled { id })
+    }
+
+    /// See [`Broker::enforce_retention`].
+    pub fn enforce_retention(&self) -> Result<u64> {
+        self.administer(EnforceRetention {})
+    }
+
+    /// See [`Broker::compact_now`].
+    pub fn compact_now(&self) -> Result<Compacted> {
+        self.administer(Compact {})
+    }
+
+    /// See [`Broker::checkpoint`]. The owner writes the backup with its own rights, so the caller must be root or the same user.
+    pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
+        let target = target.as_ref();
+        self.administer(Checkpoint { target: std::path::absolute(target).unwrap_or_else(|_| target.to_owned()) })
+    }
+
+    /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.
+    pub fn metrics(&self) -> Result<String> {
+        self.administer(GetMetrics {})
+    }
+
+    /// Waits for the results of all sends and acknowledgements, and disconnects. Jobs that are still running are released
+    /// without using an attempt. Afterwards, the connection's producers and queues fail with [`Closed`](ErrorKind::Closed).
+    ///
+    /// Dropping a connection instead leaves its producers and queues working.
+    ///
+    /// # Errors
+    ///
+    /// The error of a request that could not reach the owner during this call.
+    pub fn close(self) -> Result<()> {
+        match self.0 {
+            Owner::ThisProcess(broker) => broker.close(),
+            Owner::OtherProcess(client) => client.close(),
+        }
+    }
+
+    pub(super) fn administer<C: Run<Broker>>(&self, call: C) -> Result<C::Response> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => call.run(broker),
+            Owner::OtherProcess(client) => client.call(&call),
+        }
+    }
+
+    fn call_engine<C: Run<Engine>>(&self, call: C) -> Result<C::Response> {
+        match &self.0 {
+            Owner::ThisProcess(broker) => call.run(broker.engine()),
+            Owner::OtherProcess(client) => client.call(&call),
+        }
+    }
+
+    /// Runs `call`, and makes the next send of this connection's producers see its effect.
+    fn change_topics<C: Run<Broker>>(&self, call: C) -> Result<C::Response> {
+        let result = self.administer(call);
+        if let Owner::OtherProcess(client) = &self.0 {
+            client.invalidate_topics();
+        }
+        result
+    }
+
+    pub(super) fn request_bytes_max(&self) -> usize {
+        match &self.0 {
+            Owner::ThisProcess(_) => usize::MAX,
+            Owner::OtherProcess(client) => client.request_bytes_max(),
+        }
+    }
+}
+
+fn checked_properties(config: &TopicConfig) -> Result<Properties> {
+    config.check().map(|()| to_owned_properties(config.to_stored_properties()))
+}

@@ -1,0 +1,336 @@
+//! The owner's side of one connection.
+//!
+//! One thread reads the requests, handles them in order, and writes the responses. It never blocks on its socket. It
+//! also [syncs the appends](super::group_commit), during which the next requests collect in the socket's buffer.
+//!
+//! Its memory is bounded: it stops reading while its output is large, and the number and size of the waiting requests are
+//! limited.
+
+use std::collections::{HashMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::task::{Context, Poll, Waker};
+use std::thread::Scope;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{AbortHandle, Abortable, FutureExt, LocalBoxFuture};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::group_commit::GroupCommit;
+use super::listener::spawn_call;
+use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext};
+use crate::broker::Broker;
+use crate::clock::{Clock, SystemClock};
+use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::{FrameReader, FrameWriter, Hello, PROTOCOL_VERSION, RequestHeader, Welcome, encode, encode_response};
+use crate::queue::LentJobs;
+use crate::sync::{Arc, AtomicBool, Ordering};
+use crate::sys::{FileId, PeerRights, Poller, Stream};
+
+/// The size of unsent responses at which a session stops handling requests.
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+/// The largest number of requests of a session that wait, for example for a job.
+const WAITING_REQUESTS_MAX: usize = 30_000;
+
+/// The largest total size of those requests once they are decoded, in addition to the size limit of one request.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+
+/// The largest number of calls of a session that run on threads of their own.
+const BLOCKING_CALLS_MAX: usize = 4;
+
+/// What all sessions of a broker share.
+#[derive(Debug)]
+pub(super) struct SessionContext {
+    pub(super) broker: Broker,
+    pub(super) directory: PathBuf,
+    directory_id: FileId,
+    terms: Welcome,
+    /// Set once, before the threads of the socket are notified.
+    pub(super) is_stopping: AtomicBool,
+}
+
+impl SessionContext {
+    pub(super) fn new(broker: &Broker, directory: &Path, directory_id: FileId) -> Self {
+        let config = &broker.engine().config;
+        let terms = Welcome {
+            version: PROTOCOL_VERSION,
+            process_id: std::process::id(),
+            request_bytes_max: config.get_local_socket_request_max_bytes(),
+            timeout: config.get_local_socket_timeout(),
+        };
+        let is_stopping = AtomicBool::new(false);
+        SessionContext { broker: broker.view(), directory: directory.to_owned(), directory_id, terms, is_stopping }
+    }
+}
+
+/// The id of a request, and its encoded result.
+type Response = (u64, Result<Vec<u8>>);
+
+pub(super) struct Session<'scope, 'env> {
+    context: &'env SessionContext,
+    stream: &'env Stream,
+    rights: PeerRights,
+    poller: &'env Arc<Poller>,
+    scope: &'scope Scope<'scope, 'env>,
+    input: FrameReader,
+    output: FrameWriter,
+    is_greeted: bool,
+    /// When the client last showed that it is running.
+    last_activity: Instant,
+    appends: GroupCommit,
+    tasks: FuturesUnordered<LocalBoxFuture<'static, Response>>,
+    /// The handle and the request size of each task.
+    task_handles: HashMap<u64, (AbortHandle, usize)>,
+    /// The blocking calls that wait for a thread, with their ids and request sizes.
+    queued_calls: VecDeque<(u64, BlockingCall, usize)>,
+    /// The total size of the requests of `tasks` and `queued_calls`.
+    waiting_bytes: usize,
+    blocking_calls: usize,
+    blocking_results: (Sender<Response>, Receiver<Response>),
+    jobs: Rc<LentJobs>,
+}
+
+impl<'scope, 'env> Session<'scope, 'env> {
+    pub(super) fn new(
+        context: &'env SessionContext,
+        stream: &'env Stream,
+        rights: PeerRights,
+        poller: &'env Arc<Poller>,
+        scope: &'scope Scope<'scope, 'env>,
+    ) -> Self {
+        Session {
+            context,
+            stream,
+            rights,
+            poller,
+            scope,
+            input: FrameReader::default(),
+            output: FrameWriter::for_owner(),
+            is_greeted: false,
+            last_activity: SystemClock.instant(),
+            appends: GroupCommit::default(),
+            tasks: FuturesUnordered::new(),
+            task_handles: HashMap::new(),
+            queued_calls: VecDeque::new(),
+            waiting_bytes: 0,
+            blocking_calls: 0,
+            blocking_results: channel(),
+            jobs: LentJobs::new(context.broker.engine()),
+        }
+    }
+
+    /// Serves the client until it disconnects, breaks the protocol or stalls, or until the broker closes.
+    pub(super) fn run(mut self) {
+        if let Err(error) = self.serve() {
+            tracing::warn!("ended a connection to the local socket: {error}");
+        }
+        self.commit_appends();
+        if self.context.is_stopping.load(Ordering::Acquire) {
+            self.jobs.close();
+        }
+        // Release the jobs before waiting for the blocking calls. Their responses are still sent, because the client would
+        // otherwise not know their outcome.
+        let Session { mut output, stream, blocking_results: (sender, results), tasks, jobs, .. } = self;
+        drop((tasks, jobs, sender));
+        for (id, result) in results {
+            output.push(&encode_response(id, &result));
+        }
+        output.write_to(stream);
+    }
+
+    fn serve(&mut self) -> Result<()> {
+        let waker = Waker::from(Arc::clone(self.poller));
+        while !self.context.is_stopping.load(Ordering::Acquire) {
+            self.handle_requests()?;
+            self.collect_responses(&waker);
+            let delay = self.appends.delay();
+            let is_connected = if delay.is_some_and(|delay| delay.is_zero()) {
+                self.output.write_to(self.stream);
+                self.commit_appends();
+                let is_connected = self.input.has_frame() || self.read();
+                self.output.write_to(self.stream);
+                is_connected
+            } else {
+                self.wait_and_read(delay.unwrap_or(Duration::MAX))?
+            };
+            if !is_connected {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn can_handle_requests(&self) -> bool {
+        self.output.len() < OUTPUT_BYTES_MAX
+    }
+
+    /// Writes the output, and waits up to `max_wait` for something to do. Returns false once the client has disconnected.
+    fn wait_and_read(&mut self, max_wait: Duration) -> Result<bool> {
+        let (unsent, timeout) = (self.output.len(), self.context.terms.timeout);
+        self.output.write_to(self.stream);
+        // A session that does not read cannot see heartbeats.
+        if OUTPUT_BYTES_MAX <= unsent && self.output.len() < unsent {
+            self.last_activity = SystemClock.instant();
+        }
+        let reads = self.can_handle_requests();
+        if reads && (self.input.has_frame() || OUTPUT_BYTES_MAX <= unsent) {
+            return Ok(true);
+        }
+        let remaining = timeout.saturating_sub(SystemClock.instant().duration_since(self.last_activity));
+        if self.poller.wait_for_stream(self.stream, reads, !self.output.is_empty(), remaining.min(max_wait)) {
+            return Ok(self.read());
+        }
+        if remaining.is_zero() {
+            let what = format!(
+                "the client has not responded for {timeout:?} (local.socket.timeout.ms); its jobs are released"
+            );
+            return Err(Error::new(ErrorKind::Timeout { what }));
+        }
+        Ok(true)
+    }
+
+    /// Reads what has arrived. Returns false once the client has disconnected.
+    fn read(&mut self) -> bool {
+        let has_read = self.input.read_from(self.stream);
+        if has_read.as_ref().is_ok_and(|has_read| *has_read) {
+            self.last_activity = SystemClock.instant();
+        }
+        has_read.is_ok()
+    }
+
+    fn handle_requests(&mut self) -> Result<()> {
+        while self.can_handle_requests() {
+            let limit = self.context.terms.request_bytes_max;
+            if let Some(size) = self.input.announced_len().filter(|size| limit < *size) {
+                return Err(Error::new(ErrorKind::RecordTooLarge { size, limit }));
+            }
+            let Some(frame) = self.input.next_frame() else { break };
+            let DecodedFrame { header, request, size } = Request::decode(frame)?;
+            match request {
+                Ok(Request::Hello(hello)) if !self.is_greeted => self.greet(header.id, &hello)?,
+                _ if !self.is_greeted => return Err(Error::illegal_argument("the first request is not a greeting")),
+                Ok(request) => self.handle(header, request, size),
+                Err(error) => self.respond((header.id, Err(error))),
+            }
+        }
+        Ok(())
+    }
+
+    fn greet(&mut self, id: u64, hello: &Hello) -> Result<()> {
+        let terms = if hello.directory != self.context.directory_id {
+            let cause = Error::illegal_argument("the client has opened a copy of the directory");
+            Err(Error::new(ErrorKind::NotRunning { directory: self.context.directory.clone() }).caused_by(cause))
+        } else if hello.version == 0 {
+            Err(Error::new(ErrorKind::UnsupportedVersion { feature: "version 0 of the local socket's protocol" }))
+        } else {
+            Ok(Welcome { version: hello.version.min(PROTOCOL_VERSION), ..self.context.terms })
+        };
+        self.respond((id, terms.clone().map(|terms| encode(&terms))));
+        self.is_greeted = terms.is_ok();
+        terms.map(drop)
+    }
+
+    fn handle(&mut self, RequestHeader { id, is_repeated, .. }: RequestHeader, request: Request, size: usize) {
+        let context =
+            RequestContext { broker: &self.context.broker, jobs: &self.jobs, rights: self.rights, is_repeated };
+        match request.handle(&context) {
+            Handling::NoResponse => {}
+            Handling::Cancel(other) => self.task_handles.get(&other).map_or((), |(handle, _)| handle.abort()),
+            Handling::Respond(result) => self.respond((id, result)),
+            Handling::Append(Ok(append)) => {
+                if let Some(complete) = self.appends.add(id, append) {
+                    self.respond((id, complete.finish()));
+                }
+            }
+            Handling::Append(Err(error)) => self.respond((id, Err(error))),
+            Handling::Task(task) => self.start_task(id, task, size),
+            Handling::Blocking(call) if self.blocking_calls < BLOCKING_CALLS_MAX => self.start_blocking_call(id, call),
+            Handling::Blocking(call) => {
+                if self.admit_waiting_request(id, size) {
+                    self.queued_calls.push_back((id, call, size));
+                }
+            }
+        }
+    }
+
+    fn respond(&mut self, (id, result): Response) {
+        self.output.push(&encode_response(id, &result));
+    }
+
+    fn start_task(&mut self, id: u64, mut task: LocalBoxFuture<'static, Result<Vec<u8>>>, size: usize) {
+        // The first poll keeps the effects of the requests in order.
+        if let Poll::Ready(result) = task.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return self.respond((id, result));
+        }
+        if !self.admit_waiting_request(id, size) {
+            return;
+        }
+        let (handle, registration) = AbortHandle::new_pair();
+        let task = Abortable::new(task, registration);
+        self.tasks.push(
+            task.map(move |result| (id, result.unwrap_or_else(|_| Err(Error::new(ErrorKind::Wakeup))))).boxed_local(),
+        );
+        self.task_handles.insert(id, (handle, size));
+    }
+
+    /// Counts a request that must wait. If that would exceed a limit, it responds with an error and returns false.
+    fn admit_waiting_request(&mut self, id: u64, size: usize) -> bool {
+        let is_admitted = self.tasks.len() + self.queued_calls.len() < WAITING_REQUESTS_MAX
+            && self.waiting_bytes + size <= WAITING_BYTES_MAX + self.context.terms.request_bytes_max
+            && !self.task_handles.contains_key(&id);
+        if is_admitted {
+            self.waiting_bytes += size;
+        } else {
+            self.respond((id, Err(Error::illegal_state("the connection has too many requests that wait"))));
+        }
+        is_admitted
+    }
+
+    fn start_blocking_call(&mut self, id: u64, call: BlockingCall) {
+        let (broker, poller, results) = (&self.context.broker, self.poller, self.blocking_results.0.clone());
+        let run = move || {
+            let panicked = |_| {
+                Err(Error::illegal_state(
+                    "internal error: the call panicked in the process that has the directory open",
+                ))
+            };
+            let _ = results.send((id, catch_unwind(AssertUnwindSafe(|| call(broker))).unwrap_or_else(panicked)));
+            poller.notify();
+        };
+        match spawn_call(self.scope, run) {
+            Ok(()) => self.blocking_calls += 1,
+            Err(error) => {
+                self.respond((id, Err(Error::io("start a thread for a call", &self.context.directory, error))))
+            }
+        }
+    }
+
+    fn collect_responses(&mut self, waker: &Waker) {
+        while let Ok(response) = self.blocking_results.1.try_recv() {
+            self.blocking_calls -= 1;
+            self.respond(response);
+        }
+        while self.blocking_calls < BLOCKING_CALLS_MAX
+            && self.can_handle_requests()
+            && let Some((id, call, size)) = self.queued_calls.pop_front()
+        {
+            self.waiting_bytes -= size;
+            self.start_blocking_call(id, call);
+        }
+        while self.output.len() < OUTPUT_BYTES_MAX
+            && let Poll::Ready(Some(response)) = self.tasks.poll_next_unpin(&mut Context::from_waker(waker))
+        {
+            self.waiting_bytes -= self.task_handles.remove(&response.0).map_or(0, |(_, size)| size);
+            self.respond(response);
+        }
+    }
+
+    fn commit_appends(&mut self) {
+        for response in self.appends.commit(self.context.broker.engine()) {
+            self.respond(response);
+        }
+    }
+}
