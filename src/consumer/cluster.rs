@@ -2,7 +2,11 @@
 //!
 //! Positions are resolved here, by the same rules as for a local broker, and passed to the library with every change.
 //! The library never chooses where to read.
+//!
+//! A poll does not wait for the cluster. It starts its requests in the background, and a later attempt applies the
+//! responses to those partitions that have not changed in the meantime.
 
+mod background;
 mod commits;
 mod lookups;
 mod pending_errors;
@@ -18,7 +22,9 @@ use std::task::{Context, Poll};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use self::background::{BackgroundRequest, take_response};
 use self::pending_errors::PendingErrors;
+use self::positions::{FetchFailureCause, ResolvedPositions};
 use super::auto_commit::AutoCommit;
 use super::commit_ack::CommitAck;
 use super::consumer::{Consumer, ConsumerBackend};
@@ -38,9 +44,9 @@ use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Ordering};
 use crate::topic::is_internal;
 use crate::types::{Offset, TopicPartition};
-use crate::wait::{Completion, DeadlineRegistration, OneShot, Waiter, Waker};
+use crate::wait::{Completion, CompletionFuture, DeadlineRegistration, OneShot, Waiter, Waker};
 
-pub(crate) use reader::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
+pub(crate) use reader::{ClientEvent, CommitValidityCheck, ConsumerTransport, LateOffsets, ReceivedRecord};
 
 /// Maximum time that a waiting poll sleeps between calls to the Kafka client library. A consumer that stops calling the
 /// library is removed from its group.
@@ -70,7 +76,15 @@ pub(super) struct ClusterConsumer {
     topics: Vec<Arc<str>>,
     /// When to check next for topics that match the pattern.
     next_pattern_refresh: Option<Instant>,
+    /// The request for the cluster's topic names, while the pattern is being checked.
+    pattern_refresh: Option<BackgroundRequest<Result<Vec<Arc<str>>>>>,
     partitions: BTreeMap<TopicPartition, AssignedPartition>,
+    /// The lookup of the partitions that are marked with `awaits_lookup`.
+    position_lookup: Option<BackgroundRequest<ResolvedPositions>>,
+    /// The search for the partition in which a fetch has failed. No fetch is restarted until it ends.
+    fetch_failure_search: Option<BackgroundRequest<FetchFailureCause>>,
+    /// The positions that were committed automatically for the pending revocation.
+    committed_for_revocation: Option<Vec<(TopicPartition, FetchPosition)>>,
     /// An event from the Kafka client library that has not been handled yet. Either it arrived after records that had
     /// to be returned first, or it must wait for in-flight commits.
     pending_event: Option<ClientEvent>,
@@ -98,8 +112,8 @@ pub(super) struct ClusterConsumer {
     interceptors: Interceptors,
     is_closing: Arc<AtomicBool>,
     closed: bool,
-    /// Whether the final automatic commit before closing has succeeded.
-    has_committed: bool,
+    /// Whether `close_async` has made the final automatic commit, successfully or not.
+    has_tried_final_commit: bool,
     counters: ConsumerCounters,
 }
 
@@ -109,6 +123,9 @@ struct AssignedPartition {
     position: FetchPosition,
     /// Whether the client library is fetching from the current position.
     is_fetching: bool,
+    /// Whether the running position lookup is for the current position. A seek clears this, so that the outdated
+    /// response is ignored.
+    awaits_lookup: bool,
     is_paused: bool,
     records_consumed: u64,
 }
@@ -126,9 +143,14 @@ impl AssignedPartition {
     const NEW: AssignedPartition = AssignedPartition {
         position: FetchPosition::Unknown,
         is_fetching: false,
+        awaits_lookup: false,
         is_paused: false,
         records_consumed: 0,
     };
+
+    fn move_to(&mut self, position: FetchPosition) {
+        (self.position, self.is_fetching, self.awaits_lookup) = (position, false, false);
+    }
 
     fn offset(&self) -> Option<Offset> {
         match self.position {
@@ -161,7 +183,11 @@ impl ClusterConsumer {
             mode: SubscriptionMode::None,
             topics: Vec::new(),
             next_pattern_refresh: None,
+            pattern_refresh: None,
             partitions: BTreeMap::new(),
+            position_lookup: None,
+            fetch_failure_search: None,
+            committed_for_revocation: None,
             pending_event: None,
             must_pass_assignment_to_transport: false,
             paused: BTreeSet::new(),
@@ -179,7 +205,7 @@ impl ClusterConsumer {
             interceptors: Interceptors::new(&config),
             is_closing: Arc::default(),
             closed: false,
-            has_committed: false,
+            has_tried_final_commit: false,
             counters: ConsumerCounters::default(),
             config,
         }
@@ -202,7 +228,8 @@ impl ClusterConsumer {
         pattern: TopicPattern,
         listener: Box<dyn RebalanceListener>,
     ) -> Result<()> {
-        let topics = self.matching_topics(&pattern)?;
+        let topics = self.matching_topics(&pattern, self.transport.topic_names()?);
+        self.pattern_refresh = None;
         self.set_subscription(SubscriptionMode::Pattern(pattern), topics, listener)?;
         self.next_pattern_refresh = Some(now() + PATTERN_REFRESH_INTERVAL);
         Ok(())
@@ -212,12 +239,11 @@ impl ClusterConsumer {
         Err(Error::illegal_state("subscribe_group_pattern is not supported on a Kafka cluster: use subscribe_pattern"))
     }
 
-    fn matching_topics(&self, pattern: &TopicPattern) -> Result<Vec<Arc<str>>> {
+    fn matching_topics(&self, pattern: &TopicPattern, mut topics: Vec<Arc<str>>) -> Vec<Arc<str>> {
         let exclude_internal = self.config.get_exclude_internal_topics();
-        let mut topics = self.transport.topic_names()?;
         topics.retain(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name));
         topics.sort();
-        Ok(topics)
+        topics
     }
 
     fn set_subscription(
@@ -232,6 +258,7 @@ impl ClusterConsumer {
             return Err(mode_conflict_error());
         }
         if !topics.is_empty() {
+            self.acknowledge_pending_assignment()?;
             self.transport.subscribe(&topics)?;
         }
         (self.mode, self.topics, self.listener) = (mode, topics, Some(listener));
@@ -241,6 +268,12 @@ impl ClusterConsumer {
     /// Revokes all partitions and leaves the group. This is used when a subscribed pattern matches no topic, because
     /// the Kafka client library rejects a subscription without topics.
     fn leave_group(&mut self) -> Result<()> {
+        if !self.partitions.is_empty()
+            && self.auto_commit.interval().is_some()
+            && let Err(error) = self.commit_uninterruptibly()
+        {
+            tracing::warn!("the automatic commit before leaving the group failed: {error}");
+        }
         let notified = if self.partitions.is_empty() { Ok(()) } else { self.revoke(&self.assignment(), false) };
         self.await_commits_and_bump_generation(REBALANCE_COMMIT_WAIT_MAX);
         self.paused.clear();
@@ -251,12 +284,16 @@ impl ClusterConsumer {
     /// Updates a pattern subscription with created and deleted topics, if a check is due.
     fn refresh_pattern(&mut self) -> Result<()> {
         let SubscriptionMode::Pattern(pattern) = &self.mode else { return Ok(()) };
-        if self.next_pattern_refresh.is_none_or(|due| now() < due) {
-            return Ok(());
+        if self.pattern_refresh.is_none() && self.next_pattern_refresh.is_some_and(|due| due <= now()) {
+            self.pattern_refresh = Some(self.request_in_background(|transport| transport.topic_names()));
         }
-        let found = self.matching_topics(pattern);
+        if self.must_pass_assignment_to_transport {
+            return Ok(()); // the subscription must not change before the assignment is acknowledged
+        }
+        let Some(found) = take_response(&mut self.pattern_refresh) else { return Ok(()) };
         self.next_pattern_refresh = Some(now() + PATTERN_REFRESH_INTERVAL);
-        let Some(topics) = ignore_retriable(found)? else { return Ok(()) };
+        let Some(names) = ignore_retriable(found)? else { return Ok(()) };
+        let topics = self.matching_topics(pattern, names);
         if topics != self.topics {
             if topics.is_empty() {
                 self.topics.clear();
@@ -314,6 +351,7 @@ impl ClusterConsumer {
         self.paused.clear();
         self.await_commits_and_bump_generation(commit_timeout);
         self.last_auto_commit_result = None;
+        (self.pattern_refresh, self.position_lookup, self.fetch_failure_search) = (None, None, None);
         (self.mode, self.pending_event, self.must_pass_assignment_to_transport, self.listener) =
             (SubscriptionMode::None, None, false, None);
         self.topics.clear();
@@ -419,18 +457,25 @@ impl ClusterConsumer {
                 return Ok(self.interceptors.on_consume(records));
             }
             match self.pending_event.take() {
-                None | Some(ClientEvent::Nothing | ClientEvent::Record) => return Ok(records),
+                None | Some(ClientEvent::Nothing | ClientEvent::Record) => {
+                    return self.errors.take().map_or(Ok(records), Err);
+                }
                 Some(ClientEvent::Failed(error)) => return Err(error),
-                Some(ClientEvent::Unreadable(error)) => return Err(self.refetch_and_locate_unreadable_batch(error)),
+                Some(ClientEvent::Unreadable(error)) => self.search_unreadable_batch(error),
                 Some(ClientEvent::Fatal(error)) => {
                     self.errors.set_fatal(error.clone());
                     return Err(error);
                 }
-                Some(ClientEvent::OutOfRange) => self.reset_out_of_range()?,
+                Some(ClientEvent::OutOfRange) => self.search_out_of_range_positions(),
                 Some(ClientEvent::Assigned(_) | ClientEvent::Revoked(..))
                     if matches!(self.mode, SubscriptionMode::Assigned) =>
                 {
                     self.must_pass_assignment_to_transport = true; // a stale group event, whose handling stopped all fetches
+                }
+                Some(event @ ClientEvent::Revoked(_, false)) if self.must_commit_for_revocation() => {
+                    self.pending_event = Some(event);
+                    self.committed_for_revocation = Some(self.positions());
+                    self.start_auto_commit();
                 }
                 Some(event) if self.must_await_commits_before(&event) && self.must_keep_waiting_for_commits() => {
                     self.pending_event = Some(event);
@@ -494,14 +539,25 @@ impl ClusterConsumer {
     fn must_await_commits_before(&self, event: &ClientEvent) -> bool {
         match event {
             ClientEvent::Assigned(_) => !self.partitions.is_empty(),
-            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // the automatic commit would block on the earlier ones
+            ClientEvent::Revoked(_, is_lost) => !is_lost && self.auto_commit.interval().is_some(), // the listener sees the automatic commit
             ClientEvent::Released(_) => true,
             _ => false,
         }
     }
 
+    /// Returns whether the automatic commit that precedes a revocation has yet to be sent. It is sent again if the
+    /// application seeks while the revocation waits for it.
+    fn must_commit_for_revocation(&self) -> bool {
+        self.auto_commit.interval().is_some() && self.committed_for_revocation != Some(self.positions())
+    }
+
+    fn positions(&self) -> Vec<(TopicPartition, FetchPosition)> {
+        self.partitions.iter().map(|(name, state)| (name.clone(), state.position)).collect()
+    }
+
     fn on_assigned(&mut self, partitions: &[TopicPartition]) -> Result<()> {
         self.counters.group.begin_rebalance(now());
+        self.committed_for_revocation = None;
         self.await_commits_and_bump_generation(Duration::ZERO);
         for name in partitions {
             let is_paused = self.paused.remove(name);
@@ -516,6 +572,7 @@ impl ClusterConsumer {
     }
 
     fn on_revoked(&mut self, partitions: Vec<TopicPartition>, is_lost: bool) -> Result<()> {
+        self.committed_for_revocation = None;
         let notified = self.revoke(&partitions, is_lost);
         if !is_lost && self.must_keep_waiting_for_commits() {
             self.pending_event = Some(ClientEvent::Released(partitions));
@@ -530,19 +587,13 @@ impl ClusterConsumer {
         self.transport.acknowledge_revocation(partitions)
     }
 
-    /// Removes `partitions` from the assignment and notifies the rebalance listener. If automatic commits are on and
-    /// the partitions are not lost (`is_lost`), the current positions are committed first.
+    /// Removes `partitions` from the assignment and notifies the rebalance listener.
     fn revoke(&mut self, partitions: &[TopicPartition], is_lost: bool) -> Result<()> {
         self.counters.group.begin_rebalance(now());
         if is_lost {
             self.partitions.retain(|name, _| !partitions.contains(name));
             self.notify_listener(ListenerEvent::Lost, partitions)
         } else {
-            if self.auto_commit.interval().is_some()
-                && let Err(error) = self.commit_uninterruptibly()
-            {
-                tracing::warn!("the automatic commit before a rebalance failed: {error}");
-            }
             let notified = self.notify_listener(ListenerEvent::Revoked, partitions);
             let is_paused = |name: &&TopicPartition| self.partitions.get(*name).is_some_and(|state| state.is_paused);
             self.paused = partitions.iter().filter(is_paused).cloned().collect();
@@ -588,18 +639,21 @@ impl ClusterConsumer {
         self.is_closing.load(Ordering::Acquire)
     }
 
-    pub(super) async fn close_async(&mut self) -> Result<()> {
+    pub(super) async fn close_async(mut self: Box<Self>) -> Result<()> {
         self.is_closing.store(true, Ordering::Release);
         let mut committed = Ok(());
         if self.auto_commit.interval().is_some() {
-            let consumed = self.consumed_offsets();
-            committed = self.start_commit(consumed).await;
-            self.has_committed = committed.is_ok();
+            committed = self.commit_async().await;
+            self.has_tried_final_commit = true; // `close_now` would block on a second attempt
         }
         if let Some(commit) = self.commits.newest_incomplete().map(Arc::clone) {
             let _ = CommitAck::new(commit).await; // each commit reports its own result
         }
-        committed.and(self.close_now(CloseOptions::new()))
+        let closed = self.close_now(CloseOptions::new());
+        let transport = Arc::clone(&self.transport);
+        drop(self);
+        CompletionFuture::new(transport.drop_in_background()).await;
+        committed.and(closed)
     }
 
     pub(super) fn close_now(&mut self, options: CloseOptions) -> Result<()> {
@@ -607,7 +661,7 @@ impl ClusterConsumer {
         if std::mem::replace(&mut self.closed, true) {
             return Ok(());
         }
-        let committed = if self.auto_commit.interval().is_some() && !self.has_committed {
+        let committed = if self.auto_commit.interval().is_some() && !self.has_tried_final_commit {
             let consumed = self.consumed_offsets();
             self.commit_and_wait(&consumed, options.timeout.max(CLOSE_ON_DROP_TIMEOUT), false)
         } else {

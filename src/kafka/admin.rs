@@ -7,15 +7,16 @@ use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, Top
 use rdkafka::client::{ClientContext, DefaultClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::message::{DeliveryResult, Message};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::message::{BorrowedMessage, DeliveryResult, Message};
 use rdkafka::metadata::{Metadata, MetadataTopic};
 use rdkafka::producer::ProducerContext;
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
-use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure};
+use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
 use super::threads::retry_until;
+use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::record::Record;
@@ -29,13 +30,17 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry a request whose response may come from a broker with stale metadata.
 pub(super) const STALE_METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The `group.id` of consumers that never join a group or commit. librdkafka assigns partitions only to a consumer that
+/// has one, and then looks for the group's coordinator. The cluster may deny that, which does not affect fetching.
+pub(super) const PLACEHOLDER_GROUP: &str = "thalweg-mirror";
+
 /// librdkafka settings that exactly-once delivery depends on, with their required values. librdkafka itself enforces
 /// `acks` and `enable.idempotence`.
 pub(super) const REQUIRED_SETTINGS: [(&str, &str); 5] = [
     ("auto.offset.reset", "error"),
     ("enable.auto.commit", "false"),
     ("enable.partition.eof", "true"),
-    ("group.id", "thalweg-mirror"),
+    ("group.id", PLACEHOLDER_GROUP),
     ("isolation.level", "read_committed"),
 ];
 
@@ -74,7 +79,9 @@ impl ClientContext for ErrorCollector {
 
     fn error(&self, error: KafkaError, reason: &str) {
         tracing::debug!(%error, "librdkafka: {reason}");
-        self.connection_error.lock().get_or_insert_with(|| reason.to_owned());
+        if !is_group_denied(&error) {
+            self.connection_error.lock().get_or_insert_with(|| reason.to_owned());
+        }
     }
 }
 
@@ -113,6 +120,10 @@ pub(super) fn consumer_config(properties: &[(String, String)]) -> ClientConfig {
     client
 }
 
+pub(super) fn is_group_denied(error: &KafkaError) -> bool {
+    error.rdkafka_error_code() == Some(RDKafkaErrorCode::GroupAuthorizationFailed)
+}
+
 /// Fails unless `bootstrap.servers` is a comma-separated list of `HOST:PORT`.
 pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
     let is_address = |address: &str| {
@@ -124,6 +135,17 @@ pub(super) fn check_addresses(properties: &[(String, String)]) -> Result<()> {
         return Ok(());
     }
     Err(Error::illegal_argument("invalid bootstrap.servers: expected HOST:PORT, or a comma-separated list of them"))
+}
+
+/// Returns a topic's partition count from a metadata response, or `None` if the topic does not exist or is still being
+/// created. Fails if the cluster rejects the request for this topic, for example because of a missing permission.
+pub(super) fn partition_count_in(metadata: &Metadata, name: &str) -> ClusterResult<Option<i32>> {
+    let Some(topic) = metadata.topics().iter().find(|topic| topic.name() == name) else { return Ok(None) };
+    match topic.error().map(RDKafkaErrorCode::from) {
+        None => Ok(Some(i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX))),
+        Some(code) if is_transient(code) || code == RDKafkaErrorCode::InvalidTopic => Ok(None),
+        Some(code) => Err(classify(&format!("describe topic {name}"), &KafkaError::MetadataFetch(code), None)),
+    }
 }
 
 impl ClusterAdmin {
@@ -146,6 +168,17 @@ impl ClusterAdmin {
             }
         }
         classify(operation, error, self.consumer.context().connection_error())
+    }
+
+    /// Waits up to `timeout` for the consumer's next record or error. Skips the denial of the [`PLACEHOLDER_GROUP`].
+    pub(super) fn poll(&self, timeout: Duration) -> Option<KafkaResult<BorrowedMessage<'_>>> {
+        let deadline = SystemClock.instant() + timeout;
+        loop {
+            match self.consumer.poll(deadline.saturating_duration_since(SystemClock.instant())) {
+                Some(Err(error)) if is_group_denied(&error) => {}
+                polled => return polled,
+            }
+        }
     }
 
     /// Fetches the metadata of one topic, or of all topics if `topic` is `None`.
@@ -171,9 +204,7 @@ impl ClusterAdmin {
         if check_topic_name(name).is_err() {
             return Ok(None); // the rdkafka crate panics on some invalid names
         }
-        let found = self.metadata(Some(name))?;
-        let topic = found.topics().iter().find(|topic| topic.name() == name && topic.error().is_none());
-        Ok(topic.map(|topic| i32::try_from(topic.partitions().len()).unwrap_or(i32::MAX)))
+        partition_count_in(&self.metadata(Some(name))?, name)
     }
 
     /// Returns the name and partition count of every topic.
@@ -230,7 +261,7 @@ impl ClusterAdmin {
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
             .map_err(to_failure)?;
         self.consumer.assign(&list).map_err(to_failure)?;
-        let found = match self.consumer.poll(REQUEST_TIMEOUT) {
+        let found = match self.poll(REQUEST_TIMEOUT) {
             Some(Ok(message)) => Ok(message.timestamp().to_millis().unwrap_or(NO_TIMESTAMP)),
             Some(Err(KafkaError::PartitionEOF(_))) => Ok(NO_TIMESTAMP),
             Some(Err(error)) => Err(to_failure(error)),
@@ -254,7 +285,7 @@ impl ClusterAdmin {
             .add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
             .map_err(to_failure)?;
         self.consumer.assign(&assignment).map_err(to_failure)?;
-        let is_same = match self.consumer.poll(REQUEST_TIMEOUT) {
+        let is_same = match self.poll(REQUEST_TIMEOUT) {
             None => {
                 return Err(ClusterFailure::Transient(cluster_error(
                     "timed out while reading a record for comparison",
@@ -264,7 +295,7 @@ impl ClusterAdmin {
             Some(Err(KafkaError::PartitionEOF(_))) => None,
             Some(found) => {
                 let found = found.map_err(to_failure)?;
-                let time = found.timestamp().to_millis().unwrap_or(NO_TIMESTAMP);
+                let time = found.timestamp().to_millis().map_or(NO_TIMESTAMP, |time| time.max(NO_TIMESTAMP));
                 let local = (record.timestamp(), record.key(), record.value());
                 (found.offset() == offset).then(|| local == (time, found.key(), found.payload()))
             }
@@ -297,7 +328,7 @@ impl ClusterAdmin {
         let topic = settings.fold(topic, |topic, (key, value)| topic.set(key, value));
         let options =
             AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
-        let created = pollster::block_on(self.admin.create_topics([&topic], &options));
+        let created = crate::wait::block_on(self.admin.create_topics([&topic], &options));
         match created.map_err(|error| self.classify_error("create a topic", &error))?.pop() {
             None | Some(Ok(_)) => {
                 self.wait_for_topic(name);
@@ -322,7 +353,7 @@ impl ClusterAdmin {
     pub(super) fn delete_topic(&self, name: &str) -> ClusterResult<()> {
         let options =
             AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
-        let deleted = pollster::block_on(self.admin.delete_topics(&[name], &options));
+        let deleted = crate::wait::block_on(self.admin.delete_topics(&[name], &options));
         match deleted.map_err(|error| self.classify_error("delete a topic", &error))?.pop() {
             None | Some(Ok(_)) => Ok(()),
             Some(Err((_, code))) => Err(classify(&format!("delete topic {name}"), &KafkaError::AdminOp(code), None)),
@@ -351,7 +382,7 @@ impl ClusterAdmin {
     fn describe_topic_config_once(&self, name: &str) -> ClusterResult<HashMap<String, String>> {
         let (topic, options) =
             (ResourceSpecifier::Topic(name), AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT)));
-        let described = pollster::block_on(self.admin.describe_configs([&topic], &options));
+        let described = crate::wait::block_on(self.admin.describe_configs([&topic], &options));
         let described = described.map_err(|error| self.classify_error("read the settings of a topic", &error))?;
         let entries = described.into_iter().filter_map(|found| found.ok()).flat_map(|found| found.entries);
         Ok(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect())

@@ -40,7 +40,7 @@ impl ClusterAdmin {
         list.add_partition_offset(partition.topic(), partition.partition(), KafkaOffset::Offset(offset))
             .map_err(failed)?;
         self.consumer.assign(&list).map_err(failed)?;
-        let found = match self.consumer.poll(REQUEST_TIMEOUT) {
+        let found = match self.poll(REQUEST_TIMEOUT) {
             None => {
                 Err(ClusterFailure::Transient(cluster_error("timed out while checking a batch for corruption", true)))
             }

@@ -2,7 +2,7 @@
 
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::failure::{ClusterFailure, cluster_error};
+use super::failure::{ClusterFailure, cluster_error, is_retriable};
 use crate::error::{Error, ErrorKind};
 use crate::producer::TxnOperation;
 use crate::types::TopicPartition;
@@ -72,6 +72,18 @@ pub(super) fn record_error(partition: &TopicPartition, size: usize, limit: usize
     Error::new(kind).in_partition(partition).caused_by(error.clone())
 }
 
+/// Converts the error that has made a producer unusable, with librdkafka's explanation `text`.
+pub(super) fn fatal_producer_error(transactional_id: &str, code: RDKafkaErrorCode, text: &str) -> Error {
+    if is_fenced(code) {
+        return Error::new(ErrorKind::ProducerFenced { transactional_id: transactional_id.to_owned() });
+    }
+    cluster_error(format!("the producer has failed permanently; create a new one: {text}"), false)
+}
+
+pub(super) fn is_fenced(code: RDKafkaErrorCode) -> bool {
+    matches!(code, RDKafkaErrorCode::Fenced | RDKafkaErrorCode::ProducerFenced)
+}
+
 /// Returns whether `error` means that a partition's leader or a group's coordinator is changing or not elected yet.
 /// Kafka's Java client retries these errors.
 pub(super) fn is_leader_change(error: &KafkaError) -> bool {
@@ -120,5 +132,5 @@ pub(super) fn transaction_error(id: &str, step: TxnOperation<'_>, error: &KafkaE
 /// Converts librdkafka's error for a request that has no more specific conversion. `operation` is a verb phrase for the
 /// message "could not {operation}".
 pub(super) fn general_error(operation: &str, error: &KafkaError) -> Error {
-    super::failure::classify(operation, error, None).into_error()
+    cluster_error(format!("could not {operation}: {error}"), is_retriable(error))
 }

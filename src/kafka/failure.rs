@@ -60,38 +60,144 @@ fn is_login_rejected(detail: &str) -> bool {
         || detail.contains("Unsupported SASL mechanism")
 }
 
-/// Classifies a failed call as transient or permanent. `detail` is the latest connection error, if any. `operation` is
-/// a verb phrase for the message "could not {operation}".
-pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> ClusterFailure {
-    use RDKafkaErrorCode::{
-        ClusterAuthorizationFailed, GroupAuthorizationFailed, InvalidConfig, InvalidPartitions,
-        InvalidReplicationFactor, InvalidTopic, PolicyViolation, SaslAuthenticationFailed, TopicAuthorizationFailed,
-        TransactionalIdAuthorizationFailed, UnsupportedFeature,
+/// Returns whether an error with this code can pass by itself. These are librdkafka's connection errors and timeouts,
+/// and the codes that Kafka's Java client retries. Every other code, also one that is unknown here, needs the caller.
+pub(super) fn is_transient(code: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode as Code;
+    matches!(
+        code,
+        // The connection. `is_connection_rejected` identifies the login and TLS errors that do not pass.
+        Code::AllBrokersDown
+            | Code::Authentication
+            | Code::BrokerDestroy
+            | Code::BrokerNotAvailable
+            | Code::BrokerTransportFailure
+            | Code::DestroyBroker
+            | Code::NetworkException
+            | Code::RebootstrapRequired
+            | Code::Resolve
+            | Code::SSL
+            // Timeouts and load.
+            | Code::InProgress
+            | Code::Interrupted
+            | Code::MessageTimedOut
+            | Code::OperationTimedOut
+            | Code::PreviousInProgress
+            | Code::QueueFull
+            | Code::RequestTimedOut
+            | Code::Retry
+            | Code::ThrottlingQuotaExceeded
+            | Code::TimedOutQueue
+            // Outdated metadata, and leaders or replicas that are changing.
+            | Code::EligibleLeadersNotAvailable
+            | Code::FencedLeaderEpoch
+            | Code::FetchSessionIdNotFound
+            | Code::ISRInsufficient
+            | Code::InconsistentTopicId
+            | Code::InvalidFetchSessionEpoch
+            | Code::KafkaStorageError
+            | Code::LeaderNotAvailable
+            | Code::ListenerNotFound
+            | Code::NodeUpdate
+            | Code::NotController
+            | Code::NotEnoughReplicas
+            | Code::NotEnoughReplicasAfterAppend
+            | Code::NotLeaderForPartition
+            | Code::OffsetNotAvailable
+            | Code::Outdated
+            | Code::PreferredLeaderNotAvailable
+            | Code::ReplicaNotAvailable
+            | Code::UnknownBroker
+            | Code::UnknownLeaderEpoch
+            | Code::UnknownPartition
+            | Code::UnknownTopic
+            | Code::UnknownTopicId
+            | Code::UnknownTopicOrPartition
+            | Code::WaitCache
+            // Coordinators.
+            | Code::ConcurrentTransactions
+            | Code::CoordinatorLoadInProgress
+            | Code::CoordinatorNotAvailable
+            | Code::NotCoordinator
+            | Code::RebalanceInProgress
+            | Code::UnstableOffsetCommit
+            | Code::WaitingForCoordinator
+    )
+}
+
+/// Returns whether the text of a connection error means that reconnecting cannot help: the login or a certificate was
+/// rejected.
+pub(super) fn is_connection_rejected(detail: &str) -> bool {
+    const TLS_REJECTIONS: [&str; 4] =
+        ["certificate verify failed", "alert bad certificate", "alert certificate", "alert unknown ca"];
+    is_login_rejected(detail) || TLS_REJECTIONS.iter().any(|text| detail.contains(text))
+}
+
+fn error_code(error: &KafkaError) -> Option<RDKafkaErrorCode> {
+    if let KafkaError::AdminOp(code) = error { Some(*code) } else { error.rdkafka_error_code() }
+}
+
+/// Returns whether the same call on the same client can succeed later.
+pub(super) fn is_retriable(error: &KafkaError) -> bool {
+    match error {
+        KafkaError::MessageConsumptionFatal(_) => false,
+        KafkaError::Transaction(error) => error.is_retriable() && !error.is_fatal(),
+        error => error_code(error).is_some_and(is_transient),
+    }
+}
+
+/// Returns whether a mirror can recover from `error` with a new session, which has a new producer epoch and looks up its
+/// positions again.
+fn is_limited_to_session(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode as Code;
+    let is_session_state = |code| {
+        matches!(
+            code,
+            Code::AutoOffsetReset
+                | Code::BadMessage
+                | Code::Conflict
+                | Code::CriticalSystemResource
+                | Code::DuplicateSequenceNumber
+                | Code::Fail
+                | Code::Fatal
+                | Code::Fenced
+                | Code::GaplessGuarantee
+                | Code::Inconsistent
+                | Code::InvalidProducerEpoch
+                | Code::InvalidProducerIdMapping
+                | Code::InvalidTransactionalState
+                | Code::LogTruncation
+                | Code::OffsetOutOfRange
+                | Code::OperationNotAttempted
+                | Code::OutOfOrderSequenceNumber
+                | Code::Partial
+                | Code::ProducerFenced
+                | Code::PurgeInflight
+                | Code::PurgeQueue
+                | Code::State
+                | Code::TransactionAbortable
+                | Code::TransactionCoordinatorFenced
+                | Code::Underflow
+                | Code::Unknown
+                | Code::UnknownProducerId
+        )
     };
-    let permanent_codes = [
-        ClusterAuthorizationFailed,
-        GroupAuthorizationFailed,
-        InvalidConfig,
-        InvalidPartitions,
-        InvalidReplicationFactor,
-        InvalidTopic,
-        PolicyViolation,
-        SaslAuthenticationFailed,
-        TopicAuthorizationFailed,
-        TransactionalIdAuthorizationFailed,
-        UnsupportedFeature,
-    ];
+    error_code(error).is_none_or(|code| is_transient(code) || is_session_state(code))
+}
+
+/// Classifies a failed call of a mirror or of the admin client as transient or permanent. `detail` is the latest
+/// connection error, if any. `operation` is a verb phrase for the message "could not {operation}".
+pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<String>) -> ClusterFailure {
     if is_unreadable_batch_error(error) {
         return ClusterFailure::Permanent(cluster_error(
             format!("could not {operation}: a batch is corrupt or unreadable: {error}"),
             false,
         ));
     }
-    let code = if let KafkaError::AdminOp(code) = error { Some(*code) } else { error.rdkafka_error_code() };
     let is_fatal = matches!(error, KafkaError::Transaction(error) if error.is_fatal());
-    let is_login_failure = detail.as_deref().is_some_and(is_login_rejected);
-    let is_permanent = is_fatal || is_login_failure || code.is_some_and(|code| permanent_codes.contains(&code));
-    let text = match (code, detail) {
+    let is_rejected = detail.as_deref().is_some_and(is_connection_rejected);
+    let is_permanent = is_fatal || is_rejected || !(is_retriable(error) || is_limited_to_session(error));
+    let text = match (error_code(error), detail) {
         (Some(RDKafkaErrorCode::Fenced), _) => FENCED_MESSAGE.to_owned(),
         // librdkafka reports nothing more specific when the cluster closes the connection.
         (_, Some(detail)) if detail.ends_with("brokers are down") => {

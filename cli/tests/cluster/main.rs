@@ -4,6 +4,10 @@
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod contract;
+mod errors;
 #[path = "../kafka/mod.rs"]
 mod kafka;
 mod mirror;
+mod partitions;
+mod settings;
+mod timeouts;

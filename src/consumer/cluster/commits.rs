@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{AssignedPartition, ClusterConsumer, FetchPosition, REBALANCE_COMMIT_WAIT_MAX, now};
+use super::{AssignedPartition, ClusterConsumer, LateOffsets, REBALANCE_COMMIT_WAIT_MAX, now};
 use crate::client::OffsetAndMetadata;
 use crate::consumer::commit_ack::{AsyncCommit, CommitAck, InFlightCommit};
 use crate::consumer::group_errors::CommitFailureCause;
@@ -22,10 +22,12 @@ impl ClusterConsumer {
 
     /// Returns the current positions as offsets to commit, after resolving pending seeks to the beginning or end.
     pub(super) fn consumed_offsets(&mut self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
-        let is_sought =
-            |(_, state): &(&TopicPartition, &AssignedPartition)| matches!(state.position, FetchPosition::Reset(_));
-        let sought: Vec<_> = self.partitions.iter().filter(is_sought).map(|(name, _)| name.clone()).collect();
-        let _ = self.resolve_positions(&sought); // unresolved partitions are skipped, and the next poll reports why
+        let _ = self.resolve_positions(&self.sought_partitions()); // unresolved partitions are skipped, and the next poll reports why
+        self.known_offsets()
+    }
+
+    /// Returns the positions that need no lookup, as offsets to commit.
+    fn known_offsets(&self) -> Vec<(TopicPartition, OffsetAndMetadata)> {
         let with_offset =
             |(name, state): (&TopicPartition, &AssignedPartition)| Some((name.clone(), state.offset()?.into()));
         self.partitions.iter().filter_map(with_offset).collect()
@@ -58,8 +60,10 @@ impl ClusterConsumer {
     }
 
     pub(in crate::consumer) fn commit_async(&mut self) -> CommitAck {
-        let consumed = self.consumed_offsets();
-        self.start_commit(consumed)
+        self.run_completed_commit_callbacks();
+        let (late_offsets, offsets) = (self.offsets_of_pending_seeks(), self.known_offsets());
+        let sent = self.send_commit(&offsets, late_offsets);
+        self.track_commit(offsets, sent)
     }
 
     pub(in crate::consumer) fn commit_async_offsets(
@@ -90,7 +94,7 @@ impl ClusterConsumer {
         timeout: Duration,
         is_interruptible: bool,
     ) -> Result<()> {
-        let Some(outcome) = self.send_commit(offsets)? else {
+        let Some(outcome) = self.send_commit(offsets, None)? else {
             self.await_commits();
             return Ok(());
         };
@@ -125,7 +129,7 @@ impl ClusterConsumer {
 
     pub(super) fn start_commit(&mut self, offsets: Vec<(TopicPartition, OffsetAndMetadata)>) -> CommitAck {
         self.run_completed_commit_callbacks();
-        let sent = self.send_commit(&offsets);
+        let sent = self.send_commit(&offsets, None);
         self.track_commit(offsets, sent)
     }
 
@@ -136,7 +140,11 @@ impl ClusterConsumer {
         CommitAck::new(commit)
     }
 
-    fn send_commit(&mut self, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> CommitSendResult {
+    fn send_commit(
+        &mut self,
+        offsets: &[(TopicPartition, OffsetAndMetadata)],
+        late_offsets: Option<LateOffsets>,
+    ) -> CommitSendResult {
         self.transport.check_open()?;
         self.errors.check_fatal()?;
         self.group()?;
@@ -144,13 +152,16 @@ impl ClusterConsumer {
             let reason = format!("cannot commit offset {}: it is negative", offset.offset());
             return Err(Error::illegal_argument(reason).in_partition(partition));
         }
-        if offsets.is_empty() {
+        if offsets.is_empty() && late_offsets.is_none() {
             return Ok(None);
         }
         self.commits.count_sent_commit();
         let (sent_generation, generation) = (self.generation.load(Ordering::Acquire), Arc::clone(&self.generation));
-        let sent =
-            self.transport.commit(offsets, Box::new(move || generation.load(Ordering::Acquire) == sent_generation))?;
+        let sent = self.transport.commit(
+            offsets,
+            late_offsets,
+            Box::new(move || generation.load(Ordering::Acquire) == sent_generation),
+        )?;
         self.last_commit_result = Some(Arc::clone(&sent));
         Ok(Some(sent))
     }
@@ -172,11 +183,11 @@ impl ClusterConsumer {
     }
 
     pub(super) fn start_auto_commit(&mut self) {
-        let offsets = self.consumed_offsets();
+        self.run_completed_commit_callbacks();
+        let (late_offsets, offsets) = (self.offsets_of_pending_seeks(), self.known_offsets());
         self.auto_commit.on_commit_result(false);
-        if !offsets.is_empty() {
-            self.run_completed_commit_callbacks();
-            let sent = self.send_commit(&offsets);
+        if !offsets.is_empty() || late_offsets.is_some() {
+            let sent = self.send_commit(&offsets, late_offsets);
             self.auto_commit.on_commit_result(sent.is_err());
             self.last_auto_commit_result = sent.clone().ok().flatten();
             drop(self.track_commit(offsets, sent)); // a failure is logged

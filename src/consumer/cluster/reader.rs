@@ -50,7 +50,7 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     fn committed(&self, partitions: &[TopicPartition]) -> Result<Vec<Option<OffsetAndMetadata>>>;
 
     /// Queues a commit. Commits are sent in order. A commit fails without being sent if `is_valid` returns `false` when
-    /// it reaches the front of the queue.
+    /// it reaches the front of the queue. The result of `late_offsets` is committed together with `offsets`.
     ///
     /// # Errors
     ///
@@ -58,6 +58,7 @@ pub(crate) trait ConsumerTransport: Send + Sync {
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
+        late_offsets: Option<LateOffsets>,
         is_valid: CommitValidityCheck,
     ) -> Result<Arc<OneShot<Result<()>>>>;
 
@@ -78,6 +79,13 @@ pub(crate) trait ConsumerTransport: Send + Sync {
 
     fn topics(&self) -> Result<Vec<TopicDescription>>;
 
+    /// Runs `task` on this consumer's lookup thread, after the tasks that are already queued.
+    fn run_in_background(&self, task: Box<dyn FnOnce() + Send>);
+
+    /// Drops this reference on another thread, because the last one blocks until the consumer has left its group. The
+    /// result completes afterward.
+    fn drop_in_background(self: Arc<Self>) -> Arc<OneShot<()>>;
+
     fn deadlines(&self) -> &Deadlines;
 
     fn schemas(&self) -> Arc<dyn Schemas>;
@@ -88,6 +96,9 @@ pub(crate) trait ConsumerTransport: Send + Sync {
 
 /// A check of whether the consumer still owns the partitions of a queued commit.
 pub(crate) type CommitValidityCheck = Box<dyn Fn() -> bool + Send>;
+
+/// A function that blocks until the positions of pending seeks are known, and returns them.
+pub(crate) type LateOffsets = Box<dyn FnOnce() -> Vec<(TopicPartition, Offset)> + Send>;
 
 /// A record received from the cluster.
 pub(crate) struct ReceivedRecord<'a> {

@@ -129,7 +129,7 @@ impl Cluster {
         config.check()?;
         self.0.check_open()?;
         let writer = KafkaWriter::new(Arc::clone(&self.0), &config)?;
-        Ok(Producer::for_cluster(config, Box::new(writer)))
+        Ok(Producer::for_remote_broker(config, Box::new(writer)))
     }
 
     /// Creates a consumer that reads from the cluster. See [`Broker::consumer`].
@@ -209,24 +209,21 @@ impl ClusterConnection {
 
     /// Builds the librdkafka configuration of a producer or consumer.
     ///
-    /// Each entry of `key_mappings` is a thalweg key, its librdkafka key, and the minimum value that librdkafka accepts. These
-    /// settings are copied from `thalweg_properties`, and the cluster's properties then override them.
-    pub(super) fn client_config(
+    /// The `forwarded` settings are copied from `thalweg_properties`, and the cluster's properties then override them.
+    pub(super) fn client_config<'a>(
         &self,
         thalweg_properties: &[(&'static str, String)],
-        key_mappings: &[(&str, &str, u64)],
+        forwarded: impl IntoIterator<Item = &'a ForwardedSetting>,
     ) -> ClientConfig {
         let mut client_config = ClientConfig::new();
-        for (key, name, minimum) in key_mappings {
-            let Some((_, value)) = thalweg_properties
-                .iter()
-                .find(|(thalweg_properties, value)| thalweg_properties == key && !value.is_empty())
-            else {
-                continue;
-            };
-            match value.parse::<u64>() {
-                Ok(number) if number < *minimum => client_config.set(*name, minimum.to_string()),
-                _ => client_config.set(*name, value),
+        for setting in forwarded {
+            let found = thalweg_properties.iter().find(|(key, value)| *key == setting.key && !value.is_empty());
+            let Some((_, value)) = found else { continue };
+            match (setting.range, value.parse::<u64>()) {
+                (Some((min, max)), Ok(number)) => {
+                    client_config.set(setting.librdkafka_key, number.clamp(min, max).to_string())
+                }
+                _ => client_config.set(setting.librdkafka_key, value),
             };
         }
         for (key, value) in &self.properties {
@@ -234,6 +231,35 @@ impl ClusterConnection {
         }
         client_config
     }
+}
+
+/// A producer or consumer setting that is passed to librdkafka.
+pub(super) struct ForwardedSetting {
+    key: &'static str,
+    librdkafka_key: &'static str,
+    /// The smallest and the largest number that librdkafka accepts.
+    range: Option<(u64, u64)>,
+}
+
+impl ForwardedSetting {
+    /// Creates a setting whose valid values librdkafka accepts unchanged.
+    pub(super) const fn unchanged(key: &'static str) -> Self {
+        ForwardedSetting { key, librdkafka_key: key, range: None }
+    }
+
+    /// Creates a numeric setting that is clamped to `min..=max`.
+    pub(super) const fn clamped(key: &'static str, min: u64, max: u64) -> Self {
+        ForwardedSetting { key, librdkafka_key: key, range: Some((min, max)) }
+    }
+
+    /// Sets librdkafka's name for the setting, if it differs from Kafka's.
+    pub(super) const fn renamed(self, librdkafka_key: &'static str) -> Self {
+        ForwardedSetting { librdkafka_key, ..self }
+    }
+}
+
+pub(super) fn numeric_setting(config: &ClientConfig, key: &str) -> Option<u64> {
+    config.get(key)?.parse().ok()
 }
 
 /// The schema store of a cluster, which is always empty: only a broker's data directory stores schemas.

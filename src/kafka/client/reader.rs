@@ -17,43 +17,47 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 use rdkafka::types::RDKafkaRespErr;
 use uuid::Uuid;
 
-use super::cluster::{ClusterConnection, UnavailableSchemaStore};
+use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
 use crate::client::{ClusterGroupMetadata, OffsetAndMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
-use crate::consumer::{ClientEvent, CommitValidityCheck, ConsumerTransport, ReceivedRecord};
+use crate::consumer::{ClientEvent, CommitValidityCheck, ConsumerTransport, LateOffsets, ReceivedRecord};
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::admin::REQUEST_TIMEOUT;
+use crate::kafka::admin::{REQUEST_TIMEOUT, is_group_denied};
 use crate::kafka::corruption::is_unreadable_batch_error;
 use crate::kafka::error_mapping::{general_error, group_error, is_leader_change};
-use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure};
+use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure, is_connection_rejected, is_transient};
 use crate::kafka::threads::{WorkerThread, retry_until};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
-use crate::wait::{Deadlines, OneShot, Waiter};
+use crate::wait::{Completion, Deadlines, OneShot, Waiter};
 
-/// Consumer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
-/// accepts.
-const LIBRDKAFKA_KEY_MAPPINGS: &[(&str, &str, u64)] = &[
-    ("check.crcs", "check.crcs", 0),
-    ("client.id", "client.id", 0),
-    ("client.rack", "client.rack", 0),
-    ("fetch.max.bytes", "fetch.max.bytes", 1_000_000),
-    ("fetch.max.wait.ms", "fetch.wait.max.ms", 0),
-    ("fetch.min.bytes", "fetch.min.bytes", 1),
-    ("group.id", "group.id", 0),
-    ("group.instance.id", "group.instance.id", 0),
-    ("group.protocol", "group.protocol", 0),
-    ("group.remote.assignor", "group.remote.assignor", 0),
-    ("heartbeat.interval.ms", "heartbeat.interval.ms", 1),
-    ("isolation.level", "isolation.level", 0),
-    ("max.partition.fetch.bytes", "max.partition.fetch.bytes", 1),
-    ("max.poll.interval.ms", "max.poll.interval.ms", 1),
-    ("retry.backoff.max.ms", "retry.backoff.max.ms", 1),
-    ("retry.backoff.ms", "retry.backoff.ms", 1),
-    ("session.timeout.ms", "session.timeout.ms", 1),
+/// Consumer settings passed to librdkafka. The ranges are those of its `CONFIGURATION.md`, narrowed by the checks in
+/// `rd_kafka_conf_finalize`.
+const FORWARDED_SETTINGS: &[ForwardedSetting] = &[
+    ForwardedSetting::unchanged("check.crcs"),
+    ForwardedSetting::unchanged("client.id"),
+    ForwardedSetting::unchanged("client.rack"),
+    ForwardedSetting::clamped("fetch.max.bytes", 1_000_000, 2_147_483_135),
+    ForwardedSetting::clamped("fetch.max.wait.ms", 0, 300_000).renamed("fetch.wait.max.ms"),
+    ForwardedSetting::clamped("fetch.min.bytes", 1, 100_000_000),
+    ForwardedSetting::unchanged("group.id"),
+    ForwardedSetting::unchanged("group.instance.id"),
+    ForwardedSetting::unchanged("group.protocol"),
+    ForwardedSetting::unchanged("group.remote.assignor"),
+    ForwardedSetting::unchanged("isolation.level"),
+    ForwardedSetting::clamped("max.partition.fetch.bytes", 1, 1_000_000_000),
+    ForwardedSetting::clamped("max.poll.interval.ms", 1, 86_400_000),
+    ForwardedSetting::clamped("retry.backoff.max.ms", 1, 300_000),
+    ForwardedSetting::clamped("retry.backoff.ms", 1, 300_000),
+];
+
+/// Settings that librdkafka rejects with `group.protocol=consumer`, where the broker decides them.
+const CLASSIC_PROTOCOL_SETTINGS: &[ForwardedSetting] = &[
+    ForwardedSetting::clamped("heartbeat.interval.ms", 1, 3_600_000),
+    ForwardedSetting::clamped("session.timeout.ms", 1, 3_600_000),
 ];
 
 /// Poll timeout while waiting for partitions to be revoked.
@@ -64,6 +68,8 @@ pub(super) struct KafkaReader {
     connection: Arc<ClusterConnection>,
     /// Runs offset commits in order, whether or not the application polls.
     commit_worker: WorkerThread,
+    /// Runs the requests that a poll needs. A commit can wait for one of them, so they do not share a thread.
+    lookup_worker: WorkerThread,
     group: Arc<str>,
 }
 
@@ -81,6 +87,8 @@ struct KafkaReaderContext {
     /// Number of log and error callbacks that librdkafka has made. Polling librdkafka returns `None` after such a
     /// callback even if more events are queued, so a change in this count means that the queue may not be empty.
     log_and_error_callback_count: AtomicU64,
+    /// librdkafka's text for the error that the current poll returns. The rdkafka crate passes it only to the callback.
+    last_error_text: Mutex<String>,
 }
 
 impl ClientContext for KafkaReaderContext {
@@ -92,6 +100,7 @@ impl ClientContext for KafkaReaderContext {
     fn error(&self, error: KafkaError, reason: &str) {
         self.log_and_error_callback_count.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%error, "librdkafka: {reason}");
+        reason.clone_into(&mut self.last_error_text.lock());
     }
 }
 
@@ -129,11 +138,17 @@ impl KafkaReader {
         config: &ConsumerConfig,
         waiter: &Arc<Waiter>,
     ) -> Result<Self> {
-        let mut client = connection.client_config(&config.to_properties(), LIBRDKAFKA_KEY_MAPPINGS);
-        if config.get_group_protocol() == GroupProtocol::Classic {
+        let is_classic = config.get_group_protocol() == GroupProtocol::Classic;
+        let forwarded = FORWARDED_SETTINGS.iter().chain(CLASSIC_PROTOCOL_SETTINGS.iter().filter(|_| is_classic));
+        let mut client = connection.client_config(&config.to_properties(), forwarded);
+        if is_classic {
             client.set("partition.assignment.strategy", librdkafka_assignor_names(config)?);
-            let time = config.get_max_poll_interval().max(config.get_session_timeout()); // librdkafka's minimum
-            client.set("max.poll.interval.ms", time.as_millis().to_string());
+            let session = numeric_setting(&client, "session.timeout.ms")
+                .map_or(config.get_session_timeout(), Duration::from_millis);
+            let interval = numeric_setting(&client, "max.poll.interval.ms").map(Duration::from_millis);
+            if interval.is_some_and(|interval| interval < session) {
+                client.set("max.poll.interval.ms", session.as_millis().to_string()); // librdkafka's minimum
+            }
         }
         // thalweg's consumer manages positions and commits itself, so librdkafka must not.
         client.set("enable.auto.commit", "false").set("enable.auto.offset.store", "false");
@@ -150,6 +165,7 @@ impl KafkaReader {
             client: Arc::new(client),
             connection,
             commit_worker: WorkerThread::start("thalweg-kafka-commit")?,
+            lookup_worker: WorkerThread::start("thalweg-kafka-lookup")?,
             group,
         })
     }
@@ -175,36 +191,44 @@ impl KafkaReader {
         let _ = self.client.poll(REVOKE_POLL_TIMEOUT); // a leaving member gets a revocation even if it has no partitions
     }
 
-    /// Converts an error from librdkafka into the result of a poll. Returns `None` for the many errors that librdkafka
-    /// retries by itself.
+    /// Converts an error from librdkafka into the result of a poll. Returns `None` only for an error that is known to
+    /// pass by itself.
     fn classify_poll_error(&self, error: &KafkaError) -> Option<ClientEvent> {
         use RDKafkaErrorCode::{
-            AutoOffsetReset, GroupAuthorizationFailed, GroupMaxSizeReached, InconsistentGroupProtocol,
-            InvalidSessionTimeout, OffsetOutOfRange, SaslAuthenticationFailed, TopicAuthorizationFailed,
-            UnreleasedInstanceId, UnsupportedAssignor,
+            AssignmentLost, AutoOffsetReset, FencedMemberEpoch, IllegalGeneration, MemberIdRequired, OffsetOutOfRange,
+            PollExceeded, StaleMemberEpoch, UnknownMemberId,
+        };
+        let context = self.client.context();
+        let text = std::mem::take(&mut *context.last_error_text.lock());
+        let failure = |is_retriable| {
+            let mapped = self.map_error("read", error);
+            match mapped.kind() {
+                ErrorKind::Cluster { .. } => {
+                    cluster_error(format!("could not read: {text}"), is_retriable).caused_by(error.clone())
+                }
+                _ => mapped,
+            }
         };
         if matches!(error, KafkaError::MessageConsumptionFatal(_)) {
-            return Some(ClientEvent::Fatal(self.map_error("read", error)));
+            return Some(ClientEvent::Fatal(failure(false)));
         }
         if is_unreadable_batch_error(error) {
             return Some(ClientEvent::Unreadable(self.map_error("read", error)));
         }
         match error.rdkafka_error_code() {
+            _ if self.group.is_empty() && is_group_denied(error) => None, // the placeholder, which needs no permission
             Some(AutoOffsetReset | OffsetOutOfRange) => Some(ClientEvent::OutOfRange),
+            // The member rejoins its group, and the rebalance listener learns of the lost partitions.
             Some(
-                GroupAuthorizationFailed
-                | GroupMaxSizeReached
-                | InconsistentGroupProtocol
-                | InvalidSessionTimeout
-                | SaslAuthenticationFailed
-                | TopicAuthorizationFailed
-                | UnreleasedInstanceId
-                | UnsupportedAssignor,
-            ) => Some(ClientEvent::Failed(self.map_error("read", error))),
-            _ => {
-                tracing::debug!("librdkafka will retry after a consumer error: {error}");
-                None
+                AssignmentLost | FencedMemberEpoch | IllegalGeneration | MemberIdRequired | PollExceeded
+                | StaleMemberEpoch | UnknownMemberId,
+            ) => None,
+            // A subscription waits for a missing topic, but no rebalance repairs a manual assignment.
+            Some(code) if is_unknown_partition(code) && !context.is_subscribed.load(Ordering::Acquire) => {
+                Some(ClientEvent::Failed(failure(true)))
             }
+            Some(code) if is_transient(code) && !is_connection_rejected(&text) => None,
+            _ => Some(ClientEvent::Failed(failure(false))),
         }
     }
 }
@@ -434,13 +458,19 @@ impl ConsumerTransport for KafkaReader {
     fn commit(
         &self,
         offsets: &[(TopicPartition, OffsetAndMetadata)],
+        late_offsets: Option<LateOffsets>,
         is_valid: CommitValidityCheck,
     ) -> Result<Arc<OneShot<Result<()>>>> {
-        let all = commit_offset_list(offsets)?;
+        let mut all = commit_offset_list(offsets)?;
         let outcome = Arc::<OneShot<Result<()>>>::default();
         let (done, client, group) = (Arc::clone(&outcome), Arc::clone(&self.client), Arc::clone(&self.group));
         self.commit_worker.submit(move || {
-            let committed = if is_valid() {
+            for (name, offset) in late_offsets.map(|wait| wait()).unwrap_or_default() {
+                let _ = all.add_partition_offset(name.topic(), name.partition(), KafkaOffset::Offset(offset)); // fails only for negative offsets
+            }
+            let committed = if all.count() == 0 {
+                Ok(())
+            } else if is_valid() {
                 client.commit(&all, CommitMode::Sync).map_err(|error| group_error("commit", &group, &error))
             } else {
                 Err(Error::new(ErrorKind::CommitFailed { group: group.as_ref().to_owned() }))
@@ -503,6 +533,24 @@ impl ConsumerTransport for KafkaReader {
         };
         let topics = admin.topics().and_then(|topics| topics.into_iter().filter_map(describe).collect());
         topics.map_err(ClusterFailure::into_error)
+    }
+
+    fn run_in_background(&self, task: Box<dyn FnOnce() + Send>) {
+        self.lookup_worker.submit(task);
+    }
+
+    fn drop_in_background(self: Arc<Self>) -> Arc<OneShot<()>> {
+        let [released, dropped] = [(); 2].map(|()| Arc::<OneShot<()>>::default());
+        let clients = (Arc::clone(&self.client), Arc::clone(&self.connection));
+        let (is_released, done) = (Arc::clone(&released), Arc::clone(&dropped));
+        self.commit_worker.submit(move || {
+            is_released.wait_until(None); // otherwise the caller's reference could be the last one
+            drop(clients);
+            done.complete(());
+        });
+        drop(self);
+        released.complete(());
+        dropped
     }
 
     fn deadlines(&self) -> &Deadlines {

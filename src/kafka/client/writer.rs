@@ -8,39 +8,42 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, PurgeConfig};
 
-use super::cluster::{ClusterConnection, UnavailableSchemaStore};
+use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
 use super::reader::commit_offset_list;
 use crate::client::{ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
-use crate::kafka::error_mapping::{record_error, transaction_error};
+use crate::kafka::admin::{REQUEST_TIMEOUT, partition_count_in};
+use crate::kafka::error_mapping::{fatal_producer_error, general_error, is_fenced, record_error, transaction_error};
 use crate::kafka::failure::{ClusterFailure, config_failure};
 use crate::kafka::flush::flush;
 use crate::kafka::threads::spawn_poll_loop;
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
 use crate::serialization::Schemas;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering};
 use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
 use crate::wait::{Deadlines, OneShot};
 
-/// Producer settings passed to librdkafka: thalweg's key, librdkafka's key, and the minimum value that librdkafka
-/// accepts.
-const LIBRDKAFKA_KEY_MAPPINGS: &[(&str, &str, u64)] = &[
-    ("acks", "acks", 0),
-    ("batch.size", "batch.size", 1),
-    ("client.id", "client.id", 0),
-    ("compression.type", "compression.type", 0),
-    ("delivery.timeout.ms", "delivery.timeout.ms", 0),
-    ("enable.idempotence", "enable.idempotence", 0),
-    ("linger.ms", "linger.ms", 0),
-    ("max.in.flight.requests.per.connection", "max.in.flight.requests.per.connection", 0),
-    ("request.timeout.ms", "request.timeout.ms", 0),
-    ("retries", "retries", 0),
-    ("retry.backoff.max.ms", "retry.backoff.max.ms", 1),
-    ("retry.backoff.ms", "retry.backoff.ms", 1),
-    ("transactional.id", "transactional.id", 0),
+/// Producer settings passed to librdkafka. The ranges are those of its `CONFIGURATION.md`.
+const FORWARDED_SETTINGS: &[ForwardedSetting] = &[
+    ForwardedSetting::unchanged("acks"),
+    ForwardedSetting::clamped("batch.size", 1, 2_147_483_647),
+    ForwardedSetting::unchanged("client.id"),
+    ForwardedSetting::unchanged("compression.type"),
+    ForwardedSetting::clamped("delivery.timeout.ms", 1, 2_147_483_647), // 0 would mean no timeout
+    ForwardedSetting::unchanged("enable.idempotence"),
+    ForwardedSetting::clamped("linger.ms", 0, 900_000),
+    ForwardedSetting::clamped("max.in.flight.requests.per.connection", 1, 1_000_000),
+    ForwardedSetting::clamped("request.timeout.ms", 1, 900_000),
+    ForwardedSetting::unchanged("retries"),
+    ForwardedSetting::clamped("retry.backoff.max.ms", 1, 300_000),
+    ForwardedSetting::clamped("retry.backoff.ms", 1, 300_000),
+    ForwardedSetting::unchanged("transactional.id"),
 ];
+
+/// librdkafka's default for `delivery.timeout.ms`.
+const LIBRDKAFKA_DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Estimated memory use of a small record in bytes. It converts `buffer.memory` into a limit on the number of queued
 /// records.
@@ -56,10 +59,6 @@ pub(super) struct KafkaWriter {
     /// Counters of records that have no delivery report yet. Each counter covers the records sent between two flushes,
     /// and new records are added to the last counter.
     in_flight_counters_by_flush: Mutex<Vec<InFlightCounter>>,
-    /// The producer's `max.request.size` setting, in bytes.
-    max_request_size: usize,
-    /// Empty if the producer is not transactional.
-    transactional_id: String,
 }
 
 impl std::fmt::Debug for KafkaWriter {
@@ -76,7 +75,14 @@ struct DeliveryContext {
     /// Whether a transaction has begun and the producer is not closing. While this is set, a record that librdkafka
     /// purges from its queue fails with `TransactionAborted`.
     is_in_transaction: AtomicBool,
+    /// Number of records that failed because their partition does not exist, as after a topic is recreated with fewer
+    /// partitions. Senders and the polling thread increment it, and senders then request the partition counts again. A
+    /// stale value fails one more record.
+    unknown_partition_count: AtomicU64,
+    /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,
+    /// Empty if the producer is not transactional.
+    transactional_id: String,
 }
 
 /// The number of records that were enqueued between two flushes and have no delivery report yet.
@@ -88,6 +94,16 @@ struct InFlightRecord {
     delivery: Arc<DeliveryReport>,
     key_size: Option<usize>,
     value_size: Option<usize>,
+}
+
+impl DeliveryContext {
+    /// Converts the error of a record, and invalidates the cached partition counts if the error contradicts them.
+    fn on_record_failed(&self, partition: &TopicPartition, size: usize, error: &KafkaError) -> Error {
+        if error.rdkafka_error_code() == Some(RDKafkaErrorCode::UnknownPartition) {
+            self.unknown_partition_count.fetch_add(1, Ordering::Relaxed);
+        }
+        record_error(partition, size, self.max_request_size, error)
+    }
 }
 
 impl ClientContext for DeliveryContext {}
@@ -113,10 +129,13 @@ impl ProducerContext for DeliveryContext {
             {
                 Err(Error::new(ErrorKind::TransactionAborted))
             }
+            Err((KafkaError::MessageProduction(code), _)) if is_fenced(*code) => {
+                Err(fatal_producer_error(&self.transactional_id, *code, ""))
+            }
             Err((error, message)) => {
                 let partition = TopicPartition::new(message.topic(), message.partition());
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
-                Err(record_error(&partition, size, self.max_request_size, error))
+                Err(self.on_record_failed(&partition, size, error))
             }
         });
         generation.fetch_sub(1, Ordering::AcqRel);
@@ -129,7 +148,7 @@ impl ProducerContext for DeliveryContext {
 impl KafkaWriter {
     pub(super) fn new(connection: Arc<ClusterConnection>, config: &ProducerConfig) -> Result<Self> {
         let max_request_size = config.get_max_request_size();
-        let mut client = connection.client_config(&config.to_properties(), LIBRDKAFKA_KEY_MAPPINGS);
+        let mut client = connection.client_config(&config.to_properties(), FORWARDED_SETTINGS);
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.
         let messages = (config.get_buffer_memory() / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
@@ -142,22 +161,38 @@ impl KafkaWriter {
             // it.
             let timeout = config.get_transaction_timeout().max(Duration::from_secs(1));
             client.set("transaction.timeout.ms", timeout.as_millis().to_string());
-            client.set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().to_string());
+            client
+                .set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().max(1).to_string());
         }
-        let deliveries = DeliveryContext { max_request_size, ..DeliveryContext::default() };
-        let created = BaseProducer::from_config_and_context(&client, deliveries);
+        if client.get("delivery.timeout.ms").is_none() && LIBRDKAFKA_DELIVERY_TIMEOUT < config.get_delivery_timeout() {
+            // The default grows with `linger.ms` and `request.timeout.ms`, but librdkafka's does not.
+            client.set(
+                "delivery.timeout.ms",
+                config.get_delivery_timeout().as_millis().min(i32::MAX as u128).to_string(),
+            );
+        }
+        // librdkafka requires that records linger for less than their delivery timeout.
+        if let Some(timeout) = numeric_setting(&client, "delivery.timeout.ms").filter(|timeout| 0 < *timeout)
+            && numeric_setting(&client, "linger.ms").is_some_and(|linger| timeout <= linger)
+        {
+            client.set("linger.ms", (timeout / 2).to_string());
+        }
+        let create = |client: &rdkafka::ClientConfig| {
+            let transactional_id = transactional_id.clone();
+            let deliveries = DeliveryContext { max_request_size, transactional_id, ..DeliveryContext::default() };
+            BaseProducer::from_config_and_context(client, deliveries)
+        };
+        // Idempotence is on by default here and in Kafka, but not in librdkafka. As in Kafka, that default yields to
+        // settings that conflict with it, which librdkafka rejects.
+        let created = match config.get_enable_idempotence() && client.get("enable.idempotence").is_none() {
+            true => create(client.clone().set("enable.idempotence", "true")).or_else(|_| create(&client)),
+            false => create(&client),
+        };
         let client = Arc::new(created.map_err(|error| config_failure(error).into_error())?);
         let (is_dropped, own) = (Arc::default(), Arc::clone(&client));
         spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| own.poll(time))?;
         let generations = Mutex::new(vec![InFlightCounter::default()]);
-        Ok(KafkaWriter {
-            client,
-            connection,
-            is_dropped,
-            in_flight_counters_by_flush: generations,
-            max_request_size,
-            transactional_id,
-        })
+        Ok(KafkaWriter { client, connection, is_dropped, in_flight_counters_by_flush: generations })
     }
 }
 
@@ -165,9 +200,26 @@ impl ProducerTransport for KafkaWriter {
     fn request_partition_count(&self, topic: &str) -> Arc<OneShot<PartitionCount>> {
         let outcome = Arc::<OneShot<PartitionCount>>::default();
         let (result, admin, topic) = (Arc::clone(&outcome), Arc::clone(&self.connection.admin), topic.to_owned());
-        let request = move || result.complete(admin.partition_count(&topic).map_err(ClusterFailure::into_error));
+        let client = Arc::downgrade(&self.client);
+        let count = move || {
+            // The admin client asks first, because the producer's request would create a missing topic.
+            if admin.partition_count(&topic).map_err(ClusterFailure::into_error)?.is_none() {
+                return Ok(None);
+            }
+            // librdkafka rejects a partition that is not in the producer's own metadata, which it refreshes only every
+            // five minutes. This request updates that metadata, so the count from its response is safe to use.
+            let client = client.upgrade().ok_or_else(|| Error::new(ErrorKind::Closed))?;
+            let metadata = client.client().fetch_metadata(Some(&topic), REQUEST_TIMEOUT);
+            let metadata = metadata.map_err(|error| general_error("fetch the metadata of a topic", &error))?;
+            partition_count_in(&metadata, &topic).map_err(ClusterFailure::into_error)
+        };
+        let request = move || result.complete(count());
         self.connection.metadata_worker.submit(request);
         outcome
+    }
+
+    fn metadata_generation(&self) -> u64 {
+        self.client.context().unknown_partition_count.load(Ordering::Relaxed)
     }
 
     fn enqueue(&self, record: &ProducerRecord<'_>, partition: i32, delivery: &Arc<DeliveryReport>) -> Result<bool> {
@@ -194,6 +246,10 @@ impl ProducerTransport for KafkaWriter {
         let enqueued = self.client.send(out);
         if enqueued.is_err() {
             counter.fetch_sub(1, Ordering::AcqRel);
+            // After a fatal error, every call fails with the same generic code. Only the client has the cause.
+            if let Some((code, text)) = self.client.client().fatal_error() {
+                return Err(fatal_producer_error(&self.client.context().transactional_id, code, &text));
+            }
         }
         match enqueued {
             Ok(()) => Ok(true),
@@ -203,7 +259,7 @@ impl ProducerTransport for KafkaWriter {
             )),
             Err((error, _)) => {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
-                Err(record_error(&TopicPartition::new(record.topic, partition), size, self.max_request_size, &error))
+                Err(self.client.context().on_record_failed(&TopicPartition::new(record.topic, partition), size, &error))
             }
         }
     }
@@ -254,7 +310,7 @@ impl ProducerTransport for KafkaWriter {
             TxnOperation::Commit => Err(KafkaError::Flush(RDKafkaErrorCode::OperationTimedOut)),
             TxnOperation::Abort => client.abort_transaction(timeout),
         };
-        done.map_err(|error| transaction_error(&self.transactional_id, step, &error))
+        done.map_err(|error| transaction_error(&client.context().transactional_id, step, &error))
     }
 
     fn fail_undelivered_records(&self) {

@@ -286,7 +286,7 @@ fn cluster_digests(
     cluster.consumer.assign(&selected).map_err(failed)?;
     let mut found = Vec::new();
     loop {
-        match cluster.consumer.poll(REQUEST_TIMEOUT) {
+        match cluster.poll(REQUEST_TIMEOUT) {
             Some(Err(KafkaError::PartitionEOF(_))) => break,
             Some(message) => {
                 let message = message.map_err(failed)?;

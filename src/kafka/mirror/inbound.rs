@@ -29,7 +29,7 @@ use crate::log::Records;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
-use crate::types::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
+use crate::types::{Durability, NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
 /// The record header that holds the next offset to read on the cluster.
 pub(super) const RESUME_OFFSET_HEADER: &str = "thalweg.mirror.next";
@@ -66,7 +66,8 @@ struct PartitionCopy {
     last_received_timestamp: Option<Timestamp>,
     /// Whether `next_cluster_offset` has changed since it was last committed to the mirror's local group.
     needs_checkpoint: bool,
-    /// The error for an unreadable batch at `next_cluster_offset`. The partition is not read while this is set.
+    /// The error for an unreadable batch at `next_cluster_offset`, or for a record there that the local topic rejects.
+    /// The partition is not read while this is set.
     blocking_error: Option<Error>,
 }
 
@@ -156,7 +157,9 @@ impl<'a> InboundSession<'a> {
         let mut settings =
             vec![("message.timestamp.after.max.ms", i64::MAX.to_string()), ("max.message.bytes", i32::MAX.to_string())];
         for key in ["cleanup.policy", "retention.ms", "retention.bytes"] {
-            settings.extend(known.get(key).map(|value| (key, value.clone())));
+            // Kafka takes every negative limit as no limit, but a local topic accepts only -1.
+            let normalize = |value: &String| if value.starts_with('-') { "-1".to_owned() } else { value.clone() };
+            settings.extend(known.get(key).map(|value| (key, normalize(value))));
         }
         let settings = settings.iter().map(|(key, value)| (*key, value.as_str()));
         TopicConfig::from_properties(settings).map_err(ClusterFailure::Permanent)
@@ -277,6 +280,12 @@ impl<'a> InboundSession<'a> {
                         open_partitions = self.assign_topic(&topic)?;
                         (None, stored)
                     }
+                    InboundPollOutcome::Blocked => {
+                        let stored = self.append_all_buffered()?;
+                        self.cluster.unassign()?;
+                        open_partitions = self.assign_topic(&topic)?;
+                        (None, stored)
+                    }
                 };
                 if let Some(end) = end {
                     open_partitions.remove(&end);
@@ -325,11 +334,11 @@ impl<'a> InboundSession<'a> {
         }
     }
 
-    /// Resumes copying the partitions that were stopped at an unreadable batch and are readable now. Returns whether
+    /// Resumes copying the blocked partitions whose next batch is readable. Returns whether
     /// any partition was stopped before the call. If so, the consumer is left with no assigned partitions.
     pub(super) fn retry_blocked_partitions(&mut self) -> ClusterResult<bool> {
         let Some(error) = self.blocking_error() else { return Ok(false) };
-        tracing::warn!("the mirror is retrying an unreadable partition: {error}");
+        tracing::warn!("the mirror is retrying a blocked partition: {error}");
         self.cluster.unassign()?;
         for (name, copy) in self.copies.iter_mut().filter(|(_, copy)| copy.blocking_error.is_some()) {
             copy.blocking_error = self.cluster.check_readable(name, copy.next_cluster_offset)?;
@@ -365,13 +374,17 @@ impl<'a> InboundSession<'a> {
                     stored += self.block_partitions_with_unreadable_batch(|_| true)?;
                     self.assign_all()?;
                 }
+                InboundPollOutcome::Blocked => {
+                    stored += self.append_all_buffered()?;
+                    self.assign_all()?;
+                }
             }
         }
         Ok(stored + self.append_all_buffered()?)
     }
 
     fn poll_record(&mut self, wait: Duration) -> ClusterResult<InboundPollOutcome> {
-        let message = match self.cluster.consumer.poll(wait) {
+        let message = match self.cluster.poll(wait) {
             None => return Ok(InboundPollOutcome::Nothing),
             Some(Err(KafkaError::PartitionEOF(partition))) => return Ok(InboundPollOutcome::End(partition)),
             Some(Err(error)) if is_unreadable_batch_error(&error) => return Ok(InboundPollOutcome::Unreadable),
@@ -379,6 +392,9 @@ impl<'a> InboundSession<'a> {
         };
         let name = TopicPartition::new(message.topic(), message.partition());
         let Some(copy) = self.copies.get_mut(&name) else { return Ok(InboundPollOutcome::Record(None, 0)) };
+        if copy.blocking_error.is_some() {
+            return Ok(InboundPollOutcome::Blocked);
+        }
         copy.buffer(&message);
         let end = (copy.cluster_end_offset - 1 <= message.offset()).then_some(message.partition());
         Ok(InboundPollOutcome::Record(
@@ -458,12 +474,15 @@ enum InboundPollOutcome {
     Record(Option<i32>, u64),
     /// The next batch of some partition is unreadable.
     Unreadable,
+    /// A record of a blocked partition was dropped. The partition is still assigned.
+    Blocked,
 }
 
 impl PartitionCopy {
     fn buffer(&mut self, message: &BorrowedMessage<'_>) {
         self.buffered_bytes += message.payload_len() + message.key_len() + 64;
-        self.last_received_timestamp = message.timestamp().to_millis();
+        // Kafka can store any negative timestamp, but a local log knows only -1, which means that there is none.
+        self.last_received_timestamp = message.timestamp().to_millis().filter(|timestamp| 0 <= *timestamp);
         self.buffered.push(BufferedRecord {
             offset: message.offset(),
             timestamp: self.last_received_timestamp.unwrap_or(NO_TIMESTAMP),
@@ -473,12 +492,38 @@ impl PartitionCopy {
         });
     }
 
-    /// Appends the buffered records as one batch, and returns their number.
+    /// Appends the buffered records, and returns how many were appended. A record that the local topic rejects blocks
+    /// the partition, and the records after it are dropped from the buffer.
     fn append_buffered(&mut self) -> ClusterResult<u64> {
         let messages = std::mem::take(&mut self.buffered);
         self.buffered_bytes = 0;
-        let Some(last) = messages.last() else { return Ok(0) };
+        self.append_or_split(&messages)
+    }
+
+    /// Appends `messages` as one batch. If the topic rejects that, appends each half in the same way.
+    fn append_or_split(&mut self, messages: &[BufferedRecord]) -> ClusterResult<u64> {
+        let Some(last) = messages.last().filter(|_| self.blocking_error.is_none()) else { return Ok(0) };
         let next = last.offset + 1;
+        match self.append_as_batch(messages, next) {
+            Ok(()) => {
+                (self.next_cluster_offset, self.needs_checkpoint) = (next, true);
+                Ok(messages.len() as u64)
+            }
+            Err(error) if error.is_retriable() => Err(ClusterFailure::Transient(error)),
+            Err(error) if !is_caused_by_record(&error) => Err(ClusterFailure::Permanent(error)),
+            Err(error) if messages.len() == 1 => {
+                self.blocking_error = Some(error.in_partition(self.partition.name()));
+                Ok(0)
+            }
+            Err(_) => {
+                let (first, second) = messages.split_at(messages.len() / 2);
+                Ok(self.append_or_split(first)? + self.append_or_split(second)?)
+            }
+        }
+    }
+
+    /// Appends `messages` as one batch, whose last record names `next` as the offset to resume from.
+    fn append_as_batch(&self, messages: &[BufferedRecord], next: Offset) -> Result<()> {
         let (resume_offset, mut batch) = (next.to_string(), BatchBuilder::new());
         for (index, message) in messages.iter().enumerate() {
             let own = message.headers.iter().filter(|(name, _)| name != RESUME_OFFSET_HEADER);
@@ -490,13 +535,31 @@ impl PartitionCopy {
         }
         let batch = batch.finish(Compression::None, None).map_err(|malformed| {
             let reason = "the copied records cannot be encoded as one batch";
-            ClusterFailure::Permanent(Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed))
+            Error::new(ErrorKind::InvalidRecord { reason }).caused_by(malformed)
         })?;
-        self.partition.append_batch(batch, Acks::Leader).map_err(|error| match error.is_retriable() {
-            true => ClusterFailure::Transient(error),
-            false => ClusterFailure::Permanent(error),
-        })?;
-        (self.next_cluster_offset, self.needs_checkpoint) = (next, true);
-        Ok(messages.len() as u64)
+        let Err(error) = self.partition.append_batch(batch, Acks::Leader) else { return Ok(()) };
+        // A topic that became compacted later still has its records without a key, until compaction removes them. They
+        // bypass the validation that producers get, unless that validation also has to remove reserved headers.
+        let log = self.partition.log()?;
+        let lacks_key = matches!(error.kind(), ErrorKind::InvalidRecord { .. })
+            && log.config().get_cleanup_policy().compacts()
+            && messages.iter().any(|message| message.key.is_none());
+        if !lacks_key || log.config().reserves_job_headers() {
+            return Err(error);
+        }
+        if !log.disk_usage().has_space(batch.len() as u64) {
+            return Err(log.disk_usage().reject_as_full().in_partition(self.partition.name()));
+        }
+        let appended = self.partition.append(batch, Durability::Os, false);
+        self.partition.wake_waiters();
+        appended.map(drop)
     }
+}
+
+/// Returns whether an append failed because of the records, so that other partitions are not affected.
+fn is_caused_by_record(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidRecord { .. } | ErrorKind::InvalidTimestamp { .. } | ErrorKind::RecordTooLarge { .. }
+    )
 }

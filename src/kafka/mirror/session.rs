@@ -171,7 +171,7 @@ impl OutboundSession {
         self.cluster.consumer.assign(&all).map_err(to_failure)?;
         let mut checkpoints = HashMap::new();
         while checkpoints.get(SESSION_MARKER_RECORD_KEY) != Some(&session) {
-            match self.cluster.consumer.poll(REQUEST_TIMEOUT) {
+            match self.cluster.poll(REQUEST_TIMEOUT) {
                 None => {
                     let text = "timed out while reading the mirror's checkpoints";
                     return Err(ClusterFailure::Transient(cluster_error(text, true)));

@@ -544,6 +544,8 @@ fn auto_offset_reset_selects_the_start(store: &TestStore) {
     assert_eq!(values(&mut consumer(AutoOffsetReset::Earliest), 1), ["a"]);
     let mut latest = consumer(AutoOffsetReset::Latest);
     assert!(latest.poll(Duration::from_millis(300)).unwrap().is_empty());
+    // On a slow cluster, the poll returns before it has looked up the end.
+    assert_eq!(latest.position(&TopicPartition::new(topic.as_str(), 0)).unwrap(), 1);
     store.producer().send(ProducerRecord::new(&topic, "b")).unwrap().wait().unwrap();
     assert_eq!(values(&mut latest, 1), ["b"]);
     let error = consumer(AutoOffsetReset::None).poll(TEST_TIMEOUT).unwrap_err();

@@ -34,7 +34,9 @@ fn poll_until(consumer: &mut Consumer, condition: impl Fn(&Consumer) -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !condition(consumer) {
         assert!(Instant::now() < until, "timed out waiting for the condition");
-        let _ = consumer.poll(Duration::from_millis(20)); // may return a network error
+        std::thread::sleep(Duration::from_millis(20));
+        // Without a timeout, the poll that takes an assignment returns before it has looked up the positions.
+        let _ = consumer.poll(Duration::ZERO); // may return a network error
     }
 }
 

@@ -274,7 +274,7 @@ fn copy_directory(from: &Path, to: &Path) {
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy_directory(&entry.path(), &to);
-        } else {
+        } else if entry.path().is_file() {
             std::fs::copy(entry.path(), to).unwrap();
         }
     }

@@ -337,8 +337,9 @@ fn mirror_metrics_count_evicted_unreplicated_records_as_lost() {
         numbers.map(|(name, number)| format!("thalweg_mirror_{name}{{mirror=\"m\"}} {number}")).collect();
     eventually(|| {
         let text = std::fs::read_to_string(dir.path().join("thalweg.prom")).unwrap_or_default();
-        let is_error =
-            |line: &str| line.starts_with("thalweg_mirror_last_error_seconds") && line.contains("topic wide");
+        let is_error = |line: &str| {
+            line.starts_with("thalweg_mirror_last_error_seconds{mirror=\"m\",error=") && !line.contains("wide")
+        };
         lines.iter().all(|wanted| text.lines().any(|line| line == wanted)) && text.lines().any(is_error)
     });
 }
@@ -689,4 +690,111 @@ fn a_consumer_of_a_cluster_reports_a_corrupt_batch_until_it_seeks_past_it() {
         offsets.len() == 2
     });
     assert_eq!((offsets, errors), (vec![0, 2], 2));
+}
+
+#[test]
+fn records_without_a_key_are_copied_from_a_topic_that_became_compacted() {
+    let cluster = server().unwrap();
+    cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+    send_values(cluster.broker(), "t", &["no key", "no key either"]);
+    let compacted = TopicConfig::from_properties([("cleanup.policy", "compact")]).unwrap();
+    cluster.broker().alter_topic("t", compacted).unwrap();
+    let (_dir, broker, mirror) = copy_from(&cluster);
+    mirror.run_once().unwrap();
+    let producer = cluster.broker().producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("t", "keyed").key("k")).unwrap().wait().unwrap();
+    run_mirror_once(&broker, MirrorConfig::from_cluster(cluster.bootstrap_servers()));
+    assert_eq!(values(&broker, "t"), ["no key", "no key either", "keyed"]);
+    let local_producer = broker.producer(ProducerConfig::new()).unwrap();
+    let sent = local_producer.send(ProducerRecord::new("t", "no key")).and_then(|ack| ack.wait());
+    assert!(matches!(sent.unwrap_err().kind(), ErrorKind::InvalidRecord { .. }), "the copy should be compacted");
+}
+
+#[test]
+fn record_that_the_local_copy_rejects_stops_only_its_partition() {
+    let (cluster, large) = (server().unwrap(), "x".repeat(2000));
+    for (topic, sent) in [("t", &["before", &large, "after"][..]), ("u", &["other"])] {
+        cluster.broker().create_topic(topic, 1, TopicConfig::new()).unwrap();
+        send_values(cluster.broker(), topic, sent);
+    }
+    let small = TopicConfig::from_properties([("max.message.bytes", "1000")]).unwrap();
+    let (_dir, broker) = local_with(BrokerConfig::new(), small);
+    let new_mirror = || broker.mirror(MirrorConfig::from_cluster(cluster.bootstrap_servers())).unwrap();
+    let error = new_mirror().run_once().unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }), "{error}");
+    assert_eq!(error.partition(), Some(&first_partition("t")));
+    assert_eq!([values(&broker, "t"), values(&broker, "u")], [["before"], ["other"]]);
+
+    let mirror = new_mirror();
+    with_running_mirror(&mirror, |_| {
+        eventually(|| mirror.stats().failure.is_some());
+        send_values(cluster.broker(), "t", &["later"]);
+        send_values(cluster.broker(), "u", &["more"]);
+        eventually(|| values(&broker, "u").len() == 2);
+        assert_eq!(values(&broker, "t"), ["before"]);
+        broker.alter_topic("t", TopicConfig::new()).unwrap();
+        eventually(|| 4 <= values(&broker, "t").len());
+    })
+    .unwrap();
+    assert_eq!(values(&broker, "t"), ["before", &large, "after", "later"]);
+}
+
+/// Starts a cluster that allows only what `rules` allow.
+fn cluster_with_rules(files: &TempDir, rules: &[&str]) -> TestServer {
+    let path = files.path().join("rules");
+    std::fs::write(&path, rules.iter().map(|rule| format!("allow * {rule}\n")).collect::<String>()).unwrap();
+    server_with(BrokerConfig::new().store_reserve_bytes(0), ServerConfig::new().acl_file(path)).unwrap()
+}
+
+const OUTBOUND_RULES: [&str; 3] = [
+    "create,write,describe-configs topic t",
+    "create,read,write,describe-configs topic thalweg-mirror-edge",
+    "write transactional-id thalweg-mirror-edge",
+];
+
+fn commit_offset(broker: &Broker, group: &str, offset: i64) {
+    let mut consumer = broker.consumer(thalweg::ConsumerConfig::new().group_id(group)).unwrap();
+    consumer.commit_sync_offsets(&[(first_partition("t"), offset.into())]).unwrap();
+}
+
+#[test]
+fn outbound_mirror_works_with_only_the_documented_permissions() {
+    let (files, (_dir, broker)) = (tempfile::tempdir().unwrap(), local());
+    let cluster = cluster_with_rules(&files, &OUTBOUND_RULES);
+    for value in ["a", "b"] {
+        send_values(&broker, "t", &[value]);
+        run_mirror_once(&broker, config_for(&cluster).id("edge"));
+    }
+    assert_eq!(values(cluster.broker(), "t"), ["a", "b"]);
+}
+
+#[test]
+fn outbound_group_translation_works_with_only_the_documented_permissions() {
+    let (files, (_dir, broker)) = (tempfile::tempdir().unwrap(), local());
+    let cluster = cluster_with_rules(&files, &[&OUTBOUND_RULES[..], &["read topic t", "read group g"]].concat());
+    send_values(&broker, "t", &["a", "b"]);
+    commit_offset(&broker, "g", 1);
+    run_mirror_once(&broker, config_for(&cluster).id("edge").groups(true));
+    assert_eq!(committed_offset(cluster.broker(), "g"), 1);
+}
+
+#[test]
+fn inbound_mirror_works_with_only_the_documented_permissions() {
+    for (rules, groups) in [
+        (&["read,describe-configs topic t"][..], false),
+        (&["read,describe-configs topic t", "describe group g"], true),
+    ] {
+        let (files, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (cluster, broker) = (cluster_with_rules(&files, rules), Broker::open(dir.path()).unwrap());
+        cluster.broker().create_topic("t", 1, TopicConfig::new()).unwrap();
+        for value in ["a", "b"] {
+            send_values(cluster.broker(), "t", &[value]);
+            commit_offset(cluster.broker(), "g", 1);
+            run_mirror_once(&broker, MirrorConfig::from_cluster(cluster.bootstrap_servers()).groups(groups));
+        }
+        assert_eq!(values(&broker, "t"), ["a", "b"]);
+        if groups {
+            assert_eq!(committed_offset(&broker, "g"), 1);
+        }
+    }
 }
