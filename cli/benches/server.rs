@@ -1,7 +1,8 @@
 //! Compares the server with Apache Kafka: startup time, memory, and throughput per CPU second under Kafka's own
 //! performance tools. Linux only; see `tests/kafka/README.md` for what the comparison needs.
 //!
-//! `cargo bench --manifest-path cli/Cargo.toml --bench server`, with `-- alone` to leave Kafka's broker out.
+//! `cargo bench --manifest-path cli/Cargo.toml --bench server`, with `-- alone` to leave Kafka's broker out, or
+//! `-- partitions` to measure only a consumer of many partitions.
 
 #![expect(clippy::unwrap_used, reason = "a panic is how a benchmark fails")]
 
@@ -26,6 +27,9 @@ const KAFKA_JVM_OPTIONS: &str =
 const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X max.connections=10000";
 
 fn main() {
+    if std::env::args().any(|argument| argument == "partitions") {
+        return [30, 3000, 30_000].into_iter().for_each(mostly_idle_partitions);
+    }
     let ready = median((0..21).map(|_| {
         timed(|| thalweg::testing::server().inspect(|it| drop(connect_and_handshake(&it.bootstrap_servers()))).unwrap())
     }));
@@ -53,6 +57,42 @@ fn idle_connections() {
     let before = server.1.megabytes("VmRSS");
     let connections: Vec<_> = (0..5000).map(|_| connect_and_handshake(&server.1.address)).collect();
     println!("{} idle connections: {:.1} MB more", connections.len(), server.1.megabytes("VmRSS") - before);
+}
+
+/// Measures the server's CPU time while Kafka's Java consumer follows all partitions of three topics, of which one
+/// receives 50 records per second with distinct keys.
+fn mostly_idle_partitions(partitions: usize) {
+    const MEASURED_RECORDS: usize = 500;
+    let dir = tempfile::tempdir().unwrap();
+    let command = |arguments: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        command.arg("-d").arg(dir.path()).args(arguments.split(' ')).stderr(Stdio::null());
+        command
+    };
+    for topic in 0..3 {
+        let create = format!("topics create t{topic} --partitions {}", partitions / 3);
+        assert!(command(&create).output().unwrap().status.success());
+    }
+    let server = Thalweg::spawn(command("serve --listen 127.0.0.1:0"));
+    let mut producer = command("produce t0 -k : --rate 50").stdin(Stdio::piped()).spawn().unwrap();
+    let mut input = producer.stdin.take().unwrap();
+    let (address, total) = (&server.1.address, 2 * MEASURED_RECORDS + 1);
+    let consumer = format!("org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server {address} --include t.");
+    let consumer = format!("{consumer} --from-beginning --max-messages {total} --timeout-ms 120000");
+    let mut consumer = script("run.sh", &consumer).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut received = BufReader::new(consumer.stdout.take().unwrap()).lines();
+    let mut pass_records = |keys: std::ops::Range<usize>| {
+        let (before, started) = (server.1.seconds(), Instant::now());
+        keys.clone().for_each(|key| writeln!(input, "{key}:value").unwrap());
+        assert_eq!(received.by_ref().take(keys.len()).count(), keys.len(), "the consumer has stopped");
+        100.0 * (server.1.seconds() - before) / started.elapsed().as_secs_f64()
+    };
+    pass_records(0..1);
+    // The first record of a partition creates its files. The second round has the same keys, and so creates none.
+    let [first, later] = [(); 2].map(|()| pass_records(0..MEASURED_RECORDS));
+    println!("{partitions} partitions: {first:.1} % of a core for first records, {later:.1} % later");
+    drop(input);
+    assert!(producer.wait().unwrap().success() && consumer.wait().unwrap().success());
 }
 
 fn load(name: &str, server: &ServerProcess, size: usize, count: usize) {
@@ -147,8 +187,13 @@ struct Thalweg(Child, ServerProcess);
 
 impl Thalweg {
     fn start() -> Self {
-        let mut child =
-            Command::new(env!("CARGO_BIN_EXE_thalweg")).args(SERVE.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
+        command.args(SERVE.split(' '));
+        Thalweg::spawn(command)
+    }
+
+    fn spawn(mut command: Command) -> Self {
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let process = ServerProcess { id: child.id().to_string(), address: line.replace("listening on ", "") };
         connect_and_handshake(&process.address);

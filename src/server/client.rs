@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use super::access::{AccessControl, Operation, Resource};
+use super::fetch_session::{FetchSessionPool, FetchSessions};
 use super::protocol::{ApiError, Disconnect, ErrorCode};
 use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
@@ -28,6 +29,7 @@ pub(super) struct ServerContext {
     pub(super) access: AccessControl,
     pub(super) work_queues: WorkQueues,
     pub(super) group_member_memory: MemberMemoryBudget,
+    pub(super) fetch_session_pool: FetchSessionPool,
     pub(super) share_group_members: Arc<RemoteMembers>,
 }
 
@@ -51,6 +53,7 @@ pub(super) struct Client {
     /// The advertised address at which this client reaches the server.
     pub(super) server_address: Arc<HostAndPort>,
     pub(super) peer: SocketAddr,
+    pub(super) fetch_sessions: FetchSessions,
     /// The client's share sessions. They end with the connection, which releases their acquired records.
     pub(super) share_sessions: Mutex<Vec<Arc<ShareSession>>>,
     /// The authenticated principal. Until it is set, every operation is denied.
@@ -59,7 +62,14 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(server_context: Arc<ServerContext>, server_address: Arc<HostAndPort>, peer: SocketAddr) -> Self {
-        Client { server_context, server_address, peer, share_sessions: Mutex::default(), principal: OnceLock::new() }
+        Client {
+            server_context,
+            server_address,
+            peer,
+            fetch_sessions: FetchSessions::default(),
+            share_sessions: Mutex::default(),
+            principal: OnceLock::new(),
+        }
     }
 
     pub(super) fn engine(&self) -> &Arc<Engine> {

@@ -12,6 +12,7 @@ mod access;
 mod client;
 #[cfg(test)]
 mod durability_tests;
+mod fetch_session;
 mod handlers;
 mod log_rate_limiter;
 mod net;
@@ -20,7 +21,7 @@ mod protocol;
 mod server;
 mod threads;
 
-pub use access::{remove_user, set_password};
+pub use access::{list_users, remove_user, set_password};
 #[cfg(feature = "_fuzzing")]
 pub(crate) use protocol::decode_request;
 pub use server::Server;

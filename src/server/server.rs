@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::access::AccessControl;
 use super::client::ServerContext;
+use super::fetch_session::FetchSessionPool;
 use super::net::{ConnectionAcceptor, Listener};
 use super::threads::{ServerRuntime, WorkQueues};
 use crate::broker::Broker;
@@ -75,6 +76,7 @@ impl Server {
         let node = Arc::new(ServerContext {
             engine: Arc::clone(broker.engine()),
             group_member_memory: MemberMemoryBudget::new(config.get_queued_max_request_bytes() / 2),
+            fetch_session_pool: FetchSessionPool::new(config.get_queued_max_request_bytes() / 2),
             config,
             cluster_id,
             node_id: id,
@@ -82,6 +84,7 @@ impl Server {
             work_queues,
             share_group_members,
         });
+        node.engine.coordinator.mark_server_bound();
         let handle = threads.handle().clone();
         let mut server = Server {
             addresses: listeners.iter().map(Listener::local_addr).collect(),

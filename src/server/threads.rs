@@ -75,8 +75,9 @@ pub(super) enum WorkQueue {
     Decoding,
     /// Password verification, which is deliberately slow and can be triggered by unauthenticated clients.
     Authentication,
-    /// Appends that must decompress a batch to validate it, or evict old records first.
-    SlowAppends,
+    /// All work that may decompress a batch: validating an append, a lookup by time, and acquiring records for a share
+    /// group. The limit on its concurrency bounds the memory for decompression. Evictions for an append run here too.
+    Decompression,
 }
 
 /// One semaphore per work queue, which limits its concurrency.

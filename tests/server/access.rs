@@ -143,6 +143,30 @@ fn sasl_plain_accepts_only_the_correct_password() {
 }
 
 #[test]
+fn sasl_handshake_version_0_is_followed_by_bare_tokens() {
+    let files = AccessFiles::new("allow alice all topic t");
+    let server = serve(files.with_passwords());
+    let exchange = |wire: &mut WireClient, token: &str| {
+        wire.0.write_all(&with_size_prefix(token.as_bytes())).unwrap();
+        wire.read_frame()
+    };
+    let begin = |mechanism| {
+        let mut wire = WireClient::to(&server);
+        assert_eq!(wire.round_trip(0, &m!(SaslHandshakeRequestData { mechanism: s(mechanism) })).error_code, 0);
+        wire
+    };
+    let mut alice = begin("PLAIN");
+    assert_eq!(exchange(&mut alice, "\0alice\0ALICE"), Some(Bytes::new()));
+    assert_eq!(topics(&mut alice), ["t"]);
+    assert_eq!(exchange(&mut begin("PLAIN"), "\0alice\0BOB"), None);
+    assert!(!is_served(&mut begin("PLAIN")));
+
+    let mut scram = begin("SCRAM-SHA-256");
+    assert!(exchange(&mut scram, "n,,n=alice,r=abc").unwrap().starts_with(b"r=abc"));
+    assert!(!is_served(&mut scram));
+}
+
+#[test]
 fn scram_rejects_a_wrong_proof_without_revealing_which_users_exist() {
     let files = AccessFiles::new("");
     let server = serve(files.with_passwords());
@@ -235,6 +259,56 @@ fn deny_rule_wins_and_trailing_star_matches_a_prefix() {
     assert_eq!(topics(&mut connect_as(&server, "bob")), ["t"]);
 }
 
+fn all_acls() -> k::DescribeAclsRequestData {
+    m!(DescribeAclsRequestData {
+        resource_type_filter: 1,
+        pattern_type_filter: 1,
+        operation: 1,
+        permission_type: 1,
+        resource_name_filter: None,
+        principal_filter: None,
+        host_filter: None
+    })
+}
+
+#[test]
+fn describe_acls_lists_the_rules_that_match_its_filter() {
+    let response = WireClient::to(&serve(ServerConfig::new())).round_trip(1, &all_acls());
+    assert_eq!(Code::from(response.error_code), Code::SecurityDisabled);
+
+    let files = AccessFiles::new(
+        "allow * describe cluster\nallow alice read,write topic a*\ndeny bob all topic *\nallow bob read group ab\n\
+         allow alice read topic a*\nallow app* write transactional-id x",
+    );
+    let server = serve(files.with_rules());
+    let listed = |filter: k::DescribeAclsRequestData| {
+        let mut lines = Vec::new();
+        for resource in WireClient::to(&server).round_trip(3, &filter).resources {
+            let name = format!("{} {} {}", resource.resource_type, resource.resource_name, resource.pattern_type);
+            let acls = resource.acls.iter();
+            lines
+                .extend(acls.map(|acl| format!("{name}: {} {} {}", acl.principal, acl.operation, acl.permission_type)));
+        }
+        lines
+    };
+    let all = [
+        "2 * 3: User:bob 2 2",
+        "2 a 4: User:alice 3 3",
+        "2 a 4: User:alice 4 3",
+        "3 ab 3: User:bob 3 3",
+        "4 kafka-cluster 3: User:* 8 3",
+        "5 x 3: User:app* 4 3",
+    ];
+    assert_eq!(listed(all_acls()), all);
+    type Filter = k::DescribeAclsRequestData;
+    let named = Filter { resource_name_filter: Some(s("ab")), ..all_acls() };
+    assert_eq!(listed(named.clone()), all[3..4]);
+    assert_eq!(listed(Filter { pattern_type_filter: 2, resource_type_filter: 2, ..named }), all[..3]);
+    assert_eq!(listed(Filter { pattern_type_filter: 4, operation: 4, ..all_acls() }), all[2..3]);
+    assert_eq!(listed(Filter { principal_filter: Some(s("User:bob")), permission_type: 3, ..all_acls() }), all[3..4]);
+    assert!(listed(Filter { host_filter: Some(s("10.0.0.1")), ..all_acls() }).is_empty());
+}
+
 #[test]
 fn every_api_requires_its_acl_permission() {
     type SendRequest = fn(&mut WireClient, KafkaUuid) -> i16;
@@ -300,6 +374,7 @@ fn every_api_requires_its_acl_permission() {
             wire.round_trip(2, &m!(DeleteGroupsRequestData { groups_names: vec![s("g")] })).results[0].error_code
         }),
         ("describe cluster", |wire, _| wire.round_trip(4, &m!(DescribeLogDirsRequestData {})).error_code),
+        ("describe cluster", |wire, _| wire.round_trip(3, &all_acls()).error_code),
         ("describe-configs cluster", |wire, _| wire.round_trip(4, &describe_configs(4, "")).results[0].error_code),
         ("describe-configs cluster", |wire, _| wire.round_trip(1, &m!(ListConfigResourcesRequestData {})).error_code),
     ];

@@ -32,7 +32,7 @@ fn malformed_request_closes_only_its_own_connection() {
         ("another protocol", b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         ("nothing", with_size_prefix(b"")),
         ("an unknown key", with_size_prefix(b"\x7f\x7f\0\0\0\0\0\0\xff\xff")),
-        ("an old version", frame(0, 2, &[0; 10])),
+        ("an old version", frame(1, 3, &[0; 20])),
         ("a new version", frame(3, 99, &[0; 4])),
         ("a huge count", frame(3, 1, &[0x7f, 0xff, 0xff, 0xff])),
         ("a long varint", frame(3, 9, &[0xff; 9])),

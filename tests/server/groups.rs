@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use thalweg::server::{Server, ServerConfig};
-use thalweg::{AssignmentStrategy, Broker, BrokerConfig, Consumer, ConsumerConfig, GroupProtocol, TopicConfig};
+use thalweg::{
+    AssignmentStrategy, Broker, BrokerConfig, Consumer, ConsumerConfig, ErrorKind, GroupProtocol, TopicConfig,
+    TopicPartition,
+};
 
 use crate::wire::*;
 
@@ -148,6 +151,65 @@ fn membership_survives_a_server_restart() {
     }
 }
 
+/// Returns a closed directory in which group `g` has one remote member and a committed offset.
+fn directory_with_remote_member(
+    protocol: GroupProtocol,
+    config: &BrokerConfig,
+    session_timeout_ms: i32,
+) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open_with(dir.path(), config.clone()).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let mut wire = WireClient::connect(server.local_addr());
+    wire.round_trip(9, &commit("g", "t", 1));
+    if protocol == GroupProtocol::Consumer {
+        assert_eq!(wire.round_trip(1, &join_modern("g")).error_code, 0);
+    } else {
+        let k::JoinGroupResponseData { member_id, generation_id, .. } =
+            wire.round_trip(3, &k::JoinGroupRequestData { session_timeout_ms, ..join("g") });
+        let assignments = vec![m!(SyncGroupRequestAssignment { member_id: member_id.clone() })];
+        let sync = m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id, assignments });
+        assert_eq!(wire.round_trip(3, &sync).error_code, 0);
+    }
+    server.close();
+    broker.close().unwrap();
+    dir
+}
+
+#[test]
+fn restored_member_expires_although_no_client_connects() {
+    let config = BrokerConfig::new().group_min_session_timeout(Duration::from_millis(1));
+    let dir = directory_with_remote_member(GroupProtocol::Classic, &config, 3000);
+    let broker = Broker::open_with(dir.path(), config).unwrap();
+    assert_eq!(broker.group("g").unwrap().members.len(), 1);
+    eventually(|| broker.group("g").unwrap().members.is_empty());
+}
+
+#[test]
+fn restored_member_blocks_changes_to_its_group_only_once_a_server_is_bound() {
+    let changes: [fn(&Broker) -> thalweg::Result<()>; 3] = [
+        |broker| broker.alter_group_offsets("g", &[(TopicPartition::new("t", 0), 0.into())]),
+        |broker| broker.delete_group_offsets("g", &[TopicPartition::new("t", 0)]),
+        |broker| broker.delete_group("g"),
+    ];
+    for protocol in [GroupProtocol::Classic, GroupProtocol::Consumer] {
+        for change in changes {
+            let dir = directory_with_remote_member(protocol, &BrokerConfig::new(), 60_000);
+            let broker = Broker::open(dir.path()).unwrap();
+            let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+            let error = change(&broker).unwrap_err();
+            assert!(
+                matches!(error.kind(), ErrorKind::NonEmptyGroup { .. } | ErrorKind::GroupSubscribedToTopic { .. }),
+                "{error}"
+            );
+            server.close();
+            broker.close().unwrap();
+            change(&Broker::open(dir.path()).unwrap()).unwrap();
+        }
+    }
+}
+
 fn has_partitions(consumer: &mut Consumer, count: usize) -> bool {
     consumer.poll(Duration::ZERO).unwrap();
     consumer.assignment().len() == count
@@ -277,4 +339,21 @@ fn rejoining_static_member_keeps_its_assignment() {
     assert_eq!((second.error_code, second.generation_id, second.skip_assignment), (0, first.generation_id, true));
     assert_eq!(wire.round_trip(5, &sync(&second, Vec::new())).assignment, "mine");
     assert_eq!(Code::from(wire.round_trip(5, &sync(&first, Vec::new())).error_code), Code::FencedInstanceId);
+}
+
+#[test]
+fn repeated_join_sync_and_heartbeat_requests_cause_no_rebalance() {
+    let server = serve(ServerConfig::new());
+    let mut wire = WireClient::to(&server);
+    let member_id = wire.round_trip(9, &join("g")).member_id;
+    let request = k::JoinGroupRequestData { member_id: member_id.clone(), ..join("g") };
+    let [first, second] = [(); 2].map(|()| wire.round_trip(9, &request));
+    assert_eq!((first.error_code, &first), (0, &second));
+    let assignments = vec![m!(SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: "mine".into() })];
+    let sync =
+        m!(SyncGroupRequestData { group_id: s("g"), member_id, generation_id: first.generation_id, assignments });
+    assert_eq!([(); 2].map(|()| wire.round_trip(5, &sync).assignment), ["mine"; 2]);
+
+    let [first, second] = [(); 2].map(|()| wire.round_trip(1, &join_modern("h")));
+    assert_eq!((first.error_code, &first), (0, &second));
 }

@@ -49,6 +49,26 @@ fn share_group_settings_stored_by_earlier_release_still_apply() {
     }
 }
 
+#[test]
+fn topic_of_earlier_release_describes_only_changed_values_as_set() {
+    let dir = tempfile::tempdir().unwrap();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d/closed/data"), dir.path());
+    let broker = Broker::open(dir.path()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let (mut wire, defaults) = (WireClient::connect(server.local_addr()), thalweg::TopicConfig::new().to_properties());
+    let mut count = 0;
+    for topic in broker.topics().iter().filter(|topic| !topic.name().starts_with("__")) {
+        let changed = topic.config().to_properties().into_iter().filter(|setting| !defaults.contains(setting));
+        let mut changed: Vec<_> = changed.map(|(key, value)| format!("{key}={value}")).collect();
+        let mut set = crate::configs::set_for_topic(&mut wire, topic.name());
+        changed.sort();
+        set.sort();
+        assert_eq!(set, changed);
+        count += set.len();
+    }
+    assert_ne!(count, 0);
+}
+
 /// `tests/released` checks keys one at a time, but these are valid only together.
 #[test]
 fn tls_and_topic_default_config_keys_of_earlier_release_are_still_accepted() {

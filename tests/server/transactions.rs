@@ -336,3 +336,48 @@ fn acls_apply_to_transactional_and_describe_apis() {
     assert_eq!((producer.producer_id, producer.last_sequence, producer.current_txn_start_offset), (writer.id, 0, 0));
     assert_eq!(Code::from(topics[1].partitions[0].error_code), Code::TopicAuthorizationFailed);
 }
+
+#[test]
+fn repeated_epoch_bump_gets_the_same_epoch_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || {
+        let broker = Broker::open(dir.path()).unwrap();
+        (Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap(), broker)
+    };
+    let mut running = start();
+    running.1.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let mut writer = TransactionalClient::new(WireClient::connect(running.0.local_addr()));
+    for has_open_transaction in [false, true] {
+        if has_open_transaction {
+            writer.write_record_and_offset(0);
+        }
+        let former = writer.epoch;
+        assert_eq!(writer.init(60_000), Code::None);
+        let bumped = writer.epoch;
+        assert!(former < bumped);
+        for restarts in [false, true] {
+            if restarts {
+                drop(running);
+                running = start();
+                writer.wire = WireClient::connect(running.0.local_addr());
+            }
+            writer.epoch = former;
+            assert_eq!((writer.init(60_000), writer.epoch), (Code::None, bumped));
+        }
+    }
+}
+
+#[test]
+fn repeated_transaction_requests_take_effect_once() {
+    let server = serve(ServerConfig::new());
+    let mut writer = TransactionalClient::new(WireClient::to(&server));
+    for (number, commits) in [(0, true), (1, false)] {
+        writer.write_record_and_offset(number);
+        writer.write_record_and_offset(number);
+        assert_eq!(
+            [commits, commits, !commits].map(|it| writer.end(it)),
+            [Code::None, Code::None, Code::InvalidTxnState]
+        );
+    }
+    assert_eq!((stable_offsets(&mut writer.wire), committed(&mut writer.wire, true)), ((4, vec![2]), (Code::None, 0)));
+}

@@ -70,6 +70,7 @@ requests! {
     21 DeleteRecordsRequestData => DeleteRecordsResponseData;
     22 InitProducerIdRequestData => InitProducerIdResponseData;
     23 OffsetForLeaderEpochRequestData => OffsetForLeaderEpochResponseData;
+    29 DescribeAclsRequestData => DescribeAclsResponseData;
     32 DescribeConfigsRequestData => DescribeConfigsResponseData;
     33 AlterConfigsRequestData => AlterConfigsResponseData;
     35 DescribeLogDirsRequestData => DescribeLogDirsResponseData;
@@ -173,7 +174,7 @@ pub(crate) fn topic_id(broker: &Broker, topic: &str) -> KafkaUuid {
 pub(crate) fn batch_with(config: ProducerConfig, value: &[u8]) -> Bytes {
     let dir = tempfile::tempdir().unwrap();
     let broker = Broker::open(dir.path()).unwrap();
-    broker.create_topic("t", 1, TopicConfig::new().max_message_bytes(9 << 20)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new().max_message_bytes(100 << 20)).unwrap();
     broker.producer(config).unwrap().send(ProducerRecord::new("t", value)).unwrap().wait().unwrap();
     let fetched = broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &FetchOptions::new()).unwrap();
     fetched.slices().collect::<Vec<_>>().concat().into()

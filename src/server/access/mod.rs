@@ -7,13 +7,13 @@ mod tls;
 mod users;
 
 use rules::AclRules;
-pub(super) use rules::{Operation, Resource};
+pub(super) use rules::{AclBinding, Operation, Resource};
 pub(super) use sasl::{SaslExchange, SaslProgress};
 use tls::TlsContext;
 pub(super) use tls::{ClientCertChain, describe_tls_error, principal_of};
 use tokio::sync::watch;
 pub(super) use users::Users;
-pub use users::{remove_user, set_password};
+pub use users::{list_users, remove_user, set_password};
 
 use self::files::Reloadable;
 use crate::config::ServerConfig;
@@ -74,6 +74,11 @@ impl AccessControl {
 
     pub(super) fn users(&self) -> Arc<Users> {
         self.users.as_ref().map(Reloadable::get).unwrap_or_default()
+    }
+
+    /// Returns the current rules in Kafka's form, or `None` if there is no ACL file.
+    pub(super) fn acl_bindings(&self) -> Option<Vec<AclBinding>> {
+        self.rules.as_ref().map(|rules| rules.get().bindings())
     }
 
     pub(super) fn allows(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {

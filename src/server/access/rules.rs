@@ -88,8 +88,22 @@ struct AclRule {
     allows: bool,
     principal: NamePattern,
     operations: Vec<Operation>,
+    /// Whether the rule says `all` instead of listing its operations.
+    is_for_all_operations: bool,
     resource_type: &'static str,
     name: NamePattern,
+}
+
+/// One operation of a rule, with the names and codes of Kafka's `AclBinding`.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::server) struct AclBinding {
+    pub(in crate::server) resource_type: i8,
+    /// The name or prefix. The literal name `*` matches every resource of the type.
+    pub(in crate::server) resource_name: String,
+    pub(in crate::server) is_prefix: bool,
+    pub(in crate::server) principal: String,
+    pub(in crate::server) operation: i8,
+    pub(in crate::server) allows: bool,
 }
 
 /// A literal name or a name prefix.
@@ -113,6 +127,14 @@ impl AclRules {
         files::read_lines(path, AllowedFileReaders::Anybody, AclRule::parse).map(AclRules)
     }
 
+    /// Returns the bindings of all rules, sorted by resource and without duplicates.
+    pub(super) fn bindings(&self) -> Vec<AclBinding> {
+        let mut bindings: Vec<_> = self.0.iter().flat_map(AclRule::bindings).collect();
+        bindings.sort_unstable();
+        bindings.dedup();
+        bindings
+    }
+
     pub(super) fn is_allowed(&self, principal: &str, operation: Operation, resource: Resource<'_>) -> bool {
         let (kind, name) = resource.type_and_name();
         let mut is_allowed = false;
@@ -129,6 +151,29 @@ impl AclRules {
 }
 
 impl AclRule {
+    fn bindings(&self) -> impl Iterator<Item = AclBinding> {
+        const ALL_OPERATIONS: i8 = 2;
+        let name = if self.name.text.is_empty() { "*" } else { &self.name.text };
+        let (resource_type, name) = match self.resource_type {
+            "topic" => (2, name),
+            "group" => (3, name),
+            "transactional-id" => (5, name),
+            _ => (4, "kafka-cluster"),
+        };
+        let operations = match self.is_for_all_operations {
+            true => vec![ALL_OPERATIONS],
+            false => self.operations.iter().map(|operation| *operation as i8).collect(),
+        };
+        operations.into_iter().map(move |operation| AclBinding {
+            resource_type,
+            resource_name: name.to_owned(),
+            is_prefix: self.name.is_prefix && !self.name.text.is_empty(),
+            principal: format!("User:{}{}", self.principal.text, if self.principal.is_prefix { "*" } else { "" }),
+            operation,
+            allows: self.allows,
+        })
+    }
+
     fn parse(line: &str) -> Result<Self, String> {
         const SYNTAX_HELP: &str = "invalid ACL rule: expected `allow` or `deny`, a principal, operations, and a \
          resource (topic NAME, group NAME, transactional-id NAME or cluster), as in: allow alice read,write topic \
@@ -168,13 +213,21 @@ impl AclRule {
                 )
             })
         };
-        let operations = match operations.eq_ignore_ascii_case("all") {
+        let is_for_all_operations = operations.eq_ignore_ascii_case("all");
+        let operations = match is_for_all_operations {
             true => possible.to_vec(),
             false => operations.split(',').map(operation).collect::<Result<_, _>>()?,
         };
         let text = principal.text.strip_prefix("User:").unwrap_or(principal.text);
         let principal = NamePattern::new(AclToken { text, ..*principal })?;
-        Ok(AclRule { allows, principal, operations, resource_type, name: NamePattern::new(name)? })
+        Ok(AclRule {
+            allows,
+            principal,
+            operations,
+            is_for_all_operations,
+            resource_type,
+            name: NamePattern::new(name)?,
+        })
     }
 }
 

@@ -203,6 +203,15 @@ pub fn remove_user(file: impl AsRef<Path>, user: &str) -> Result<bool> {
     update_credentials_file(file.as_ref(), |users| users.0.remove(user).is_some())
 }
 
+/// Returns the names of the users in a credentials file, sorted.
+///
+/// # Errors
+///
+/// An error if the file is missing, is malformed, or can be read by other users.
+pub fn list_users(file: impl AsRef<Path>) -> Result<Vec<String>> {
+    Ok(Users::read(file.as_ref())?.0.into_keys().collect())
+}
+
 /// Applies `update` to the users under a file lock, and rewrites the file if `update` returns `true`. The directory is
 /// synced only on Unix.
 fn update_credentials_file(path: &Path, update: impl FnOnce(&mut Users) -> bool) -> Result<bool> {

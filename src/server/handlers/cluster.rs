@@ -12,7 +12,7 @@ use crate::server::protocol::{
 pub(super) fn api_versions(request: &Request<'_>) -> Result<Response, Disconnect> {
     let respond = |header: &RequestHeader, code: ErrorCode, apis: &[Api]| {
         let offer = |api: &Api| {
-            let (min_version, max_version) = api.advertised_versions().into_inner();
+            let (min_version, max_version) = api.versions().into_inner();
             wire::ApiVersion { api_key: *api as i16, min_version, max_version, ..Default::default() }
         };
         let api_keys = apis.iter().map(offer).collect();

@@ -12,8 +12,8 @@ use crate::group::GroupError;
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
-    wire,
+    ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count,
+    check_partition_count, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) fn offset_commit(
     header: &RequestHeader,
     request: wire::OffsetCommitRequestData,
 ) -> Result<wire::OffsetCommitResponseData, Disconnect> {
-    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let allowed = client.authorize(Operation::Read, Resource::Group(request.group_id.as_str()));
     let mut offsets = Vec::new();
     let topics = request.topics.iter().map(|requested| {
@@ -154,7 +154,7 @@ fn fetch_offsets(
             vec![wire::OffsetFetchRequestGroup { group_id: request.group_id, topics, ..Default::default() }];
     }
     let requested = check_count_and_deduplicate(request.groups, |group| group.group_id.clone())?;
-    check_item_count(
+    check_partition_count(
         requested.iter().flat_map(|group| group.topics.iter().flatten()).map(|topic| topic.partition_indexes.len()),
     )?;
     let mut groups = requested.iter().map(|group| fetch_group_offsets(client, group, request.require_stable));

@@ -1,9 +1,11 @@
 //! Handlers for configurations. Topic and group settings can be changed; broker settings are read-only.
 //!
-//! A topic stores a value for every key. A value that equals the server's default is reported as not set.
+//! A topic stores a value for every key. A value is reported as set for the topic if it was given explicitly, or if it
+//! differs from the server's default, as in topics that an older release created.
 
 use std::collections::BTreeMap;
 
+use super::broker_configs::broker_settings;
 use super::group_configs;
 use super::metadata::{find_topic, visible_topics};
 use crate::config::{BrokerConfig, ServerConfig, TopicConfig};
@@ -31,6 +33,25 @@ pub(super) const SET: i8 = 0;
 pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+
+/// Kafka's defaults for its topic settings that have no effect here.
+const DEFAULTS_WITHOUT_EFFECT: &[(&str, &str)] = &[
+    ("file.delete.delay.ms", "60000"),
+    ("follower.replication.throttled.replicas", ""),
+    ("leader.replication.throttled.replicas", ""),
+    ("local.retention.bytes", "-2"),
+    ("local.retention.ms", "-2"),
+    ("min.insync.replicas", "1"),
+    ("remote.log.copy.disable", "false"),
+    ("remote.log.delete.on.disable", "false"),
+    ("remote.storage.enable", "false"),
+    ("segment.index.bytes", "10485760"),
+    ("unclean.leader.election.enable", "false"),
+];
+
+/// The topic settings whose values are comma-separated lists.
+const TOPIC_LIST_KEYS: [&str; 3] =
+    ["cleanup.policy", "follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
 type Settings<'a> = BTreeMap<&'a str, String>;
 
@@ -78,11 +99,23 @@ fn describe(client: &Client, resource_type: i8, name: &str) -> Result<Vec<Entry>
 }
 
 pub(super) fn describe_topic(client: &Client, config: &TopicConfig) -> Vec<Entry> {
-    // Kafka's tools expect `min.insync.replicas` to exist.
-    let all = |config: &TopicConfig| {
-        config.to_properties().into_iter().chain([("min.insync.replicas", "1".into())]).collect()
+    let explicit = Settings::from_iter(config.explicit_properties());
+    let inherited = topic_settings(client.server_context.config.get_topic_defaults());
+    let built_in = topic_settings(&TopicConfig::new());
+    let entry = |(name, value): (&'static str, String)| {
+        let source = match Some(&value) {
+            value if explicit.contains_key(name) || inherited.get(name) != value => DYNAMIC_TOPIC_CONFIG,
+            value if built_in.get(name) != value => STATIC_BROKER_CONFIG,
+            _ => DEFAULT_CONFIG_SOURCE,
+        };
+        to_config_entry(name, value, source)
     };
-    to_config_entries(all(config), &all(client.server_context.config.get_topic_defaults()), DYNAMIC_TOPIC_CONFIG)
+    topic_settings(config).into_iter().map(entry).collect()
+}
+
+fn topic_settings(config: &TopicConfig) -> Settings<'static> {
+    let without_effect = DEFAULTS_WITHOUT_EFFECT.iter().map(|(name, value)| (*name, (*value).to_owned()));
+    without_effect.chain(config.to_properties()).chain(config.explicit_properties()).collect()
 }
 
 fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> {
@@ -93,27 +126,26 @@ fn describe_broker(client: &Client, name: &str) -> Result<Vec<Entry>, ApiError> 
     } else if name != id {
         return Err(ApiError::new(ErrorCode::InvalidRequest, format!("unknown broker: the only broker has id {id}")));
     }
-    let all = |broker: &BrokerConfig, server: &ServerConfig| {
-        let fixed = [("node.id", id.clone()), ("broker.id", id.clone()), ("default.replication.factor", "1".into())];
-        broker.to_properties().into_iter().chain(server.to_properties()).chain(fixed).collect()
-    };
-    let defaults = all(&BrokerConfig::new(), &ServerConfig::new());
-    let mut settings: Settings<'_> = all(&client.engine().config, &client.server_context.config);
+    let defaults = broker_settings(&BrokerConfig::new(), &ServerConfig::new());
+    let mut settings = broker_settings(&client.engine().config, &client.server_context.config);
+    let dir = client.engine().topics.dir().to_string_lossy().into_owned();
+    settings.extend([("node.id", id.clone()), ("broker.id", id), ("log.dir", dir.clone()), ("log.dirs", dir)]);
     settings.entry("advertised.listeners").or_insert_with(|| client.server_address.to_string());
-    Ok(to_config_entries(settings, &defaults, STATIC_BROKER_CONFIG))
+    let entry = |(name, value): (&'static str, String)| {
+        let source = if defaults.get(name) == Some(&value) { DEFAULT_CONFIG_SOURCE } else { STATIC_BROKER_CONFIG };
+        Entry { read_only: true, ..to_config_entry(name, value, source) }
+    };
+    Ok(settings.into_iter().map(entry).collect())
 }
 
-/// Converts settings to response entries. A value that differs from its default is attributed to `source`.
-fn to_config_entries(settings: Settings<'static>, defaults: &Settings<'_>, source: i8) -> Vec<Entry> {
-    let entry = |(name, value): (_, String)| Entry {
+fn to_config_entry(name: &'static str, value: String, config_source: i8) -> Entry {
+    Entry {
         config_type: config_type_code(name, &value),
-        config_source: if defaults.get(name) == Some(&value) { DEFAULT_CONFIG_SOURCE } else { source },
+        config_source,
         name: KafkaString::from_static(name),
         value: Some(text(value)),
-        read_only: source == STATIC_BROKER_CONFIG,
         ..Default::default()
-    };
-    settings.into_iter().map(entry).collect()
+    }
 }
 
 /// Infers Kafka's `ConfigType` from a value. Every integer is reported as `LONG`.
@@ -124,7 +156,8 @@ fn config_type_code(name: &str, value: &str) -> i8 {
     const DOUBLE: i8 = 6;
     const LIST: i8 = 7;
     match name {
-        "cleanup.policy" | "listeners" | "advertised.listeners" => LIST,
+        "log.cleanup.policy" | "log.dirs" | "listeners" | "advertised.listeners" => LIST,
+        _ if TOPIC_LIST_KEYS.contains(&name) => LIST,
         _ if value.parse::<bool>().is_ok() => BOOLEAN,
         _ if value.parse::<i64>().is_ok() => LONG,
         _ if value.parse::<f64>().is_ok() => DOUBLE,
@@ -204,11 +237,11 @@ pub(super) fn default_topic_config_with<'a>(
     client: &Client,
     given: impl Iterator<Item = (&'a KafkaString, &'a Option<KafkaString>)>,
 ) -> Result<TopicConfig, ApiError> {
-    let mut settings = Settings::from_iter(client.server_context.config.get_topic_defaults().to_properties());
+    let mut settings = Settings::new();
     for (name, value) in given {
         settings.insert(name.as_str(), value.as_ref().ok_or_else(|| missing_value_error(name))?.to_string());
     }
-    parse_topic_config(&settings)
+    with_settings(client, client.server_context.config.get_topic_defaults().clone(), &settings)
 }
 
 fn apply_config_changes(
@@ -216,8 +249,7 @@ fn apply_config_changes(
     current: &TopicConfig,
     changes: &[AlterableConfig],
 ) -> Result<TopicConfig, ApiError> {
-    let defaults = Settings::from_iter(client.server_context.config.get_topic_defaults().to_properties());
-    let mut settings = Settings::from_iter(current.to_properties());
+    let (mut config, former_settings, mut settings) = (current.clone(), topic_settings(current), Settings::new());
     let mut seen = std::collections::HashSet::new();
     for change in changes {
         let name = change.name.as_str();
@@ -227,13 +259,15 @@ fn apply_config_changes(
                 format!("the request changes the setting {name} more than once"),
             ));
         }
-        let former = settings.remove(name).unwrap_or_default();
         let value = match (change.config_operation, change.value.as_ref().map(KafkaString::as_str)) {
-            (DELETE, _) => defaults.get(name).cloned(),
+            (DELETE, _) => {
+                config = config.inheriting(name, client.server_context.config.get_topic_defaults());
+                None
+            }
             (_, None) => return Err(missing_value_error(&change.name)),
             (SET, Some(value)) => Some(value.to_owned()),
-            // `cleanup.policy` is the only list-valued topic setting.
-            (operation @ (APPEND | SUBTRACT), Some(value)) if name == "cleanup.policy" => {
+            (operation @ (APPEND | SUBTRACT), Some(value)) if TOPIC_LIST_KEYS.contains(&name) => {
+                let former = former_settings.get(name).map_or("", String::as_str);
                 let given: Vec<_> = value.split(',').map(str::trim).collect();
                 let mut list: Vec<_> = former.split_terminator(',').filter(|item| !given.contains(item)).collect();
                 list.extend(given.into_iter().filter(|_| operation == APPEND));
@@ -248,11 +282,14 @@ fn apply_config_changes(
         };
         settings.extend(value.map(|value| (name, value)));
     }
-    parse_topic_config(&settings)
+    with_settings(client, config, &settings)
 }
 
-fn parse_topic_config(settings: &Settings<'_>) -> Result<TopicConfig, ApiError> {
-    Ok(TopicConfig::from_properties(settings.iter().map(|(name, value)| (*name, value.as_str())))?)
+fn with_settings(client: &Client, config: TopicConfig, settings: &Settings<'_>) -> Result<TopicConfig, ApiError> {
+    let is_lenient = client.server_context.config.get_any_replication_factor();
+    let settings = settings.iter().map(|(name, value)| (*name, value.as_str()));
+    Ok(config
+        .with_properties_allowing(settings, |name, value| is_lenient && TopicConfig::needs_cluster(name, value))?)
 }
 
 fn missing_value_error(name: &KafkaString) -> ApiError {

@@ -17,7 +17,7 @@ use crate::server::protocol::wire::{
 };
 use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
-    check_item_count, text, wire,
+    check_item_count, check_partition_count, text, wire,
 };
 use crate::topic::encode_topic_id;
 
@@ -36,7 +36,7 @@ pub(super) fn consumer_group_heartbeat(
     request: Heartbeat,
 ) -> Result<Response, Disconnect> {
     check_item_count(request.subscribed_topic_names.as_ref().map(Vec::len))?;
-    check_item_count(request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()))?;
+    check_partition_count(request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()))?;
     let error_response =
         |ApiError { error_code, error_message }| Response { error_code, error_message, ..Default::default() };
     Ok(heartbeat(client, header, request).unwrap_or_else(error_response))

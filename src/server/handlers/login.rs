@@ -12,6 +12,8 @@ use crate::sync::Arc;
 pub(in crate::server) struct Authenticator {
     phase: AuthPhase,
     with_plain: bool,
+    /// The version of the latest `SaslHandshake` request.
+    handshake_version: Option<i16>,
     chain: Option<Box<ClientCertChain>>,
 }
 
@@ -26,16 +28,18 @@ enum AuthPhase {
     Authenticated(Option<Instant>, Vec<u8>),
 }
 
+const AUTHENTICATION_FAILED: &str = "authentication failed: wrong user or password";
+
 /// A response, and an error if the connection must be closed after sending it.
-type SaslReply = (Response, Result<(), Disconnect>);
+pub(in crate::server) type SaslReply = (Response, Result<(), Disconnect>);
 
 impl Authenticator {
     pub(in crate::server) fn without_sasl() -> Self {
-        Authenticator { phase: AuthPhase::NotNeeded, with_plain: false, chain: None }
+        Authenticator { phase: AuthPhase::NotNeeded, with_plain: false, handshake_version: None, chain: None }
     }
 
     pub(in crate::server) fn with_deadline(deadline: Instant, with_plain: bool) -> Self {
-        Authenticator { phase: AuthPhase::Pending(deadline, None), with_plain, chain: None }
+        Authenticator { phase: AuthPhase::Pending(deadline, None), with_plain, handshake_version: None, chain: None }
     }
 
     /// Attaches the client's certificate chain, if it presented one.
@@ -93,6 +97,7 @@ impl Authenticator {
     ) -> Result<SaslReply, Disconnect> {
         if header.api == Api::SaslHandshake {
             let request: wire::SaslHandshakeRequestData = header.decode(body)?;
+            self.handshake_version = Some(header.version);
             let ApiError { error_code, error_message } =
                 ApiError::from_result(self.handshake(client, request.mechanism.as_str()));
             let mechanisms = SaslExchange::mechanisms(self.with_plain).map(text).collect();
@@ -113,6 +118,25 @@ impl Authenticator {
         ))
     }
 
+    /// Returns whether the next frame is a SASL token without a request header. Version 0 of `SaslHandshake` is followed
+    /// by such tokens instead of `SaslAuthenticate` requests.
+    pub(in crate::server) fn expects_bare_token(&self) -> bool {
+        self.handshake_version == Some(0) && matches!(self.phase, AuthPhase::Pending(_, Some(_)))
+    }
+
+    /// Handles a [bare token](Self::expects_bare_token). The reply cannot carry an error, so a failure only closes the
+    /// connection.
+    pub(in crate::server) async fn handle_bare_token(
+        &mut self,
+        client: &Arc<Client>,
+        token: Bytes,
+    ) -> Result<SaslReply, Disconnect> {
+        Ok(match self.authenticate(client, token).await {
+            Ok(response) => (Response::bare_token(&response.auth_bytes)?, Ok(())),
+            Err(_) => (Response::default(), Err(Disconnect::because(AUTHENTICATION_FAILED))),
+        })
+    }
+
     fn handshake(&mut self, client: &Client, mechanism: &str) -> Result<(), ApiError> {
         let deadline = match self.phase {
             AuthPhase::Pending(deadline, None) => deadline,
@@ -131,8 +155,7 @@ impl Authenticator {
         client: &Arc<Client>,
         message: Bytes,
     ) -> Result<wire::SaslAuthenticateResponseData, ApiError> {
-        let failed =
-            || ApiError::new(ErrorCode::SaslAuthenticationFailed, "authentication failed: wrong user or password");
+        let failed = || ApiError::new(ErrorCode::SaslAuthenticationFailed, AUTHENTICATION_FAILED);
         let AuthPhase::Pending(_, next) = &mut self.phase else { return Err(illegal_sasl_state()) };
         let exchange = next.take().ok_or_else(illegal_sasl_state)?;
         let users = client.server_context.access.users();

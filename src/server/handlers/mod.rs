@@ -3,6 +3,8 @@
 //! Most handlers are plain functions from a request to a response, and run on a blocking thread. Handlers that wait for
 //! other clients are futures, and occupy no thread while they wait.
 
+mod acls;
+mod broker_configs;
 mod cluster;
 mod commits;
 mod configs;
@@ -28,7 +30,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub(super) use login::Authenticator;
+pub(super) use login::{Authenticator, SaslReply};
+pub(super) use produce::{max_produce_request_bytes, reject_oversized_produce};
 
 use super::client::Client;
 use super::protocol::{Api, Disconnect, KafkaString, RequestBody, RequestHeader, Response, ResponseBody};
@@ -72,6 +75,7 @@ pub(super) async fn dispatch(
         Api::FindCoordinator => request.handle_on_work_queue(Coordination, cluster::find_coordinator),
         Api::DescribeLogDirs => request.handle_on_work_queue(Queries, cluster::describe_log_dirs),
         Api::ListPartitionReassignments => request.handle_on_work_queue(Queries, cluster::list_partition_reassignments),
+        Api::DescribeAcls => request.handle_on_work_queue(Queries, acls::describe_acls),
         Api::SaslHandshake | Api::SaslAuthenticate => {
             Err(Disconnect::because("SASL requests must be handled by the connection"))
         }

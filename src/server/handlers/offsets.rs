@@ -10,7 +10,9 @@ use crate::log::{OffsetSpec, TimestampOffset};
 use crate::server::access::Operation;
 use crate::server::client::Client;
 use crate::server::protocol::wire::offset_for_leader_epoch_response::EpochEndOffset;
-use crate::server::protocol::{ApiError, Disconnect, ErrorCode, RequestHeader, Response, check_item_count, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, RequestHeader, Response, check_item_count, check_partition_count, text, wire,
+};
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{Partition, PendingWrite};
@@ -25,6 +27,9 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<ResponseFuture,
     let ((topics, level), Request { client, header, .. }) =
         (request.decode_without_stalling_runtime(plan_offset_lookups).await?, request);
     let lookup = topics.iter().flat_map(|(_, parts)| parts).filter_map(|(_, lookup)| lookup.as_ref().ok());
+    let reads_records =
+        lookup.clone().any(|(_, spec)| matches!(spec, OffsetSpec::Timestamp(_) | OffsetSpec::MaxTimestamp));
+    let queue = if reads_records { WorkQueue::Decompression } else { WorkQueue::Queries };
     let at_end = lookup.filter(|(_, spec)| !matches!(spec, OffsetSpec::Earliest | OffsetSpec::EarliestLocal));
     let unseen = at_end.filter_map(|(partition, _)| pending_appends(partition)).filter(|all| all.try_get().is_none());
     let unseen: Vec<_> = unseen.collect();
@@ -33,13 +38,13 @@ pub(super) async fn list_offsets(request: Request<'_>) -> Result<ResponseFuture,
         for write in unseen {
             let _ = CompletionFuture::new(write).await; // a failed log reports its current offsets
         }
-        client.run_blocking(WorkQueue::Queries, move |_| build_list_offsets_response(&header, level, topics)).await?
+        client.run_blocking(queue, move |_| build_list_offsets_response(&header, level, topics)).await?
     }))
 }
 
 fn plan_offset_lookups(request: &Request<'_>) -> Result<(Vec<TopicOffsetLookups>, IsolationLevel), Disconnect> {
     let requested: wire::ListOffsetsRequestData = request.decode()?;
-    check_item_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
+    check_partition_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
     let mut counts = HashMap::<_, HashMap<i32, usize>>::new();
     for topic in &requested.topics {
         let counts = counts.entry(topic.name.as_str()).or_default();
@@ -128,7 +133,7 @@ pub(super) fn offset_for_leader_epoch(
     _: &RequestHeader,
     request: wire::OffsetForLeaderEpochRequestData,
 ) -> Result<wire::OffsetForLeaderEpochResponseData, Disconnect> {
-    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Describe, requested.topic.as_str());
         let partitions = requested.partitions.iter().map(|requested| {

@@ -3,17 +3,20 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::metadata::{TopicLookup, find_topic};
-use super::{Request, ResponseFuture, duration_from_millis, transactions};
-use crate::config::{StoreFullPolicy, TopicCompression};
+use super::{Request, ResponseFuture, duration_from_millis, ready_response, transactions};
+use crate::config::{ServerConfig, StoreFullPolicy, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::record::{BatchHeader, Compression, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
-use crate::server::protocol::{ApiError, Disconnect, ErrorCode, ProduceRequest, RequestHeader, Response, text, wire};
+use crate::server::protocol::{
+    ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, ProduceRequest, RequestHeader, Response,
+    ResponseBuilder, text, wire,
+};
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
-use crate::topic::{AppendedBatch, Partition, PendingWrite};
+use crate::topic::{AppendedBatch, Partition, PendingWrite, is_internal};
 use crate::types::{Durability, NO_TIMESTAMP};
 use crate::wait::CompletionFuture;
 
@@ -21,6 +24,9 @@ const ACKS_ALL: i16 = -1;
 
 /// The first `Produce` version that allows zstd batches.
 const FIRST_VERSION_WITH_ZSTD: i16 = 7;
+
+/// The space in a request for everything but its largest batch, when a topic raises the size limit.
+const REQUEST_HEADROOM_BYTES: usize = 1 << 20;
 
 /// The error for a rejected batch, and the errors of the individual records that caused it.
 struct BatchError(ApiError, Vec<wire::BatchIndexAndErrorMessage>);
@@ -71,6 +77,9 @@ type AppendResult = Result<PendingBatch, BatchError>;
 /// the topic's durability. `acks=0` sends no response.
 pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let mut request = ProduceRequest::read(&header, body)?;
+    if header.version < FIRST_PRODUCE_VERSION_WITH_BATCHES {
+        return reject_old_message_format(&header, &request).map(ready_response);
+    }
     let mut appended = Vec::new();
     for topic in &request.topics {
         let found = writable_topic(&client, &request, &topic.name);
@@ -113,6 +122,77 @@ pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Re
     }))
 }
 
+/// Returns the size limit of a `Produce` request. Unless `socket.request.max.bytes` was changed, the limit grows to fit
+/// the largest batch that any topic accepts, up to `queued.max.request.bytes`.
+pub(in crate::server) fn max_produce_request_bytes(client: &Client) -> usize {
+    let config = &client.server_context.config;
+    let configured = config.get_socket_request_max_bytes();
+    if configured != ServerConfig::new().get_socket_request_max_bytes() {
+        return configured;
+    }
+    let topics = client.engine().topics.all();
+    let writable = topics.iter().filter(|topic| !is_internal(topic.name()));
+    let largest_batch = writable.map(|topic| topic.config().get_max_message_bytes()).max().unwrap_or(0);
+    (largest_batch + REQUEST_HEADROOM_BYTES).min(config.get_queued_max_request_bytes()).max(configured)
+}
+
+/// Responds with `MESSAGE_TOO_LARGE` for every partition of a request of `size` bytes. `frame` is that request without its
+/// records.
+pub(in crate::server) fn reject_oversized_produce(
+    frame: &[u8],
+    size: usize,
+    limit: usize,
+) -> Result<Response, Disconnect> {
+    let (header, body_start) = RequestHeader::read(frame)?;
+    let request = ProduceRequest::read(&header, &frame[body_start..])?;
+    if header.version < FIRST_PRODUCE_VERSION_WITH_BATCHES {
+        return reject_old_message_format(&header, &request);
+    }
+    let reason = format!(
+        "a request of {size} bytes exceeds the limit of {limit} bytes: raise the server's socket.request.max.bytes"
+    );
+    if request.acks == 0 {
+        return Err(Disconnect::because(reason));
+    }
+    let rejection = error_response(ApiError::new(ErrorCode::MessageTooLarge, reason).into());
+    let responses = request.topics.into_iter().map(|topic| wire::TopicProduceResponse {
+        name: text(topic.name),
+        partition_responses: topic
+            .batches
+            .iter()
+            .map(|(index, _)| PartitionProduceResponse { index: *index, ..rejection.clone() })
+            .collect(),
+        ..Default::default()
+    });
+    Response::encode(&header, &wire::ProduceResponseData { responses: responses.collect(), ..Default::default() })
+}
+
+/// Responds to versions 0 to 2, which the protocol crate cannot encode, with an error for every partition.
+fn reject_old_message_format(header: &RequestHeader, request: &ProduceRequest) -> Result<Response, Disconnect> {
+    if request.acks == 0 {
+        return Err(Disconnect::because("records sent with acks=0 use a message format from before Kafka 0.11"));
+    }
+    let mut response = ResponseBuilder::new(header);
+    let mut fields = response.field_writer();
+    fields.array_count(request.topics.len())?;
+    for topic in &request.topics {
+        fields.string(&topic.name)?;
+        fields.array_count(topic.batches.len())?;
+        for (partition, _) in &topic.batches {
+            fields.i32(*partition);
+            fields.i16(ErrorCode::UnsupportedVersion.code());
+            fields.i64(-1); // base offset
+            if 2 <= header.version {
+                fields.i64(NO_TIMESTAMP); // log append time
+            }
+        }
+    }
+    if 1 <= header.version {
+        fields.i32(0); // throttle time
+    }
+    response.finish()
+}
+
 async fn append_partition_batch(
     client: &Client,
     request_header: &RequestHeader,
@@ -136,7 +216,7 @@ async fn append_partition_batch(
             client
                 .server_context
                 .work_queues
-                .run_on_current_thread(WorkQueue::SlowAppends, || append(client, request, partition, batch))
+                .run_on_current_thread(WorkQueue::Decompression, || append(client, request, partition, batch))
                 .await
         }
     };
@@ -149,7 +229,7 @@ async fn append_partition_batch(
         let evict_and_append =
             || engine.topics.evict_oldest_segments(len).and_then(|()| append(client, request, partition, batch));
         appended =
-            client.server_context.work_queues.run_on_current_thread(WorkQueue::SlowAppends, evict_and_append).await;
+            client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, evict_and_append).await;
     }
     let failure = |error| {
         transactions::translate_coordinator_error(request_header, &error).map_or_else(|| error.into(), BatchError::from)
@@ -174,9 +254,8 @@ fn append(
     partition: &Arc<Partition>,
     batch: &mut [u8],
 ) -> Result<AppendedBatch, Error> {
-    // Cap the decompressed size at the server's `queued.max.request.bytes`. The topic's own limit is not enough,
-    // because clients can raise it.
-    let max_decompressed_bytes = client.server_context.config.get_queued_max_request_bytes();
+    // The topic's own limit is unsuitable here: clients can raise it, and by default it rejects batches that Kafka accepts.
+    let max_decompressed_bytes = Some(client.server_context.config.get_queued_max_request_bytes());
     let id = request.transactional_id.as_deref();
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| match id {
         Some(id) => transactions::append(client.engine(), id, partition, checked),

@@ -269,7 +269,7 @@ impl PendingShareRequest {
             }
             let waiter = Arc::<Waiter>::default();
             let (session, cloned) = (Arc::clone(&self.session), Arc::clone(&waiter));
-            let attempt = client.run_blocking(WorkQueue::Coordination, move |client| {
+            let attempt = client.run_blocking(WorkQueue::Decompression, move |client| {
                 (session.watch_for_available_records(&cloned), try_acquire(client, &session, demand))
             });
             let (_watch, found) = attempt.await?;

@@ -118,10 +118,19 @@ fn partition_count(client: &Client, requested: &wire::CreatableTopic) -> Result<
         return Err(ApiError::new(ErrorCode::InvalidRequest, reason));
     }
     let count = i32::try_from(requested.assignments.len()).unwrap_or(i32::MAX);
-    let local =
-        requested.assignments.iter().filter(|partition| partition.broker_ids == [client.server_context.node_id]);
+    let local = requested.assignments.iter().filter(|partition| accepts_replicas(client, &partition.broker_ids));
     let local: HashSet<_> = local.map(|partition| partition.partition_index).collect();
     if (0..count).all(|number| local.contains(&number)) { Ok(count) } else { Err(invalid_assignment_error(client)) }
+}
+
+/// Returns whether a partition may be assigned to `broker_ids`. With `any.replication.factor`, this node stands in for any
+/// brokers.
+fn accepts_replicas(client: &Client, broker_ids: &[i32]) -> bool {
+    let mut seen = HashSet::new();
+    match client.server_context.config.get_any_replication_factor() {
+        true => !broker_ids.is_empty() && broker_ids.iter().all(|id| 0 <= *id && seen.insert(id)),
+        false => broker_ids == [client.server_context.node_id],
+    }
 }
 
 fn invalid_assignment_error(client: &Client) -> ApiError {
@@ -160,8 +169,8 @@ fn add_partitions(
         return Err(ApiError::new(ErrorCode::InvalidPartitions, reason));
     }
     if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| !assignments.is_empty()) {
-        let expected = (current..requested.count).map(|_| std::slice::from_ref(&client.server_context.node_id));
-        if !assignments.iter().map(|partition| &partition.broker_ids[..]).eq(expected) {
+        let is_complete = i32::try_from(assignments.len()) == Ok(requested.count - current);
+        if !is_complete || !assignments.iter().all(|partition| accepts_replicas(client, &partition.broker_ids)) {
             return Err(invalid_assignment_error(client));
         }
     }

@@ -20,7 +20,7 @@ use crate::record::{BatchHeader, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::{
-    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, wire,
+    Api, ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_item_count, check_partition_count, wire,
 };
 use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
@@ -115,7 +115,7 @@ pub(super) fn txn_offset_commit(
     header: &RequestHeader,
     request: wire::TxnOffsetCommitRequestData,
 ) -> Result<wire::TxnOffsetCommitResponseData, Disconnect> {
-    check_item_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
+    check_partition_count(request.topics.iter().map(|topic| topic.partitions.len()))?;
     let allowed_result = authorize_transactional_id(client, &request.transactional_id)
         .and_then(|_| client.authorize(Operation::Read, Resource::Group(request.group_id.as_str())));
     let mut offsets = Vec::new();

@@ -10,19 +10,23 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::frames::FrameReader;
 use super::memory::{MemoryReservation, PER_CONNECTION_BYTES_OUTSIDE_POOL, RequestMemoryPool};
+use super::oversized_produce::read_without_records;
 use super::socket::{self, Socket};
 use crate::server::client::Client;
-use crate::server::handlers::{self, Authenticator, ResponseFuture};
+use crate::server::handlers::{self, Authenticator, ResponseFuture, SaslReply};
 use crate::server::protocol::{Api, Disconnect, RequestHeader, Response};
 use crate::sync::Arc;
 
 /// Maximum number of `Produce` requests per connection that wait for a sync at the same time.
 const MAX_PIPELINED_PRODUCES: usize = 16;
+
+const REQUEST_TIMED_OUT: &str = "the rest of a request did not arrive within socket.transfer.timeout.ms";
 
 pub(super) struct Connection<'m, S> {
     stream: S,
@@ -35,6 +39,9 @@ pub(super) struct Connection<'m, S> {
     in_flight: VecDeque<(ResponseFuture, MemoryReservation<'m>)>,
     /// The Kafka API of the requests in `in_flight`, which all have the same one.
     in_flight_api: Api,
+    /// The size limit of the next request, if that is a `Produce` request above `socket.request.max.bytes`. It depends on
+    /// the topics, and must not change while the request arrives.
+    large_produce_limit: Option<usize>,
 }
 
 impl<'m, S: Socket> Connection<'m, S> {
@@ -45,7 +52,16 @@ impl<'m, S: Socket> Connection<'m, S> {
         memory: &'m RequestMemoryPool,
     ) -> Self {
         let (frames, in_flight) = (FrameReader::new(memory), VecDeque::new());
-        Connection { stream, client, authenticator, memory, frames, in_flight, in_flight_api: Api::ApiVersions }
+        Connection {
+            stream,
+            client,
+            authenticator,
+            memory,
+            frames,
+            in_flight,
+            in_flight_api: Api::ApiVersions,
+            large_produce_limit: None,
+        }
     }
 
     /// Serves the client until it disconnects, violates the protocol or a limit, or `shutdown` becomes `true`. On
@@ -100,7 +116,9 @@ impl<'m, S: Socket> Connection<'m, S> {
     /// pauses once `PER_CONNECTION_BYTES_OUTSIDE_POOL` bytes are buffered. The waiting request then uses no memory from
     /// the pool that all connections share.
     fn should_read(&self) -> bool {
-        let may_grow = self.in_flight.is_empty() || self.in_flight_api == Api::Produce;
+        let is_oversized =
+            self.large_produce_limit.is_some_and(|limit| self.frames.large_produce_size(limit).is_some());
+        let may_grow = !is_oversized && (self.in_flight.is_empty() || self.in_flight_api == Api::Produce);
         self.frames.len() < PER_CONNECTION_BYTES_OUTSIDE_POOL || may_grow && self.frames.has_partial_request()
     }
 
@@ -111,8 +129,7 @@ impl<'m, S: Socket> Connection<'m, S> {
         if let Some(deadline) = self.authenticator.deadline() {
             Some((deadline, Some("the client did not authenticate within authentication.timeout.ms")))
         } else if self.frames.has_partial_request() && self.should_read() && !self.frames.is_full() {
-            let reason = "the rest of a request did not arrive within socket.transfer.timeout.ms";
-            Some((since + config.get_socket_transfer_timeout(), Some(reason)))
+            Some((since + config.get_socket_transfer_timeout(), Some(REQUEST_TIMED_OUT)))
         } else {
             // While the server is not reading from the socket, it cannot detect a disconnect, so the idle timeout
             // applies even if responses are pending.
@@ -126,12 +143,32 @@ impl<'m, S: Socket> Connection<'m, S> {
         let config = &self.client.server_context.config;
         // Keep the requests of unauthenticated clients small, so that they take no memory from the pool that all
         // connections share.
-        let size_max = if self.client.principal().is_some() {
+        let is_authenticated = self.client.principal().is_some() && self.authenticator.deadline().is_none();
+        let mut size_max = if is_authenticated {
             config.get_socket_request_max_bytes()
         } else {
             PER_CONNECTION_BYTES_OUTSIDE_POOL / 2
         };
+        if is_authenticated && let Some(size) = self.frames.large_produce_size(size_max) {
+            if !self.frames.has_api_key() {
+                return Ok(false);
+            }
+            size_max =
+                *self.large_produce_limit.get_or_insert_with(|| handlers::max_produce_request_bytes(&self.client));
+            if size_max < size {
+                if !self.in_flight.is_empty() {
+                    return Ok(false);
+                }
+                return Box::pin(self.reject_oversized_produce(size, size_max)).await.map(|()| true);
+            }
+        }
         let Some(frame) = self.frames.peek_request(size_max)? else { return Ok(false) };
+        if self.authenticator.expects_bare_token() {
+            let token = Bytes::copy_from_slice(frame);
+            self.frames.consume_request();
+            let reply = Box::pin(self.authenticator.handle_bare_token(&self.client, token)).await?;
+            return Box::pin(self.send_sasl_reply(reply)).await.map(|()| true);
+        }
         let (header, body_start) = RequestHeader::read(frame)?;
         let overlaps =
             [self.in_flight_api, header.api] == [Api::Produce; 2] && self.in_flight.len() < MAX_PIPELINED_PRODUCES;
@@ -139,6 +176,7 @@ impl<'m, S: Socket> Connection<'m, S> {
             return Ok(false);
         }
         self.in_flight_api = header.api;
+        self.large_produce_limit = None;
         self.authenticator.check_api_is_allowed(&self.client, header.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = header.api {
             if PER_CONNECTION_BYTES_OUTSIDE_POOL / 2 < frame.len() {
@@ -149,7 +187,8 @@ impl<'m, S: Socket> Connection<'m, S> {
             }
             let body = Bytes::copy_from_slice(&frame[body_start..]);
             self.frames.consume_request();
-            Box::pin(self.handle_sasl(&header, body)).await?;
+            let reply = Box::pin(self.authenticator.handle_sasl_request(&self.client, &header, body)).await?;
+            Box::pin(self.send_sasl_reply(reply)).await?;
         } else {
             let in_flight = handlers::dispatch(&self.client, header, &mut frame[body_start..]).await?;
             let reservation = self.frames.consume_request();
@@ -165,8 +204,21 @@ impl<'m, S: Socket> Connection<'m, S> {
         Ok(true)
     }
 
-    async fn handle_sasl(&mut self, header: &RequestHeader, body: Bytes) -> Result<(), Disconnect> {
-        let (response, outcome) = self.authenticator.handle_sasl_request(&self.client, header, body).await?;
+    /// Reads the next request, a `Produce` request of `size` bytes, without buffering its records, and responds with an
+    /// error. No earlier response may be pending.
+    async fn reject_oversized_produce(&mut self, size: usize, limit: usize) -> Result<(), Disconnect> {
+        self.authenticator.check_api_is_allowed(&self.client, Api::Produce)?;
+        self.large_produce_limit = None;
+        let start = self.frames.take_start_of_request(size);
+        let request = start.as_slice().chain(&mut self.stream).take(size as u64);
+        let time_limit = self.client.server_context.config.get_socket_transfer_timeout();
+        let frame = timeout(time_limit, read_without_records(request))
+            .await
+            .map_err(|_| Disconnect::because(REQUEST_TIMED_OUT))??;
+        self.send(handlers::reject_oversized_produce(&frame, size, limit)?).await
+    }
+
+    async fn send_sasl_reply(&mut self, (response, outcome): SaslReply) -> Result<(), Disconnect> {
         if outcome.is_err() {
             sleep(self.client.server_context.config.get_connection_failed_authentication_delay()).await;
         }

@@ -19,6 +19,10 @@ const SIZE_PREFIX_BYTES: usize = 4;
 /// Maximum size of any request other than `Produce`. Decoding can expand it fiftyfold.
 const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
 
+/// A `Produce` request above the size limit is read and answered with an error, unless it exceeds this size too. No client
+/// sends more, so such a size prefix is most likely another protocol.
+const MAX_DISCARDED_REQUEST_BYTES: usize = 1 << 30;
+
 /// The minimum transfer rate, as bytes per duration, for a request that holds memory from the shared pool while that
 /// pool is exhausted. A slower client is disconnected.
 const MIN_TRANSFER_RATE: (usize, Duration) = (16 << 10, Duration::from_secs(3));
@@ -65,6 +69,28 @@ impl<'m> FrameReader<'m> {
             0x1603 => "the client is using TLS, but this listener is not".to_owned(),
             _ => format!("a request of {size} bytes exceeds the limit of {size_max} bytes"),
         }))
+    }
+
+    /// Returns the announced size of the first request if it exceeds `size_max`, and the request is a `Produce` request or
+    /// its API key has not arrived yet.
+    pub(super) fn large_produce_size(&self, size_max: usize) -> Option<usize> {
+        let size = self.first_request_size().filter(|size| size_max < *size && *size <= MAX_DISCARDED_REQUEST_BYTES)?;
+        let key = self.bytes[self.first_request_start + SIZE_PREFIX_BYTES..].first_chunk();
+        key.is_none_or(|key| i16::from_be_bytes(*key) == Api::Produce as i16).then_some(size)
+    }
+
+    /// Returns whether the API key of the first request has arrived.
+    pub(super) fn has_api_key(&self) -> bool {
+        SIZE_PREFIX_BYTES + size_of::<i16>() <= self.len()
+    }
+
+    /// Removes and returns what has arrived of the first request, which has `size` bytes, without the size prefix.
+    pub(super) fn take_start_of_request(&mut self, size: usize) -> Vec<u8> {
+        let rest = &self.bytes[self.first_request_start + SIZE_PREFIX_BYTES..];
+        let start = rest[..size.min(rest.len())].to_vec();
+        self.first_request_start += SIZE_PREFIX_BYTES + start.len();
+        self.release_buffer_if_empty();
+        start
     }
 
     /// Removes the [first](FrameReader::peek_request) request from the buffer. Returns the memory that was reserved for

@@ -69,7 +69,7 @@ macro_rules! apis {
 }
 
 apis! {
-    0 Produce in 3..=12, ProduceRequestData => ProduceResponseData;
+    0 Produce in 0..=12, ProduceRequestData => ProduceResponseData;
     1 Fetch in 4..=17, FetchRequestData => FetchResponseData;
     2 ListOffsets in 1..=8, ListOffsetsRequestData => ListOffsetsResponseData;
     3 Metadata in 0..=13, MetadataRequestData => MetadataResponseData;
@@ -82,7 +82,7 @@ apis! {
     14 SyncGroup in 0..=5, SyncGroupRequestData => SyncGroupResponseData;
     15 DescribeGroups in 0..=6, DescribeGroupsRequestData => DescribeGroupsResponseData;
     16 ListGroups in 0..=5, ListGroupsRequestData => ListGroupsResponseData;
-    17 SaslHandshake in 1..=1, SaslHandshakeRequestData => SaslHandshakeResponseData;
+    17 SaslHandshake in 0..=1, SaslHandshakeRequestData => SaslHandshakeResponseData;
     18 ApiVersions in 0..=4, ApiVersionsRequestData => ApiVersionsResponseData;
     19 CreateTopics in 2..=7, CreateTopicsRequestData => CreateTopicsResponseData;
     20 DeleteTopics in 1..=6, DeleteTopicsRequestData => DeleteTopicsResponseData;
@@ -93,6 +93,7 @@ apis! {
     25 AddOffsetsToTxn in 0..=3, AddOffsetsToTxnRequestData => AddOffsetsToTxnResponseData;
     26 EndTxn in 0..=3, EndTxnRequestData => EndTxnResponseData;
     28 TxnOffsetCommit in 0..=3, TxnOffsetCommitRequestData => TxnOffsetCommitResponseData;
+    29 DescribeAcls in 1..=3, DescribeAclsRequestData => DescribeAclsResponseData;
     32 DescribeConfigs in 1..=4, DescribeConfigsRequestData => DescribeConfigsResponseData;
     33 AlterConfigs in 0..=2, AlterConfigsRequestData => AlterConfigsResponseData;
     35 DescribeLogDirs in 1..=4, DescribeLogDirsRequestData => DescribeLogDirsResponseData;
@@ -120,17 +121,7 @@ apis! {
 }
 
 impl Api {
-    /// Returns the version range that `ApiVersions` advertises for this API. For `Produce` and `SaslHandshake` it
-    /// includes version 0, because librdkafka otherwise does not compress (KAFKA-18659) or authenticate. librdkafka
-    /// never actually sends version 0.
-    pub(in crate::server) fn advertised_versions(self) -> RangeInclusive<i16> {
-        match self {
-            Api::Produce | Api::SaslHandshake => 0..=*self.versions().end(),
-            _ => self.versions(),
-        }
-    }
-
-    pub(super) fn is_flexible(self, version: i16) -> bool {
+    pub(in crate::server) fn is_flexible(self, version: i16) -> bool {
         kacrab_protocol::version::request_header_version(self as i16, version) == 2
     }
 }

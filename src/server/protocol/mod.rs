@@ -9,8 +9,10 @@ mod response;
 
 pub(super) use codes::{ApiError, Disconnect};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
-pub(super) use produce_request::ProduceRequest;
-pub(super) use request_header::{MAX_REQUEST_ITEMS, RequestHeader, check_count_and_deduplicate, check_item_count};
+pub(super) use produce_request::{FIRST_PRODUCE_VERSION_WITH_BATCHES, ProduceRequest};
+pub(super) use request_header::{
+    MAX_REQUEST_ITEMS, RequestHeader, check_count_and_deduplicate, check_item_count, check_partition_count,
+};
 pub(super) use response::{Response, ResponseBuilder};
 
 /// Decodes a request, for the fuzzer. For `Produce`, it asserts that the server's own decoder agrees with the protocol
@@ -23,6 +25,9 @@ pub(crate) fn decode_request(frame: &[u8]) {
         return drop(header.api.decode(body, header.version));
     }
     let Ok(own) = ProduceRequest::read(&header, &body) else { return };
+    if header.version < FIRST_PRODUCE_VERSION_WITH_BATCHES {
+        return; // the protocol crate lacks these versions
+    }
     let twin: wire::ProduceRequestData =
         header.decode(body.clone()).expect("the protocol crate should decode every request that the server decodes");
     let batches = own

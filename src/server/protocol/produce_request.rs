@@ -7,6 +7,10 @@ use super::codes::Disconnect;
 use super::request_header::{RequestHeader, check_item_count};
 use crate::primitive::Reader;
 
+/// Earlier versions carry message formats 0 and 1, which are not supported. They are advertised because librdkafka
+/// otherwise does not compress (KAFKA-18659).
+pub(in crate::server) const FIRST_PRODUCE_VERSION_WITH_BATCHES: i16 = 3;
+
 #[derive(Debug)]
 pub(in crate::server) struct ProduceRequest {
     pub(in crate::server) transactional_id: Option<String>,
@@ -26,7 +30,10 @@ impl ProduceRequest {
     pub(in crate::server) fn read(header: &RequestHeader, body: &[u8]) -> Result<Self, Disconnect> {
         let mut reader = Reader::new(body);
         reader.set_encoding(header.encoding());
-        let transactional_id = reader.nullable_string()?.map(str::to_owned);
+        let transactional_id = match header.version {
+            ..FIRST_PRODUCE_VERSION_WITH_BATCHES => None,
+            _ => reader.nullable_string()?.map(str::to_owned),
+        };
         let (acks, timeout_ms) = (reader.i16()?, reader.i32()?);
         let (mut topics, mut items) = (Vec::new(), 0);
         for _ in 0..reader.array_count()? {

@@ -9,8 +9,11 @@ use super::codes::Disconnect;
 use super::messages::{Api, RequestBody};
 use crate::primitive::{Encoding, Reader};
 
-/// Maximum number of partitions, topics or groups in one request.
+/// Maximum number of partitions, topics or groups in one request, unless [`MAX_CONSUMED_PARTITIONS`] applies.
 pub(in crate::server) const MAX_REQUEST_ITEMS: usize = 10_000;
+
+/// Maximum number of partitions in a request for which a consumer lists all of its partitions.
+const MAX_CONSUMED_PARTITIONS: usize = 100_000;
 
 /// The header of a request.
 #[derive(Clone, Debug)]
@@ -57,12 +60,20 @@ impl RequestHeader {
 /// Rejects a request whose lists, with the lengths `lens`, have more than [`MAX_REQUEST_ITEMS`] items in total. An empty list
 /// counts as one item.
 pub(in crate::server) fn check_item_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
-    match lens.into_iter().map(|len| len.max(1)).sum() {
-        0..=MAX_REQUEST_ITEMS => Ok(()),
-        count => Err(Disconnect::because(format_args!(
-            "a request names {count} items, which exceeds the limit of {MAX_REQUEST_ITEMS}"
-        ))),
+    check_total(lens, MAX_REQUEST_ITEMS)
+}
+
+/// Like [`check_item_count`], with the limit [`MAX_CONSUMED_PARTITIONS`].
+pub(in crate::server) fn check_partition_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
+    check_total(lens, MAX_CONSUMED_PARTITIONS)
+}
+
+fn check_total(lens: impl IntoIterator<Item = usize>, limit: usize) -> Result<(), Disconnect> {
+    let count: usize = lens.into_iter().map(|len| len.max(1)).sum();
+    if count <= limit {
+        return Ok(());
     }
+    Err(Disconnect::because(format_args!("a request names {count} items, which exceeds the limit of {limit}")))
 }
 
 /// Rejects a request that lists too many `items`, and removes items with a duplicate `key`. Otherwise a small request

@@ -40,6 +40,13 @@ impl Response {
         Ok(Response { borrowed: 0, ..builder.finish()? })
     }
 
+    /// Frames a SASL token that follows version 0 of `SaslHandshake`. It has a size prefix, but no header.
+    pub(in crate::server) fn bare_token(token: &[u8]) -> Result<Self, Disconnect> {
+        let mut bytes = Vec::new();
+        Writer::new(&mut bytes, Encoding::Classic).bytes(token)?;
+        Ok(Response { len: bytes.len(), chunks: VecDeque::from([(bytes.into(), None)]), borrowed: 0 })
+    }
+
     /// Returns the heap memory in bytes that the unsent response uses. If `slices_are_mapped` is set, slices of log data are
     /// memory-mapped and do not count.
     pub(in crate::server) fn heap_bytes(&self, slices_are_mapped: bool) -> usize {
