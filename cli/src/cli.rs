@@ -1,10 +1,19 @@
 //! The command-line interface: global options and subcommands.
 
+#[cfg(unix)]
+use std::cell::OnceCell;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::commands::{bench, consume, groups, log, mirror, produce, queue, serve, stats, top, topics, users};
+#[cfg(feature = "mirror")]
+use crate::commands::mirror;
+use crate::commands::{bench, consume, groups, log, produce, queue, serve, stats, top, topics, users};
+use crate::output::Output;
+#[cfg(unix)]
+use crate::ownership::ForeignDirectory;
+use crate::units::parse_duration;
 
 pub(crate) const DEFAULT_DIR: &str = "thalweg-data";
 
@@ -14,13 +23,13 @@ Examples:
   thalweg -d /var/lib/app consume orders  print every record of a topic
   journalctl -o cat | thalweg produce journal
   thalweg serve                           accept Kafka clients
-  thalweg log verify                      check for corruption
+  thalweg verify                          check for corruption
 
 Exit codes: 0 success, 1 failure, 2 invalid arguments, 3 corruption found.";
 
 /// Inspect, edit, serve and mirror a thalweg data directory.
 #[derive(Debug, Parser)]
-#[command(name = "thalweg", version, after_help = EXAMPLES, max_term_width = 100, disable_help_subcommand = true)]
+#[command(name = "thalweg", version, after_help = EXAMPLES, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) common: GlobalOptions,
@@ -37,6 +46,19 @@ pub(crate) struct GlobalOptions {
     /// Print JSON, one object per line
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    /// How long to wait for another process to close the directory or to accept a connection, such as 30s
+    #[arg(long, global = true, value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) wait: Option<Duration>,
+    /// Set once root begins to write to the directory of another user.
+    #[cfg(unix)]
+    #[arg(skip)]
+    pub(crate) foreign_directory: OnceCell<ForeignDirectory>,
+}
+
+impl GlobalOptions {
+    pub(crate) fn output(&self) -> Output {
+        Output::new(self.json)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -47,6 +69,9 @@ pub(crate) enum Command {
     Groups(groups::Groups),
     Queue(queue::Queue),
     Log(log::Log),
+    Backup(log::Backup),
+    Verify(log::Verify),
+    #[cfg(feature = "mirror")]
     Mirror(mirror::Mirror),
     Serve(serve::Serve),
     Users(users::Users),

@@ -55,7 +55,12 @@ pub(crate) fn failed<T>(text: impl fmt::Display) -> Result<T> {
 
 impl From<thalweg::Error> for CommandError {
     fn from(error: thalweg::Error) -> Self {
+        let source = std::error::Error::source(&error).and_then(|source| source.downcast_ref::<io::Error>());
         match error.kind() {
+            _ if source.is_some_and(|source| source.kind() == io::ErrorKind::BrokenPipe) => CommandError::BrokenPipe,
+            thalweg::ErrorKind::DirectoryLocked { .. } => {
+                CommandError::Failed(format!("{error}: stop that process, or pass --wait to wait for it"))
+            }
             thalweg::ErrorKind::CorruptRecord { .. } => CommandError::Damage(Some(error.to_string())),
             thalweg::ErrorKind::InvalidConfig { value, .. } if value.is_empty() => {
                 CommandError::Failed(error.to_string().replacen("cannot be :", "cannot be empty:", 1))

@@ -5,6 +5,10 @@ mod commands;
 mod directory;
 mod failure;
 mod numbers;
+mod output;
+#[cfg(unix)]
+mod ownership;
+mod position;
 mod properties;
 mod record_format;
 mod sending;
@@ -20,7 +24,9 @@ use clap::Parser;
 
 fn main() -> ExitCode {
     let cli = cli::Cli::parse();
-    match commands::run(&cli) {
+    let result = commands::run(&cli);
+    let finished = cli.common.hand_over_new_files();
+    match result.and(finished) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.print_and_get_exit_code(),
     }

@@ -1,11 +1,11 @@
-//! The metrics of a data directory: those that its broker publishes, or else those computed from its logs.
+//! The metrics of a data directory: those of its running broker, or else those computed from its logs.
 
 use std::fs;
 use std::time::{Duration, SystemTime};
 
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
-use thalweg::{ReadOnlyBroker, TopicPartition};
+use thalweg::{Broker, ConnectionConfig, ReadOnlyBroker, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
@@ -24,6 +24,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) taken_at: SystemTime,
     /// Whether a running broker published the metrics. If not, those that only its process has are missing.
     pub(crate) is_from_running_broker: bool,
+    /// The process id of the application, if it has answered through its socket.
+    pub(crate) application: Option<u32>,
     pub(crate) samples: Vec<Sample>,
 }
 
@@ -43,17 +45,30 @@ impl Sample {
 impl Default for MetricsSnapshot {
     /// Returns an empty snapshot taken now.
     fn default() -> Self {
-        MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: false, samples: Vec::new() }
+        MetricsSnapshot {
+            taken_at: SystemTime::now(),
+            is_from_running_broker: false,
+            application: None,
+            samples: Vec::new(),
+        }
     }
 }
 
 impl MetricsSnapshot {
     pub(crate) fn read(common: &GlobalOptions) -> Result<Self> {
         let broker = common.open_read_only()?;
-        match MetricsSnapshot::from_metrics_file(common) {
+        match MetricsSnapshot::from_application(common).or_else(|| MetricsSnapshot::from_metrics_file(common)) {
             Some(metrics) => Ok(metrics),
             None => MetricsSnapshot::from_logs(&broker),
         }
+    }
+
+    fn from_application(common: &GlobalOptions) -> Option<Self> {
+        let connection =
+            Broker::connect_with(&common.dir, ConnectionConfig::new().reconnect_timeout(Duration::ZERO)).ok()?;
+        let (application, samples) =
+            (connection.owner_process_id(), connection.metrics().ok()?.lines().filter_map(parse_sample).collect());
+        Some(MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: true, application, samples })
     }
 
     fn from_metrics_file(common: &GlobalOptions) -> Option<Self> {
@@ -63,6 +78,7 @@ impl MetricsSnapshot {
         let metrics = MetricsSnapshot {
             taken_at,
             is_from_running_broker: true,
+            application: None,
             samples: text.lines().filter_map(parse_sample).collect(),
         };
         let interval = metrics.sum("thalweg_metrics_interval_seconds").unwrap_or(0.0);

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::failure::{CommandError, Result, failed};
+use crate::units::value_in_base_unit;
 
 /// Maximum size of a properties file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -20,6 +21,15 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, String)>> {
     }
     let text = decode_file_text(&fs::read(path).map_err(to_failure)?);
     parse(&text).map_err(|(line, reason)| CommandError::Failed(format!("{}, line {line}: {reason}", path.display())))
+}
+
+/// Converts the values of `settings` that have a unit, such as `7d` or `64MiB`.
+pub(crate) fn in_base_units<K: AsRef<str>, V: AsRef<str>>(
+    settings: impl IntoIterator<Item = (K, V)>,
+) -> Result<Vec<(String, String)>> {
+    let convert =
+        |(key, value): (K, V)| Ok((key.as_ref().to_owned(), value_in_base_unit(key.as_ref(), value.as_ref())?));
+    settings.into_iter().map(convert).collect::<Result<_, String>>().map_err(CommandError::Failed)
 }
 
 /// Splits the argument of `-X` into key and value. The error does not echo the argument, which may contain a password.

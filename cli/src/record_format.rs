@@ -9,7 +9,7 @@ use thalweg::consumer::ConsumedRecord;
 use thalweg::fetch::Record;
 use thalweg::{NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
 
-use crate::text::{DisplayBytes, csv_cell};
+use crate::text::{DisplayBytes, csv_cell, escape_for_terminal};
 use crate::units::time_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -117,7 +117,7 @@ impl RecordFormat {
         match self.format {
             Format::Json => {
                 let line = as_json(partition, record).to_string();
-                writeln!(out, "{}", if self.escape_control_chars { escape_control_chars_in_json(&line) } else { line })
+                writeln!(out, "{}", if self.escape_control_chars { escape_for_terminal(&line) } else { line })
             }
             Format::Csv => {
                 let text = |bytes: Option<&[u8]>| {
@@ -181,21 +181,11 @@ impl RecordFormat {
     }
 }
 
-/// Escapes the terminal control characters in a line of JSON, without changing its meaning.
-fn escape_control_chars_in_json(line: &str) -> String {
-    let is_terminal_control = |char: char| {
-        char.is_control() || matches!(char, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    let shown =
-        |char: char| if is_terminal_control(char) { format!("\\u{:04x}", char as u32) } else { char.to_string() };
-    if line.contains(is_terminal_control) { line.chars().map(shown).collect() } else { line.to_owned() }
-}
-
 fn format_record_timestamp(record: &impl PrintableRecord) -> String {
     if record.timestamp() == NO_TIMESTAMP { String::new() } else { time_text(record.timestamp()) }
 }
 
-fn as_json(partition: &TopicPartition, record: &impl PrintableRecord) -> Value {
+pub(crate) fn as_json(partition: &TopicPartition, record: &impl PrintableRecord) -> Value {
     let mut object = Map::new();
     object.insert("topic".into(), partition.topic().into());
     object.insert("partition".into(), partition.partition().into());

@@ -1,8 +1,8 @@
 //! Graceful shutdown on Ctrl-C and other termination signals.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -11,9 +11,20 @@ use signal_hook::flag;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StopSignal(Arc<AtomicBool>);
 
+static INSTALLED: OnceLock<StopSignal> = OnceLock::new();
+
 impl StopSignal {
+    /// Returns whether a signal has arrived since [`on_signals`](StopSignal::on_signals).
+    pub(crate) fn was_received() -> bool {
+        INSTALLED.get().is_some_and(StopSignal::is_requested)
+    }
+
+    /// Installs the signal handlers, unless they are installed.
     pub(crate) fn on_signals() -> io::Result<Self> {
-        let stop = StopSignal::default();
+        if let Some(stop) = INSTALLED.get() {
+            return Ok(stop.clone());
+        }
+        let stop = INSTALLED.get_or_init(StopSignal::default).clone();
         #[cfg(unix)]
         let signals = [SIGINT, SIGTERM, signal_hook::consts::SIGHUP];
         #[cfg(not(unix))]

@@ -31,6 +31,19 @@ impl fmt::Display for DisplayBytes<'_> {
     }
 }
 
+/// Escapes the characters that a terminal would interpret, except line breaks and tabs. JSON keeps its meaning.
+pub(crate) fn escape_for_terminal(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_terminal_control_char(character) && !matches!(character, '\n' | '\t') {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
 /// Returns whether a terminal interprets the character instead of printing it.
 fn is_terminal_control_char(character: char) -> bool {
     character.is_control()

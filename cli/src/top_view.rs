@@ -143,11 +143,12 @@ impl TopView {
             rate += &format!(", {}/s", bytes_text(bytes as u64));
         }
         lines.push(Line::from(rate));
+        lines.push(Line::from(match metrics.application {
+            Some(process) => format!("application running, process {process}"),
+            None if metrics.is_from_running_broker => "application running, read from thalweg.prom".to_owned(),
+            None => "no application answers; these figures are read from the logs".to_owned(),
+        }));
         if !metrics.is_from_running_broker {
-            lines.push(Line::from(
-                "to see sync latency and compaction state, set metrics.file=true in the application's broker \
-             configuration",
-            ));
             return lines;
         }
         let sync = |quantile: &str| {

@@ -2,6 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod input;
+mod operating;
+mod positions;
+#[cfg(unix)]
+mod processes;
 mod released;
 
 use std::io::Write;
@@ -228,8 +233,6 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     assert!(dir.text(&["queue"], b"").lines().any(|line| line.starts_with("mails") && line.contains(" 3 ")));
     let peeked = dir.text(&["queue", "peek", "mails", "-n", "1"], b"");
     assert!(peeked.lines().count() == 1 && peeked.starts_with("1\t") && peeked.contains("to: bob"), "{peeked}");
-    let (code, text) = dir.run_failing(&["queue", "redrive", "mails", "--execute"]);
-    assert!(code == 1 && text.contains("is already open in process"), "{text}");
     drop(queue);
     broker.close().unwrap();
     assert!(dir.text(&["queue", "redrive", "mails", "--reason", "other"], b"").starts_with("0 dead letters would"));
@@ -292,6 +295,7 @@ fn produce_failure_reports_how_many_records_were_sent() {
 fn sigint_stops_produce_with_a_clean_shutdown() {
     let dir = Directory::new();
     let data = dir.path().join("data");
+    dir.text(&["topics", "create", "t"], b"");
     let mut child = Command::new(env!("CARGO_BIN_EXE_thalweg"))
         .args(["-d", data.to_str().unwrap(), "produce", "t"])
         .stdin(Stdio::piped())

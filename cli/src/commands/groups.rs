@@ -1,14 +1,18 @@
 //! The `thalweg groups` subcommand, which lists and administers consumer groups.
 
-use std::io::{self, Write};
+use std::collections::HashMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 use thalweg::admin::{GroupDescription, OffsetReset};
-use thalweg::{Broker, Offset, ReadOnlyBroker, TopicPartition};
+use thalweg::{ErrorKind, Offset, ReadOnlyBroker, Timestamp, TopicPartition};
 
+use super::topics::select_partitions;
 use crate::cli::GlobalOptions;
-use crate::failure::{Result, failed};
+use crate::failure::{CommandError, Result, failed};
+use crate::output::{Output, notice};
+use crate::position::Position;
 use crate::table::Table;
 use crate::units::{self, pluralize};
 
@@ -33,23 +37,16 @@ enum GroupsCommand {
     List,
     /// Print a group's committed offsets and lag
     #[command(long_flag = "describe")]
-    Describe(GroupNameArg),
+    Describe {
+        #[command(flatten)]
+        groups: GroupSelection,
+        /// Print the members and their partitions instead
+        #[arg(long)]
+        members: bool,
+    },
     /// Preview new committed offsets for a group, or apply them with --execute. The group must have no members
     #[command(long_flag = "reset-offsets")]
-    ResetOffsets {
-        #[command(flatten)]
-        name: GroupNameArg,
-        /// Reset only this topic [default: all topics in which the group has committed offsets]
-        #[arg(long)]
-        topic: Option<String>,
-        /// The new position: beginning, end, an offset, a shift such as +10 or -10, or a time such as yesterday
-        #[arg(long, value_name = "WHERE", value_parser = parse_offset_reset, allow_hyphen_values = true)]
-        #[arg(aliases = ["to-offset", "to-datetime", "shift-by"])]
-        to: OffsetReset,
-        /// Apply the change instead of previewing it
-        #[arg(long)]
-        execute: bool,
-    },
+    ResetOffsets(ResetOffsets),
     /// Preview the deletion of a group and its committed offsets, or delete it with --execute
     #[command(long_flag = "delete")]
     Delete {
@@ -78,156 +75,275 @@ impl GroupNameArg {
     }
 }
 
-/// Parses `--to`. A number of up to 12 characters is an offset or a shift; a longer one is a timestamp in milliseconds.
-fn parse_offset_reset(text: &str) -> Result<OffsetReset, String> {
-    let text = text.trim();
-    match text.to_ascii_lowercase().as_str() {
-        "beginning" | "earliest" => Ok(OffsetReset::Earliest),
-        "end" | "latest" => Ok(OffsetReset::Latest),
-        _ if let Ok(number) = text.parse::<Offset>()
-            && text.len() <= 12 =>
-        {
-            Ok(if text.starts_with(['+', '-']) { OffsetReset::ShiftBy(number) } else { OffsetReset::To(number) })
+/// One group, or all of them.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+struct GroupSelection {
+    /// The name of the group
+    #[arg(value_name = "GROUP")]
+    argument: Option<String>,
+    #[arg(long = "group", hide = true, value_name = "GROUP")]
+    flag: Option<String>,
+    /// Select all consumer groups
+    #[arg(long)]
+    all_groups: bool,
+}
+
+impl GroupSelection {
+    fn names(&self, broker: &ReadOnlyBroker) -> Result<Vec<String>> {
+        if let Some(name) = self.argument.as_ref().or(self.flag.as_ref()) {
+            return Ok(vec![name.clone()]);
         }
-        _ => units::parse_timestamp(text).map(OffsetReset::ToTime).map_err(|_| {
-            "invalid reset target: expected an offset, `beginning`, `end` or a time, such as 1200, -10, \
-             yesterday or \"15m ago\""
-                .to_owned()
-        }),
+        // The groups of queues have no offsets, and the broker keeps the progress of its schedule and its mirror in groups.
+        let is_internal = |name: &str| name.starts_with("__") || name.starts_with("thalweg-mirror-");
+        let groups =
+            broker.groups()?.into_iter().filter(|group| group.protocol_type != "share" && !is_internal(&group.group));
+        Ok(groups.map(|group| group.group).collect())
+    }
+}
+
+#[derive(Args, Debug)]
+struct ResetOffsets {
+    #[command(flatten)]
+    groups: GroupSelection,
+    /// Reset only this topic, or with orders:0,2 only these partitions; can be repeated
+    #[arg(long)]
+    topic: Vec<String>,
+    /// Reset only this partition
+    #[arg(short, long, value_name = "NUMBER", requires = "topic")]
+    partition: Option<i32>,
+    /// Reset all topics in which the group has committed offsets (the default)
+    #[arg(long, conflicts_with = "topic")]
+    all_topics: bool,
+    #[command(flatten)]
+    target: ResetTarget,
+    /// Apply the change instead of previewing it
+    #[arg(long)]
+    execute: bool,
+    /// Only preview the change (the default)
+    #[arg(long, conflicts_with = "execute")]
+    dry_run: bool,
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+struct ResetTarget {
+    /// The new position: beginning, end, an offset, a shift such as +10 or -10, or a time such as yesterday
+    #[arg(long, value_name = "WHERE", value_parser = Position::parse, allow_hyphen_values = true)]
+    to: Option<Position>,
+    /// Go to this offset, even if it looks like a time
+    #[arg(long, value_name = "OFFSET", value_parser = parse_offset, allow_hyphen_values = true)]
+    to_offset: Option<Position>,
+    /// Go to the first record at or after this time
+    #[arg(long, value_name = "TIME", value_parser = units::parse_timestamp)]
+    to_datetime: Option<Timestamp>,
+    /// Move by this many offsets, backward if it is negative
+    #[arg(long, value_name = "COUNT", allow_hyphen_values = true)]
+    shift_by: Option<i64>,
+    /// Go to the first record
+    #[arg(long)]
+    to_earliest: bool,
+    /// Go to the end
+    #[arg(long)]
+    to_latest: bool,
+    /// Go to the first record that is at most this old, such as 2h or PT2H
+    #[arg(long, value_name = "TIME", value_parser = units::parse_duration)]
+    by_duration: Option<Duration>,
+}
+
+fn parse_offset(text: &str) -> Result<Position, String> {
+    match text.trim().parse() {
+        Ok(offset) if !text.trim().starts_with(['+', '-']) => Ok(Position::Offset(offset)),
+        _ => Position::parse(text),
+    }
+}
+
+impl ResetTarget {
+    fn to_reset(&self) -> OffsetReset {
+        let position = self
+            .to
+            .or(self.to_offset)
+            .or(self.to_datetime.map(Position::Time))
+            .or(self.shift_by.map(Position::Relative));
+        match (position, self.by_duration) {
+            (Some(Position::Offset(offset)), _) => OffsetReset::To(offset),
+            (Some(Position::Relative(distance)), _) => OffsetReset::ShiftBy(distance),
+            (Some(Position::Time(time)), _) => OffsetReset::ToTime(time),
+            (Some(Position::Beginning), _) => OffsetReset::Earliest,
+            (None, Some(age)) => OffsetReset::ByDuration(age),
+            (None, None) if self.to_earliest => OffsetReset::Earliest,
+            (Some(Position::End), _) | (None, None) => OffsetReset::Latest,
+        }
     }
 }
 
 impl Groups {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = common.output();
         match self.command.as_ref().unwrap_or(&GroupsCommand::List) {
-            GroupsCommand::List => list_groups(common, &mut out),
-            GroupsCommand::Describe(name) => describe_group(common, name.get(), &mut out),
-            GroupsCommand::ResetOffsets { name, topic, to, execute } => {
-                let new_offsets = if *execute {
-                    let broker = common.open_existing()?;
-                    let new_offsets = reset_offsets(&broker, name.get(), topic.as_deref(), *to);
-                    broker.close()?;
-                    new_offsets
-                } else {
-                    preview_reset(&common.open_read_only()?, name.get(), topic.as_deref(), *to)
-                };
-                if common.json {
-                    for (partition, offset) in new_offsets? {
-                        let (topic, number) = (partition.topic(), partition.partition());
-                        writeln!(out, "{}", json!({"topic": topic, "partition": number, "new_offset": offset}))?;
+            GroupsCommand::List => list_groups(common, &mut out)?,
+            GroupsCommand::Describe { groups, members } => {
+                let broker = common.open_read_only()?;
+                for name in groups.names(&broker)? {
+                    if groups.all_groups {
+                        out.text(format!("{name}:"))?;
                     }
-                    return Ok(());
+                    let describe = if *members { describe_members } else { describe_group };
+                    describe(&broker, &name, &mut out)?;
                 }
-                let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET"]);
-                for (partition, offset) in new_offsets? {
-                    let (topic, number) = (partition.topic().to_owned(), partition.partition().to_string());
-                    table.add_row([topic, number, offset.to_string()]);
-                }
-                table.print(&mut out)?;
-                if !execute {
-                    writeln!(out, "nothing was changed: --execute does it")?;
-                }
-                Ok(())
             }
+            GroupsCommand::ResetOffsets(reset) => reset.run(common, &mut out)?,
             GroupsCommand::Delete { name, execute: false } => {
                 let (name, broker) = (name.get(), common.open_read_only()?);
-                if broker.groups()?.iter().any(|group| group.group == name && group.protocol_type == "share") {
-                    writeln!(out, "{name} belongs to a queue: jobs that are done would come again")?;
+                let text = if broker.groups()?.iter().any(|group| group.group == name && group.protocol_type == "share")
+                {
+                    format!("{name} belongs to a queue: jobs that are done would come again")
                 } else {
                     let count = broker.group(name)?.offsets.len();
-                    writeln!(out, "{name} has committed offsets of {}", pluralize(count as u64, "partition"))?;
-                }
-                writeln!(out, "nothing was changed: --execute does it")?;
-                Ok(())
+                    format!("{name} has committed offsets of {}", pluralize(count as u64, "partition"))
+                };
+                out.report(&json!({"group": name, "deleted": false, "note": text}), &text)?;
+                out.preview_note()?;
             }
             GroupsCommand::Delete { name, execute: true } => {
-                let broker = common.open_existing()?;
-                let deleted = broker.delete_group(name.get());
-                broker.close()?;
-                deleted?;
-                writeln!(out, "deleted {}", name.get())?;
-                Ok(())
+                let name = name.get();
+                common.change(|broker| Ok(broker.delete_group(name)?))?;
+                out.report(&json!({"group": name, "deleted": true}), format!("deleted {name}"))?;
             }
         }
+        Ok(out.flush()?)
     }
 }
 
-fn reset_offsets(
-    broker: &Broker,
-    group: &str,
-    topic: Option<&str>,
-    to: OffsetReset,
-) -> Result<Vec<(TopicPartition, Offset)>> {
-    let partitions = match topic {
-        Some(topic) => topic_partitions(topic, broker.topic(topic)?.partitions()),
-        None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
+impl ResetOffsets {
+    fn run(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
+        // Open the directory for writing first, so that recovery is over and no offset changes before it is read.
+        let writer = self.execute.then(|| common.open_existing()).transpose()?;
+        let (reader, to) = (common.open_read_only()?, self.target.to_reset());
+        let mut selected = Vec::new();
+        for group in self.groups.names(&reader)? {
+            let committed = committed_offsets(&reader, &group)?;
+            let mut partitions = self.select_partitions(&reader, &group)?;
+            if self.groups.all_groups {
+                partitions.retain(|partition| committed.contains_key(partition));
+            } else if partitions.is_empty() {
+                return failed(format!("group {group} has no committed offsets: name a topic with --topic"));
+            }
+            self.check_target(&reader, &partitions)?;
+            selected.extend((!partitions.is_empty()).then_some((group, partitions, committed)));
+        }
+        // Nothing is printed between the changes, because a closed pipe would end the command.
+        let mut rows = Vec::new();
+        let changed = selected.iter().try_for_each(|(group, partitions, committed)| {
+            let new_offsets = match &writer {
+                Some(broker) => broker.reset_group_offsets(group, partitions, to)?,
+                None => reader.plan_group_offsets(group, partitions, to)?,
+            };
+            rows.extend(
+                new_offsets.into_iter().map(|(partition, new)| (group, committed.get(&partition), new, partition)),
+            );
+            Ok(())
+        });
+        let changed = changed.and(writer.map_or(Ok(()), |broker| common.close(broker)));
+        let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]);
+        let printed = rows.into_iter().try_for_each(|(group, old, new, partition)| {
+            let (topic, number, shown) =
+                (partition.topic(), partition.partition(), old.map_or("-".to_owned(), Offset::to_string));
+            table.add_row([topic.to_owned(), number.to_string(), new.to_string(), shown, group.clone()]);
+            out.json(
+                &json!({"group": group, "topic": topic, "partition": number, "old_offset": old, "new_offset": new}),
+            )
+        });
+        let printed = printed.and_then(|()| if table.is_empty() { Ok(()) } else { out.table(&table) });
+        changed?;
+        printed?;
+        if self.execute { Ok(()) } else { Ok(out.preview_note()?) }
+    }
+
+    fn select_partitions(&self, broker: &ReadOnlyBroker, group: &str) -> Result<Vec<TopicPartition>> {
+        if self.topic.is_empty() {
+            return Ok(broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect());
+        }
+        let mut partitions = Vec::new();
+        for argument in &self.topic {
+            let Some((name, numbers)) = argument.split_once(':') else {
+                partitions.extend(select_partitions(&broker.topic(argument)?, self.partition)?);
+                continue;
+            };
+            for number in numbers.split(',') {
+                let invalid = || {
+                    CommandError::Usage(format!("invalid --topic {argument}: expected orders:0,2 without --partition"))
+                };
+                let number = number.trim().parse().ok().filter(|_| self.partition.is_none()).ok_or_else(invalid)?;
+                partitions.extend(select_partitions(&broker.topic(name)?, Some(number))?);
+            }
+        }
+        partitions.sort_unstable();
+        partitions.dedup();
+        Ok(partitions)
+    }
+
+    fn check_target(&self, broker: &ReadOnlyBroker, partitions: &[TopicPartition]) -> Result<()> {
+        let mut highest_end = None;
+        for partition in partitions {
+            let partition = broker.partition(partition)?;
+            partition.check_end()?;
+            highest_end = highest_end.max(Some(partition.high_watermark()?));
+        }
+        let Some((position, end)) = self.target.to.zip(highest_end) else { return Ok(()) };
+        position.check_unambiguous(end)?;
+        if matches!(position, Position::Offset(offset) if end < offset) {
+            notice(format!("the offsets end at {end}, so this skips all records"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the committed offsets of a group, which has none if it does not exist.
+pub(crate) fn committed_offsets(broker: &ReadOnlyBroker, group: &str) -> Result<HashMap<TopicPartition, Offset>> {
+    let offsets = match broker.group(group) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        group => group?.offsets,
     };
-    check_has_partitions(group, &partitions)?;
-    Ok(broker.reset_group_offsets(group, &partitions, to)?)
+    Ok(offsets.into_iter().filter_map(|offset| Some((offset.partition, offset.committed?.offset()))).collect())
 }
 
-fn preview_reset(
-    broker: &ReadOnlyBroker,
-    group: &str,
-    topic: Option<&str>,
-    to: OffsetReset,
-) -> Result<Vec<(TopicPartition, Offset)>> {
-    let partitions = match topic {
-        Some(topic) => topic_partitions(topic, broker.topic(topic)?.partitions()),
-        None => broker.group(group)?.offsets.into_iter().map(|offset| offset.partition).collect(),
-    };
-    check_has_partitions(group, &partitions)?;
-    for partition in &partitions {
-        broker.partition(partition)?.check_end()?;
+fn describe_members(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Result<()> {
+    let mut table = Table::new(&["MEMBER", "CLIENT", "HOST", "PARTITIONS"]);
+    for member in broker.group(name)?.members {
+        let partitions: Vec<_> = member.assignment.iter().map(ToString::to_string).collect();
+        out.json(&json!({"group": name, "member": member.member_id, "instance": member.instance_id,
+            "client": member.client_id, "host": member.client_host, "partitions": partitions}))?;
+        table.add_row([member.member_id, member.client_id, member.client_host, partitions.join(",")]);
     }
-    Ok(broker.plan_group_offsets(group, &partitions, to)?)
+    Ok(out.table(&table)?)
 }
 
-fn topic_partitions(topic: &str, count: i32) -> Vec<TopicPartition> {
-    (0..count).map(|number| TopicPartition::new(topic, number)).collect()
-}
-
-fn check_has_partitions(group: &str, partitions: &[TopicPartition]) -> Result<()> {
-    if partitions.is_empty() {
-        return failed(format!("group {group} has no committed offsets: name a topic with --topic"));
-    }
-    Ok(())
-}
-
-fn list_groups(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+fn list_groups(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     let mut table = Table::new(&["GROUP", "KIND", "STATE"]);
     for group in common.open_read_only()?.groups()? {
         let (kind, state) = (group.protocol_type, group.state.to_string());
         if common.json {
-            writeln!(out, "{}", json!({"group": group.group, "kind": kind, "state": state}))?;
+            out.json(&json!({"group": group.group, "kind": kind, "state": state}))?;
         }
         table.add_row([group.group, kind, state]);
     }
-    if !common.json {
-        table.print(out)?;
-    }
+    out.table(&table)?;
     Ok(())
 }
 
-fn describe_group(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
-    let broker = common.open_read_only()?;
+fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Result<()> {
     let group: GroupDescription = broker.group(name)?;
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG"]);
     for offset in &group.offsets {
         let committed = offset.committed.as_ref().map(|committed| committed.offset());
         let (topic, number) = (offset.partition.topic(), offset.partition.partition());
-        if common.json {
-            let line = json!({"group": name, "topic": topic, "partition": number, "committed": committed,
-                "end": offset.end, "lag": offset.lag()});
-            writeln!(out, "{line}")?;
-        }
+        out.json(&json!({"group": name, "topic": topic, "partition": number, "committed": committed,
+            "end": offset.end, "lag": offset.lag()}))?;
         let shown = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
         table.add_row([topic.to_owned(), number.to_string(), shown(committed), shown(offset.end), shown(offset.lag())]);
     }
-    if !common.json {
-        table.print(out)?;
-    }
+    out.table(&table)?;
     // A partition has no end offset if its topic was deleted, or if corruption hides the end of its log. Only
     // corruption is reported as an error.
     let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());

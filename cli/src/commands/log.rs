@@ -1,15 +1,18 @@
 //! The `thalweg log` subcommand, which verifies, repairs, compacts and backs up logs.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use thalweg::ErrorKind;
-use thalweg::admin::{DumpOptions, RepairOptions, Severity, dump, repair, verify, verify_live};
+use thalweg::admin::{
+    DumpOptions, RecoveryReport, RepairOptions, RepairStep, Severity, Verification, dump, repair, verify, verify_live,
+};
+use thalweg::{Broker, ErrorKind};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
+use crate::output::{Output, notice};
 use crate::units::bytes_text;
 
 const EXAMPLES: &str = "\
@@ -36,10 +39,8 @@ enum LogCommand {
         #[arg(long)]
         records: bool,
     },
-    /// Read all data and report corruption. While an application has the directory open, only sealed segments are
-    /// checked
-    Verify,
-    /// Preview the repair of corrupt data, or repair it with --execute
+    Verify(Verify),
+    /// Preview the repair of corrupt data, or repair it with --execute, for which the application must be stopped
     Repair {
         /// Apply the repair instead of previewing it
         #[arg(long)]
@@ -62,106 +63,185 @@ enum LogCommand {
     },
     /// Compact the compacted topics now: remove records that have a later record with the same key
     Compact,
-    /// Write a consistent backup of the data directory
-    Checkpoint {
-        /// The directory for the backup, which must be empty or not exist
-        target: PathBuf,
-    },
+    Checkpoint(Backup),
+}
+
+/// Read all data and report corruption. While an application has the directory open, only sealed segments are checked
+#[derive(Args, Debug)]
+pub(crate) struct Verify {}
+
+/// Write a consistent backup of the data directory
+#[derive(Args, Debug)]
+pub(crate) struct Backup {
+    /// The directory for the backup, which must be empty or not exist
+    target: PathBuf,
 }
 
 /// Returns whether the directory could not be locked, because an application has it open or because this user cannot
 /// write to it.
 fn is_directory_in_use_error(error: &thalweg::Error) -> bool {
-    let system = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
-        || system.is_some_and(|error| {
-            [io::ErrorKind::ReadOnlyFilesystem, io::ErrorKind::PermissionDenied].contains(&error.kind())
-        })
+        || matches!(io_error_kind(error), Some(io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied))
+}
+
+fn io_error_kind(error: &thalweg::Error) -> Option<io::ErrorKind> {
+    std::error::Error::source(error)?.downcast_ref::<io::Error>().map(io::Error::kind)
+}
+
+fn has_lost_records(recovery: &RecoveryReport) -> bool {
+    recovery.partitions.iter().any(|partition| {
+        partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
+    })
 }
 
 impl Log {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let mut out = BufWriter::new(io::stdout().lock());
+        let mut out = common.output();
         match &self.command {
-            LogCommand::Dump { file, records } => dump(file, &DumpOptions::new().records(*records), &mut out)?,
-            LogCommand::Verify => {
-                let found = match verify(&common.dir) {
-                    Err(error) if is_directory_in_use_error(&error) => verify_live(&common.dir)?,
-                    found => found?,
-                };
-                if common.json {
-                    for finding in &found.findings {
-                        let partition = finding.partition.as_ref().map(ToString::to_string);
-                        let line = json!({"severity": finding.severity.to_string(), "partition": partition,
-                            "file": finding.file.to_string_lossy(), "byte": finding.file_pos, "offset": finding.offset,
-                            "finding": finding.what});
-                        writeln!(out, "{line}")?;
-                    }
-                    let line = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
-                        "records": found.records, "bytes": found.bytes, "findings": found.findings.len()});
-                    writeln!(out, "{line}")?;
-                } else {
-                    writeln!(out, "{found}")?;
-                }
-                if found.worst() == Some(Severity::Error) {
-                    out.flush()?;
-                    return Err(CommandError::Damage(None));
-                }
+            LogCommand::Dump { file, records } => {
+                let mut lines = DumpedLines { out: &mut out, line: Vec::new() };
+                dump(file, &DumpOptions::new().records(*records), &mut lines)?;
+                lines.flush()?;
             }
+            LogCommand::Verify(verify) => verify.run(common)?,
+            LogCommand::Checkpoint(backup) => backup.run(common)?,
             LogCommand::Repair { execute, drop_damaged, keep_damaged, cut_damage, accept_loss, rebuild_topics } => {
                 let drops = *drop_damaged || !(*keep_damaged || *cut_damage);
                 let options = RepairOptions::new().dry_run(!execute).drop_damaged(drops).cut_damage(*cut_damage);
-                let options = options.accept_loss(*accept_loss).rebuild_topics(*rebuild_topics);
-                let report = repair(&common.dir, &options)?;
-                let options = [
-                    ("the option to drop damaged batches", "--drop-damaged"),
-                    ("the option to cut at damage", "--cut-damage"),
-                    ("the option to accept the loss", "--accept-loss"),
-                    ("the option to rebuild topics", "--rebuild-topics"),
-                ];
-                let text = options.iter().fold(report.to_string(), |text, (ours, flag)| text.replace(ours, flag));
-                writeln!(out, "{text}")?;
-                if !execute {
-                    writeln!(out, "nothing was changed: --execute does it")?;
-                }
-                // Exit with the code for corruption if problems remain unrepaired, or if a dry run shows that the
-                // repair would drop records.
-                if !report.left.is_empty() || (drops && !execute && !report.lost.is_empty()) {
-                    out.flush()?;
-                    return Err(CommandError::Damage(None));
-                }
+                run_repair(
+                    common,
+                    &options.accept_loss(*accept_loss).rebuild_topics(*rebuild_topics),
+                    *execute,
+                    drops,
+                    &mut out,
+                )?;
             }
             LogCommand::Compact => {
-                let broker = common.open_existing()?;
-                let compacted = broker.compact_now();
-                broker.close()?;
-                let (records, bytes) = compacted.map(|found| (found.records_removed, found.bytes_removed))?;
-                writeln!(out, "removed {records} records, {}", bytes_text(bytes))?;
-            }
-            LogCommand::Checkpoint { target } => {
-                let broker = common.open_existing()?;
-                let copied = broker.checkpoint(target);
-                let recovery = broker.recovery();
-                let has_lost = recovery.partitions.iter().any(|partition| {
-                    partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
-                });
-                let loss = has_lost.then(|| {
-                    format!(
-                        "the backup is incomplete, because recovery removed corrupt data when it opened the directory: \
-                 {recovery}"
-                    )
-                });
-                broker.close()?;
-                let copied = copied?;
-                let bytes = bytes_text(copied.copied_bytes + copied.linked_bytes);
-                writeln!(out, "{} topics, {bytes}, in {}", copied.topics, target.display())?;
-                if loss.is_some() {
-                    out.flush()?;
-                    return Err(CommandError::Damage(loss));
-                }
+                let found = common.change(|broker| Ok(broker.compact_now()?))?;
+                let (records, bytes) = (found.records_removed, found.bytes_removed);
+                let text = format!("removed {records} records, {}", bytes_text(bytes));
+                out.report(&json!({"records_removed": records, "bytes_removed": bytes}), text)?;
             }
         }
-        out.flush()?;
-        Ok(())
+        Ok(out.flush()?)
+    }
+}
+
+/// Passes the lines of a dump to the output. As JSON, each is an object with the field `line`.
+struct DumpedLines<'a> {
+    out: &'a mut Output,
+    line: Vec<u8>,
+}
+
+impl DumpedLines<'_> {
+    fn print_line(&mut self) -> io::Result<()> {
+        let line = String::from_utf8_lossy(self.line.strip_suffix(b"\n").unwrap_or(&self.line)).into_owned();
+        self.line.clear();
+        self.out.report(&json!({"line": line}), &line)
+    }
+}
+
+impl Write for DumpedLines<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.line.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                self.print_line()?;
+            }
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.line.is_empty() { Ok(()) } else { self.print_line() }
+    }
+}
+
+fn run_repair(
+    common: &GlobalOptions,
+    options: &RepairOptions,
+    executes: bool,
+    drops_damage: bool,
+    out: &mut Output,
+) -> Result<()> {
+    let report = match common.with_lock(|| repair(&common.dir, options))? {
+        Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) && executes => {
+            return Err(CommandError::Failed(format!("{error}: stop the application before a repair")));
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => {
+            notice("the application is running, so this shows only the damage; stop it to see the steps of the repair");
+            return Verify {}.run(common);
+        }
+        report => report?,
+    };
+    let flags = [
+        ("the option to drop damaged batches", "--drop-damaged"),
+        ("the option to cut at damage", "--cut-damage"),
+        ("the option to accept the loss", "--accept-loss"),
+        ("the option to rebuild topics", "--rebuild-topics"),
+    ];
+    let with_flags = |text: String| flags.iter().fold(text, |text, (ours, flag)| text.replace(ours, flag));
+    let describe = |steps: &[RepairStep]| -> Vec<_> {
+        let partition = |step: &RepairStep| step.partition.as_ref().map(ToString::to_string);
+        let describe = |step| json!({"partition": partition(step), "file": step.file.to_string_lossy(), "what": with_flags(step.what.clone())});
+        steps.iter().map(describe).collect()
+    };
+    let lost = report.lost.iter().map(|lost| {
+        json!({"partition": lost.partition.to_string(), "first": lost.offsets.start, "end": lost.offsets.end,
+            "records": lost.count, "is_exact": lost.is_exact})
+    });
+    let object = json!({"executed": !report.dry_run, "steps": describe(&report.steps), "left": describe(&report.left),
+        "lost": lost.collect::<Vec<_>>()});
+    let printed = out.report(&object, with_flags(report.to_string()));
+    let printed = printed.and_then(|()| if report.dry_run { out.preview_note() } else { Ok(()) });
+    // A preview also counts as corruption if the repair would drop records.
+    let is_damaged = !report.left.is_empty() || (drops_damage && report.dry_run && !report.lost.is_empty());
+    if is_damaged { Err(CommandError::Damage(None)) } else { Ok(printed?) }
+}
+
+impl Verify {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        common.begin_writing()?; // it can create the lock file
+        let found = match verify(&common.dir) {
+            Err(error) if is_directory_in_use_error(&error) => verify_live(&common.dir)?,
+            found => found?,
+        };
+        let printed = Verify::print(&found, &mut common.output()); // a closed pipe must not hide corruption
+        if found.worst() == Some(Severity::Error) { Err(CommandError::Damage(None)) } else { Ok(printed?) }
+    }
+
+    fn print(found: &Verification, out: &mut Output) -> io::Result<()> {
+        for finding in &found.findings {
+            let partition = finding.partition.as_ref().map(ToString::to_string);
+            out.json(&json!({"severity": finding.severity.to_string(), "partition": partition,
+                "file": finding.file.to_string_lossy(), "byte": finding.file_pos, "offset": finding.offset,
+                "finding": finding.what}))?;
+        }
+        let totals = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
+            "records": found.records, "bytes": found.bytes, "findings": found.findings.len()});
+        out.report(&totals, found).and_then(|()| out.flush())
+    }
+}
+
+impl Backup {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let (copied, loss) = common.change(|broker| {
+            // A running application has made its recovery itself.
+            let loss = broker.broker().map(Broker::recovery).filter(|recovery| has_lost_records(recovery)).map(|recovery| {
+                format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
+            });
+            let copied = broker.checkpoint(&self.target).map_err(|error| {
+                let is_denied = broker.broker().is_none() && io_error_kind(&error) == Some(io::ErrorKind::PermissionDenied);
+                let hint = if is_denied { "; the running application writes the backup, so its user needs access to the target" } else { "" };
+                CommandError::from(error).append_to_message(hint)
+            })?;
+            Ok((copied, loss))
+        })?;
+        let (mut out, bytes) = (common.output(), copied.copied_bytes + copied.linked_bytes);
+        let object = json!({"target": self.target.to_string_lossy(), "topics": copied.topics, "bytes": bytes, "complete": loss.is_none()});
+        let printed = out
+            .report(&object, format!("{} topics, {}, in {}", copied.topics, bytes_text(bytes), self.target.display()))
+            .and_then(|()| out.flush());
+        if loss.is_some() { Err(CommandError::Damage(loss)) } else { Ok(printed?) }
     }
 }

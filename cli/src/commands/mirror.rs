@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg::kafka::{Mirror as LibraryMirror, MirrorConfig, MirrorStats};
-use thalweg::{Broker, TopicDescription};
+use thalweg::{Broker, ErrorKind, TopicDescription};
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result, failed};
+use crate::output::notice;
 use crate::properties;
 use crate::stop::StopSignal;
 use crate::units::{self, pluralize};
@@ -77,12 +78,20 @@ impl Mirror {
         if let Some(id) = &self.id {
             config = config.id(id);
         }
-        for property in &self.property {
-            let (key, value) = properties::split_key_value(property)?;
-            config = config.property(key, value);
+        let settings = self.property.iter().map(|property| properties::split_key_value(property));
+        for (key, value) in properties::in_base_units(settings.collect::<Result<Vec<_>>>()?)? {
+            config = config.property(&key, &value);
         }
         let stop = StopSignal::on_signals()?;
-        let broker = if self.from.is_some() { common.open_or_create()? } else { common.open_existing()? };
+        if self.from.is_none() {
+            common.open_read_only()?; // an empty directory must not become a data directory
+        }
+        let broker = common.with_lock(|| Broker::open(&common.dir))?.map_err(|error| match error.kind() {
+            ErrorKind::DirectoryLocked { .. } => CommandError::Failed(format!(
+                "{error}: a mirror runs in the process that has the directory open; call Broker::mirror there, or stop it"
+            )),
+            _ => error.into(),
+        })?;
         let before = DirectorySnapshot::capture(&broker);
         let mirror = broker.mirror(config)?;
         let mut notices = RetentionChangeReporter {
@@ -141,7 +150,7 @@ impl Mirror {
                 // here.
                 let will_retry = stats.failure.as_ref().is_some_and(|error| !self.once || error.is_retriable());
                 if progress.is_hidden() && will_retry && failure != last_reported {
-                    eprintln!("thalweg: retrying: {}", failure.as_deref().unwrap_or_default());
+                    notice(format_args!("thalweg: retrying: {}", failure.as_deref().unwrap_or_default()));
                     last_reported = failure;
                 }
                 progress.set_message(self.progress_message(mirror));
@@ -158,36 +167,36 @@ impl Mirror {
     fn print_summary(&self, stats: &MirrorStats, is_done: bool) {
         if is_done {
             let done = if self.from.is_some() { "copied" } else { "handed over" };
-            eprintln!("{done} {}", pluralize(stats.records_mirrored(), "record"));
+            notice(format_args!("{done} {}", pluralize(stats.records_mirrored(), "record")));
             if self.from.is_none() && !self.keep && !self.groups && 0 < stats.records_mirrored() {
-                eprintln!(
+                notice(format_args!(
                     "replicated records are deleted locally once all consumer groups have read them; use --keep to \
                  retain them"
-                );
+                ));
             }
             if self.groups {
-                eprintln!("translated the committed offsets of {}", pluralize(stats.groups, "group"));
+                notice(format_args!("translated the committed offsets of {}", pluralize(stats.groups, "group")));
             }
         }
         for group in &stats.groups_ahead {
             let side = if self.from.is_some() { "here" } else { "on the cluster" };
-            eprintln!(
+            notice(format_args!(
                 "left group {} unchanged: its committed offsets are already further ahead {side}",
                 group.escape_debug()
-            );
+            ));
         }
         if 0 < stats.records_dead_lettered() {
-            eprintln!(
+            notice(format_args!(
                 "moved {} to the dead-letter topic: run `thalweg queue dead-letters mirror` to see why the \
                  cluster rejected them",
                 pluralize(stats.records_dead_lettered(), "record")
-            );
+            ));
         }
         if 0 < stats.lost {
-            eprintln!(
+            notice(format_args!(
                 "lost {}: the data was deleted before the mirror could replicate it",
                 pluralize(stats.lost, "record")
-            );
+            ));
         }
     }
 
@@ -263,18 +272,18 @@ impl RetentionChangeReporter<'_> {
             .map(|snapshot_before_mirroring| snapshot_before_mirroring.topics_with_changed_settings(self.broker))
             .unwrap_or_default()
         {
-            eprintln!(
+            notice(format_args!(
                 "changed the settings of topic {} ({changes}), so that its records are retained until they are \
                  replicated",
                 topic.name()
-            );
+            ));
         }
         for group in stats.blocking_groups().iter().filter(|group| !self.groups_blocking_deletion.contains(group)) {
             let group = group.escape_debug();
-            eprintln!(
+            notice(format_args!(
                 "replicated records are retained locally until group {group} has read them; if that group is no \
                  longer used, remove it with `thalweg groups delete`"
-            );
+            ));
         }
         self.groups_blocking_deletion = stats.blocking_groups().to_vec();
     }

@@ -4,6 +4,7 @@ pub(crate) mod bench;
 pub(crate) mod consume;
 pub(crate) mod groups;
 pub(crate) mod log;
+#[cfg(feature = "mirror")]
 pub(crate) mod mirror;
 pub(crate) mod produce;
 pub(crate) mod queue;
@@ -29,9 +30,12 @@ pub(crate) fn run(cli: &Cli) -> Result<()> {
         Command::Queue(queue) => queue.run(&cli.common),
         Command::Log(log) => log.run(&cli.common),
         Command::Stats(stats) => stats.run(&cli.common),
+        Command::Backup(backup) => backup.run(&cli.common),
+        Command::Verify(verify) => verify.run(&cli.common),
+        #[cfg(feature = "mirror")]
         Command::Mirror(mirror) => mirror.run(&cli.common),
         Command::Serve(serve) => serve.run(&cli.common),
-        Command::Users(users) => users.run(),
+        Command::Users(users) => users.run(&cli.common),
         Command::Top(top) => top.run(&cli.common),
         Command::Bench(bench) => bench.run(&cli.common),
         Command::Completions { shell } => {

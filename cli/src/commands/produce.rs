@@ -1,13 +1,17 @@
 //! The `thalweg produce` subcommand, which sends lines of text as records.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use clap::Args;
-use thalweg::{Broker, Compression, ErrorKind, ProducerConfig, Timestamp, TopicConfig};
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use thalweg::{Compression, Timestamp, TopicConfig};
 
 use crate::cli::GlobalOptions;
+use crate::directory::find_or_create_topic;
 use crate::failure::{CommandError, Result};
-use crate::sending::{LineSender, RecordTemplate, producer_config};
+use crate::output::notice;
+use crate::sending::{HeaderSyntax, LineFormat, LineSender, check_input_files, producer_config};
 use crate::stop::StopSignal;
 use crate::units::{self, pluralize};
 
@@ -15,11 +19,13 @@ const EXAMPLES: &str = "\
 Examples:
   journalctl -o cat | thalweg produce journal
   thalweg produce orders -k : orders.txt               key:value in each line
+  thalweg produce copy --format json orders.jsonl      what `consume --json` has printed
   thalweg produce audit --compression zstd --rate 1000 old/*.log";
 
 /// Send lines from files or standard input as records
 ///
-/// Each line becomes one record, without its line ending (LF or CRLF).
+/// Each line becomes one record, without its line ending. The input can be UTF-8 or UTF-16, and blank lines at its end are
+/// ignored. The command stops at the first line that cannot be sent.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Produce {
@@ -30,6 +36,12 @@ pub(crate) struct Produce {
     topic_flag: Option<String>,
     /// Files with one record per line; - or no file means standard input
     files: Vec<PathBuf>,
+    /// The format of the lines
+    #[arg(long, value_enum, default_value_t)]
+    format: InputFormat,
+    /// Split the input at each LF, and change nothing else
+    #[arg(long)]
+    raw: bool,
     /// The separator between key and value in each line. Without it, records have no key
     #[arg(short, long, value_name = "TEXT")]
     key_separator: Option<String>,
@@ -53,9 +65,18 @@ pub(crate) struct Produce {
     property: Vec<String>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum InputFormat {
+    /// Each line is a value
+    #[default]
+    Text,
+    /// Each line is an object, as `consume --json` prints it
+    Json,
+}
+
 impl Produce {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let template = self.record_template()?;
+        let format = self.line_format().map_err(CommandError::Usage)?;
         let mut config = producer_config();
         if let Some(name) = &self.compression {
             let codec = Compression::from_name(&name.to_ascii_lowercase());
@@ -66,52 +87,90 @@ impl Produce {
             })?;
             config = config.compression_type(codec);
         }
-        let stop = StopSignal::on_signals()?;
-        let broker = common.open_or_create()?;
-        let sent = self.send_all(&broker, config, &template, &stop);
-        broker.close()?;
-        let count = sent?;
-        eprintln!("sent {} to {}", pluralize(count, "record"), template.topic);
-        Ok(())
+        check_input_files(&self.files)?;
+        let (name, stop) = (format.topic, StopSignal::on_signals()?);
+        let count = common.create_and_change(|broker| {
+            let create = || broker.create_topic(name, self.partitions, TopicConfig::new()).map(drop);
+            let topic = find_or_create_topic(broker, name, "topic", create)?;
+            LineSender::new(broker.producer(config)?, &topic, &format, self.rate, &stop).send_all(&[], &self.files)
+        })?;
+        notice(format!("sent {} to {name}", pluralize(count, "record")));
+        let mut out = common.output();
+        out.json(&json!({"topic": name, "sent": count}))?;
+        Ok(out.flush()?)
     }
 
-    fn record_template(&self) -> Result<RecordTemplate<'_>> {
-        let property = |key: &str| {
-            let found = self.property.iter().filter_map(|pair| pair.split_once('=')).find(|(name, _)| *name == key);
-            found.map(|(_, value)| value)
-        };
-        let has_key = self.key_separator.is_some() || property("parse.key") == Some("true");
-        let separator = self.key_separator.as_deref().or(property("key.separator")).unwrap_or("\t");
-        if has_key && separator.is_empty() {
-            return Err(CommandError::Usage("the key separator must not be empty".to_owned()));
+    fn line_format(&self) -> Result<LineFormat<'_>, String> {
+        let is_json = self.format == InputFormat::Json;
+        if is_json && (self.key_separator.is_some() || !self.property.is_empty()) {
+            return Err(
+                "--format json reads the key and the headers from each object: remove -k and --property".to_owned()
+            );
         }
-        let headers = self.header.iter().map(|header| {
-            header
-                .split_once('=')
-                .ok_or_else(|| CommandError::Usage(format!("invalid --header {header}: expected NAME=VALUE")))
+        let mut properties = Properties::parse(&self.property)?;
+        let (parses_key, parses_headers) = (properties.flag("parse.key")?, properties.flag("parse.headers")?);
+        let key_separator = match &self.key_separator {
+            Some(separator) => Some(unescape_separator(separator)?),
+            None => parses_key.then(|| properties.separator("key.separator", "\t")).transpose()?,
+        };
+        let header_syntax = parses_headers.then(|| -> Result<_, String> {
+            Ok(HeaderSyntax {
+                terminator: properties.separator("headers.delimiter", "\t")?,
+                separator: properties.separator("headers.separator", ",")?,
+                value_separator: properties.separator("headers.key.separator", ":")?,
+            })
         });
-        Ok(RecordTemplate {
+        let (header_syntax, null_marker) = (header_syntax.transpose()?, properties.0.remove("null.marker"));
+        if let Some(name) = properties.0.keys().next() {
+            return Err(format!(
+                "--property {name} would have no effect: the supported properties are null.marker, parse.key=true with \
+                 key.separator, and parse.headers=true with headers.delimiter, headers.separator and headers.key.separator"
+            ));
+        }
+        let headers = self
+            .header
+            .iter()
+            .map(|header| header.split_once('=').ok_or(format!("invalid --header {header}: expected NAME=VALUE")));
+        Ok(LineFormat {
             topic: self.topic.as_deref().or(self.topic_flag.as_deref()).unwrap_or_default(),
-            separator: has_key.then(|| separator.replace("\\t", "\t").into_bytes()),
-            headers: headers.collect::<Result<_>>()?,
+            is_json,
+            is_raw: self.raw,
+            key_separator,
+            header_syntax,
+            null_marker,
+            headers: headers.collect::<Result<_, _>>()?,
             timestamp: self.timestamp,
         })
     }
+}
 
-    fn send_all(
-        &self,
-        broker: &Broker,
-        config: ProducerConfig,
-        template: &RecordTemplate<'_>,
-        stop: &StopSignal,
-    ) -> Result<u64> {
-        match broker.create_topic(template.topic, self.partitions, TopicConfig::new()) {
-            Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
-            created => drop(created?),
-        }
-        let producer = broker.producer(config)?;
-        let mut sender = LineSender::new(producer, template, self.rate, stop);
-        let sent = sender.send_files(&self.files);
-        sender.finish(sent)
+/// The properties of Kafka's console producer that were not used yet.
+struct Properties<'a>(BTreeMap<&'a str, &'a str>);
+
+impl<'a> Properties<'a> {
+    fn parse(arguments: &'a [String]) -> Result<Self, String> {
+        let pairs = arguments
+            .iter()
+            .map(|pair| pair.split_once('=').ok_or(format!("invalid --property {pair}: expected KEY=VALUE")));
+        let mut properties = pairs.collect::<Result<BTreeMap<_, _>, _>>()?;
+        properties.retain(|name, value| (*name, *value) != ("ignore.error", "false")); // the command always stops at an error
+        Ok(Properties(properties))
+    }
+
+    fn flag(&mut self, name: &str) -> Result<bool, String> {
+        let value = self.0.remove(name).unwrap_or("false").trim().to_ascii_lowercase();
+        value.parse().map_err(|_| format!("--property {name} must be true or false"))
+    }
+
+    fn separator(&mut self, name: &str, default: &str) -> Result<String, String> {
+        unescape_separator(self.0.remove(name).unwrap_or(default))
+    }
+}
+
+fn unescape_separator(separator: &str) -> Result<String, String> {
+    if separator.is_empty() {
+        Err("a separator must not be empty".to_owned())
+    } else {
+        Ok(separator.replace("\\t", "\t"))
     }
 }

@@ -12,6 +12,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::cli::{DEFAULT_DIR, GlobalOptions};
 use crate::failure::{CommandError, Result, failed};
+use crate::output::notice;
 use crate::properties;
 use crate::stop::StopSignal;
 
@@ -86,10 +87,13 @@ impl Serve {
         let _ = rlimit::increase_nofile_limit(u64::MAX); // best effort: each connection needs a file descriptor
         let stop = StopSignal::on_signals()?;
         if self.temporary && common.dir.as_os_str() != DEFAULT_DIR {
-            eprintln!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display());
+            notice(format!("thalweg: --temporary serves a new directory, and ignores {}", common.dir.display()));
         }
         let temporary = self.temporary.then(tempfile::tempdir).transpose()?;
-        let broker = Broker::open_with(temporary.as_ref().map_or(&*common.dir, |dir| dir.path()), broker_config)?;
+        let broker = match &temporary {
+            Some(dir) => Broker::open_with(dir.path(), broker_config)?,
+            None => common.with_lock(|| Broker::open_with(&common.dir, broker_config.clone()))??,
+        };
         let server = Server::bind(&broker, server_config)?;
         if self.check {
             server.advertised_addrs().iter().try_for_each(|address| check_server_is_reachable(address, common.json))?;
@@ -100,7 +104,7 @@ impl Serve {
             }
         }
         server.close();
-        Ok(broker.close()?)
+        common.close(broker.into())
     }
 
     /// Builds the configurations. Flags override `-X`, which overrides the configuration file.
@@ -129,7 +133,9 @@ impl Serve {
         if self.client_ca.is_some() && !all.iter().any(|(key, _)| key.trim() == "ssl.certificate.location") {
             return Err(CommandError::Usage("--client-ca needs TLS: add --certificate and --key".to_owned()));
         }
-        let (server, broker): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| ServerConfig::is_key(key.trim()));
+        let all = properties::in_base_units(all)?;
+        let all = all.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let (server, broker): (Vec<_>, Vec<_>) = all.partition(|(key, _)| ServerConfig::is_key(key.trim()));
         if let Some((key, _)) = broker.iter().find(|(key, _)| ["log.dir", "log.dirs"].contains(key)) {
             return failed(format!("{key} is not supported: remove it, and name the directory with -d"));
         }

@@ -1,7 +1,5 @@
 //! The `thalweg stats` subcommand, which prints the metrics of a data directory.
 
-use std::io::{self, Write};
-
 use clap::Args;
 use serde_json::{Map, json};
 
@@ -12,28 +10,26 @@ use crate::table::Table;
 
 /// Print the directory's metrics under their Prometheus names
 ///
-/// Metrics that only the running application has, such as sync latency, are included if it sets metrics.file=true.
+/// Metrics that only the running application has, such as sync latency, are included while it runs.
 #[derive(Args, Debug)]
 pub(crate) struct Stats {}
 
 impl Stats {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = common.output();
         let mut table = Table::new(&["NAME", "VALUE", "OF"]);
         for sample in MetricsSnapshot::read(common)?.samples {
             let (labels, value) = (&sample.labels, sample.value);
             if common.json {
                 let labels: Map<_, _> = labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-                writeln!(out, "{}", json!({"name": sample.name, "labels": labels, "value": value}))?;
+                out.json(&json!({"name": sample.name, "labels": labels, "value": value}))?;
                 continue;
             }
             let of: Vec<_> = labels.iter().map(|(name, value)| format!("{name} {value}")).collect();
             let value = (value * 1000.0).round() / 1000.0;
             table.add_row([sample.name, value.to_string(), of.join(", ")]);
         }
-        if !common.json {
-            table.print(&mut out)?;
-        }
-        Ok(())
+        out.table(&table)?;
+        Ok(out.flush()?)
     }
 }

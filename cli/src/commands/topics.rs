@@ -1,26 +1,30 @@
 //! The `thalweg topics` subcommand, which lists and administers topics.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 use thalweg::admin::TopicDescription;
 use thalweg::fetch::Partition;
-use thalweg::{ErrorKind, ReadOnlyBroker, TopicConfig, TopicPartition};
+use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicConfig, TopicPartition};
 
 use crate::cli::GlobalOptions;
-use crate::failure::{CommandError, Result};
+use crate::failure::{CommandError, Result, failed};
+use crate::output::{Output, notice};
+use crate::position::Position;
+use crate::properties;
 use crate::table::Table;
 use crate::units::{bytes_text, pluralize};
-use crate::{properties, units};
 
 const EXAMPLES: &str = "\
 Examples:
   thalweg topics                                       list all topics with their sizes
   thalweg topics describe orders                       show its partitions and settings
   thalweg topics create orders --partitions 4 -c retention.ms=30d
-  thalweg topics alter orders -c segment.bytes=64MiB";
+  thalweg topics alter orders -c segment.bytes=64MiB --delete-config retention.ms
+  thalweg topics delete-records orders --before \"30d ago\" --execute";
 
 /// List, describe, create, alter and delete topics
 #[derive(Args, Debug)]
@@ -46,6 +50,9 @@ enum TopicsCommand {
         /// The number of partitions
         #[arg(long, default_value_t = 1)]
         partitions: i32,
+        /// The number of copies of each partition, which must be 1
+        #[arg(long, value_parser = parse_replication_factor, value_name = "COUNT", allow_hyphen_values = true)]
+        replication_factor: Option<u8>,
         /// Succeed without changes if the topic already exists
         #[arg(long)]
         if_not_exists: bool,
@@ -60,12 +67,39 @@ enum TopicsCommand {
         /// The new number of partitions
         #[arg(long)]
         partitions: Option<i32>,
+        /// A setting to return to its default; can be repeated
+        #[arg(long, visible_alias = "unset", value_delimiter = ',', value_name = "KEY")]
+        delete_config: Vec<String>,
         #[command(flatten)]
         settings: TopicSettingsArgs,
     },
-    /// Delete a topic with all its records
+    /// Delete a topic with all its records. On a terminal, it asks first
     #[command(long_flag = "delete")]
-    Delete(TopicNameArg),
+    Delete {
+        #[command(flatten)]
+        name: TopicNameArg,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Preview the deletion of the oldest records, or delete them with --execute
+    DeleteRecords {
+        #[command(flatten)]
+        name: TopicNameArg,
+        /// The first record to keep: an offset, -10 for the last ten, end, or a time such as "30d ago"
+        #[arg(long, value_name = "WHERE", value_parser = Position::parse, allow_hyphen_values = true)]
+        before: Position,
+        /// Delete only from this partition
+        #[arg(short, long, value_name = "NUMBER")]
+        partition: Option<i32>,
+        /// Apply the change instead of previewing it
+        #[arg(long)]
+        execute: bool,
+    },
+}
+
+fn parse_replication_factor(text: &str) -> Result<u8, &'static str> {
+    if ["1", "-1"].contains(&text.trim()) { Ok(1) } else { Err("thalweg does not replicate, so it must be 1") }
 }
 
 /// A topic name, given as a positional argument or with `--topic` as in Kafka's tools.
@@ -105,24 +139,8 @@ impl TopicSettingsArgs {
             };
             all.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
         }
-        for (key, value) in &mut all {
-            convert_value_to_base_unit(key, value);
-        }
-        Ok(all)
+        properties::in_base_units(all)
     }
-}
-
-/// Converts a value such as `7d` or `64MiB` to the unit of its key. An unparsable value is left for the library to
-/// reject.
-fn convert_value_to_base_unit(key: &str, value: &mut String) {
-    let converted = if key.ends_with(".ms") {
-        units::parse_duration_millis(value).ok().map(|millis| millis.to_string())
-    } else if key.ends_with("bytes") {
-        units::parse_byte_size(value).ok().map(|bytes| bytes.to_string())
-    } else {
-        None
-    };
-    *value = converted.unwrap_or_else(|| std::mem::take(value));
 }
 
 fn config_from_properties(properties: &[(String, String)]) -> Result<TopicConfig> {
@@ -131,65 +149,167 @@ fn config_from_properties(properties: &[(String, String)]) -> Result<TopicConfig
 
 impl Topics {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let mut out = io::stdout().lock();
+        let mut out = common.output();
         match self.command.as_ref().unwrap_or(&TopicsCommand::List) {
-            TopicsCommand::List => list_topics(common, &mut out),
-            TopicsCommand::Describe(name) => describe_topic(common, name.get(), &mut out),
-            TopicsCommand::Create { name, partitions, if_not_exists, settings } => {
-                let config = config_from_properties(&settings.read()?)?;
-                let broker = common.open_or_create()?;
-                let created = broker.create_topic(name.get(), *partitions, config);
-                broker.close()?;
-                let already_exists =
-                    |error: &thalweg::Error| matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. });
-                if *if_not_exists && created.as_ref().is_err_and(already_exists) {
-                    writeln!(out, "{} is there already", name.get())?;
-                    return Ok(());
-                }
-                writeln!(
-                    out,
-                    "created {} with {}",
-                    name.get(),
-                    pluralize(created?.partitions().unsigned_abs().into(), "partition")
-                )?;
-                Ok(())
-            }
-            TopicsCommand::Alter { name, partitions, settings } => {
-                let changed = settings.read()?;
-                if changed.is_empty() && partitions.is_none() {
-                    return Err(CommandError::Usage(
-                        "nothing to change: pass --config, --config-file or --partitions".to_owned(),
-                    ));
-                }
-                let broker = common.open_existing()?;
-                let alter = || -> Result<()> {
-                    let mut all: Vec<(String, String)> = Vec::new();
-                    let known = broker.topic(name.get())?.config().to_properties();
-                    all.extend(known.into_iter().map(|(key, value)| (key.to_owned(), value)));
-                    all.extend(changed);
-                    let config = config_from_properties(&all)?;
-                    if let Some(partitions) = partitions {
-                        broker.create_partitions(name.get(), *partitions)?;
+            TopicsCommand::List => list_topics(common, &mut out)?,
+            TopicsCommand::Describe(name) => describe_topic(common, name.get(), &mut out)?,
+            TopicsCommand::Create { name, partitions, if_not_exists, settings, .. } => {
+                let (name, config) = (name.get(), config_from_properties(&settings.read()?)?);
+                match common.create_and_change(|broker| Ok(broker.create_topic(name, *partitions, config)))? {
+                    Err(error) if *if_not_exists && matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                        out.report(&json!({"topic": name, "created": false}), format!("{name} is there already"))?;
                     }
-                    broker.alter_topic(name.get(), config)?;
-                    Ok(())
-                };
-                let altered = alter();
-                broker.close()?;
-                altered?;
-                writeln!(out, "changed {}", name.get())?;
-                Ok(())
+                    created => {
+                        let count = created?.partitions();
+                        let text =
+                            format!("created {name} with {}", pluralize(count.unsigned_abs().into(), "partition"));
+                        out.report(&json!({"topic": name, "created": true, "partitions": count}), text)?;
+                    }
+                }
             }
-            TopicsCommand::Delete(name) => {
-                let broker = common.open_existing()?;
-                let deleted = broker.delete_topic(name.get());
-                broker.close()?;
-                deleted?;
-                writeln!(out, "deleted {}", name.get())?;
-                Ok(())
+            TopicsCommand::Alter { name, partitions, delete_config, settings } => {
+                let (name, changed) = (name.get(), settings.read()?);
+                if changed.is_empty() && delete_config.is_empty() && partitions.is_none() {
+                    let reason = "nothing to change: pass --config, --config-file, --delete-config or --partitions";
+                    return Err(CommandError::Usage(reason.to_owned()));
+                }
+                common.change(|broker| alter_topic(broker, name, *partitions, delete_config, changed))?;
+                out.report(&json!({"topic": name, "changed": true}), format!("changed {name}"))?;
+            }
+            TopicsCommand::Delete { name, yes } => {
+                let name = name.get();
+                if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+                    confirm_deletion(common, name)?;
+                }
+                common.change(|broker| Ok(broker.delete_topic(name)?))?;
+                out.report(&json!({"topic": name, "deleted": true}), format!("deleted {name}"))?;
+            }
+            TopicsCommand::DeleteRecords { name, before, partition, execute } => {
+                let name = name.get();
+                let mut delete = |writer: Option<&Connection>| {
+                    let reader = common.open_read_only()?;
+                    let topic = reader.topic(name)?;
+                    check_records_may_be_deleted(&topic)?;
+                    let partitions = select_partitions(&topic, *partition)?;
+                    let partitions = partitions.iter().map(|partition| reader.partition(partition));
+                    delete_records(&partitions.collect::<thalweg::Result<Vec<_>>>()?, *before, writer, &mut out)
+                };
+                if *execute {
+                    common.change(|writer| delete(Some(writer)))?;
+                } else {
+                    delete(None)?;
+                    out.preview_note()?;
+                }
             }
         }
+        Ok(out.flush()?)
     }
+}
+
+/// Returns the partition `number` of `topic`, or all of them.
+pub(crate) fn select_partitions(topic: &TopicDescription, number: Option<i32>) -> Result<Vec<TopicPartition>> {
+    let (name, count) = (topic.name(), topic.partitions());
+    if number.is_some_and(|number| !(0..count).contains(&number)) {
+        return failed(format!("no such partition: topic {name} has partitions 0 to {}", count - 1));
+    }
+    Ok(number.map_or(0..count, |number| number..number + 1).map(|number| TopicPartition::new(name, number)).collect())
+}
+
+fn alter_topic(
+    broker: &Connection,
+    name: &str,
+    partitions: Option<i32>,
+    unset: &[String],
+    changed: Vec<(String, String)>,
+) -> Result<()> {
+    let mut config = broker.topic(name)?.config().clone();
+    let settings = [config.to_properties(), config.explicit_properties()].concat();
+    for key in unset.iter().map(|key| key.trim().to_ascii_lowercase()) {
+        let is_known = settings.iter().any(|(known, _)| *known == key);
+        if changed.iter().any(|(set, _)| *set == key) {
+            return Err(CommandError::Usage(format!("{key} cannot be both set and unset")));
+        }
+        if !is_known {
+            return failed(format!(
+                "{key} is not a setting of this topic: `thalweg topics describe {name}` lists them"
+            ));
+        }
+        config = config.without_property(&key);
+    }
+    let config = config.with_properties(changed.iter().map(|(key, value)| (key.as_str(), value.as_str())))?;
+    if let Some(partitions) = partitions {
+        broker.create_partitions(name, partitions)?;
+    }
+    Ok(broker.alter_topic(name, config).map(drop)?)
+}
+
+fn confirm_deletion(common: &GlobalOptions, name: &str) -> Result<()> {
+    let broker = common.open_read_only()?;
+    // A corrupt topic can still be deleted.
+    let size = match broker.topic(name) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Err(error.into()),
+        topic => topic.ok().and_then(|topic| compute_topic_totals(&broker, &topic).ok()),
+    };
+    let size = size.map_or(String::new(), |totals| format!(" ({})", bytes_text(totals.bytes)));
+    notice(format!("Delete {name} with all its records{size}? [y/N]"));
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if ["y", "yes"].contains(&&*answer.trim().to_lowercase()) { Ok(()) } else { failed("nothing was deleted") }
+}
+
+/// Prints the new first offsets. With a `writer`, it also deletes the records before them.
+fn delete_records(
+    partitions: &[Arc<Partition>],
+    before: Position,
+    writer: Option<&Connection>,
+    out: &mut Output,
+) -> Result<()> {
+    let ends = partitions.iter().map(|partition| partition.high_watermark()).collect::<thalweg::Result<Vec<_>>>()?;
+    let highest_end = ends.iter().copied().max().unwrap_or(0);
+    before.check_unambiguous(highest_end)?;
+    if matches!(before, Position::Offset(offset) | Position::Relative(offset) if highest_end < offset) {
+        return failed(format!("the offsets end at {highest_end}: pass `--before end` to delete all records"));
+    }
+    if matches!(before, Position::Time(time) if jiff::Timestamp::now().as_millisecond() < time) {
+        return failed("that time is in the future: pass `--before end` to delete all records");
+    }
+    // Nothing is printed between the deletions, because a closed pipe would end the command.
+    let mut rows = Vec::new();
+    let deleted = partitions.iter().zip(ends).try_for_each(|(partition, end)| -> Result<()> {
+        let old = partition.log_start()?;
+        let planned = before.offset_in(partition, || Ok(end))?.min(end).max(old);
+        rows.push((
+            partition.name(),
+            old,
+            writer.map_or(Ok(planned), |writer| writer.delete_records(partition.name(), planned))?,
+        ));
+        Ok(())
+    });
+    let mut table = Table::new(&["PARTITION", "OLD FIRST", "NEW FIRST"]);
+    let printed = rows.into_iter().try_for_each(|(name, old, new)| {
+        table.add_row([name.partition().to_string(), old.to_string(), new.to_string()]);
+        out.json(&json!({"topic": name.topic(), "partition": name.partition(), "old_first": old, "new_first": new}))
+    });
+    let printed = printed.and_then(|()| if table.is_empty() { Ok(()) } else { out.table(&table) });
+    deleted.and(printed.map_err(Into::into))
+}
+
+pub(crate) fn holds_jobs(topic: &TopicDescription) -> bool {
+    topic.config().to_properties().contains(&("retention.share.hold", "true".to_owned()))
+}
+
+/// Refuses topics whose old records may still be needed, because they hold jobs or the broker's own state.
+fn check_records_may_be_deleted(topic: &TopicDescription) -> Result<()> {
+    let name = topic.name();
+    if topic.is_internal() {
+        return failed(format!("{name} is an internal topic, whose records only the broker may delete"));
+    }
+    if holds_jobs(topic) {
+        return failed(format!(
+            "{name} holds jobs, which are deleted once they are finished: use `queue cancel` or `queue discard`"
+        ));
+    }
+    Ok(())
 }
 
 /// The totals over all partitions of a topic.
@@ -203,7 +323,7 @@ struct TopicTotals {
 fn open_partitions<'a>(
     broker: &'a ReadOnlyBroker,
     topic: &'a TopicDescription,
-) -> impl Iterator<Item = thalweg::Result<std::sync::Arc<Partition>>> + 'a {
+) -> impl Iterator<Item = thalweg::Result<Arc<Partition>>> + 'a {
     (0..topic.partitions()).map(|number| broker.partition(&TopicPartition::new(topic.name(), number)))
 }
 
@@ -218,7 +338,7 @@ fn compute_topic_totals(broker: &ReadOnlyBroker, topic: &TopicDescription) -> Re
     Ok(totals)
 }
 
-fn list_topics(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
+fn list_topics(common: &GlobalOptions, out: &mut Output) -> Result<()> {
     let broker = common.open_read_only()?;
     let mut table = Table::new(&["TOPIC", "PARTITIONS", "OFFSETS", "SIZE"]);
     let mut failure = None;
@@ -239,18 +359,16 @@ fn list_topics(common: &GlobalOptions, out: &mut dyn Write) -> Result<()> {
             let (name, is_internal) = (topic.name(), topic.is_internal());
             let line = json!({"topic": name, "partitions": topic.partitions(), "internal": is_internal,
                 "offsets": sums.records, "bytes": sums.bytes});
-            writeln!(out, "{line}")?;
+            out.json(&line)?;
         }
         let cells = [topic.name().to_owned(), topic.partitions().to_string(), sums.records.to_string()];
         table.add_row(cells.into_iter().chain([bytes_text(sums.bytes)]));
     }
-    if !common.json {
-        table.print(out)?;
-    }
+    out.table(&table)?;
     failure.map_or(Ok(()), Err)
 }
 
-fn describe_topic(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Result<()> {
+fn describe_topic(common: &GlobalOptions, name: &str, out: &mut Output) -> Result<()> {
     let broker = common.open_read_only()?;
     let topic = broker.topic(name)?;
     let defaults = TopicConfig::new().to_properties();
@@ -268,12 +386,12 @@ fn describe_topic(common: &GlobalOptions, name: &str, out: &mut dyn Write) -> Re
     if common.json {
         let settings: serde_json::Map<_, _> =
             topic.config().to_properties().into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
-        writeln!(out, "{}", json!({"topic": name, "partitions": described, "settings": settings}))?;
+        out.json(&json!({"topic": name, "partitions": described, "settings": settings}))?;
         return Ok(checked?);
     }
-    table.print(out)?;
+    out.table(&table)?;
     for (key, value) in settings {
-        writeln!(out, "{key}={value}")?;
+        out.text(format!("{key}={value}"))?;
     }
     Ok(checked?)
 }

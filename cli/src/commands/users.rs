@@ -4,8 +4,10 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use thalweg::server::{remove_user, set_password};
+use serde_json::json;
+use thalweg::server::{list_users, remove_user, set_password};
 
+use crate::cli::GlobalOptions;
 use crate::failure::{Result, failed};
 
 /// Maximum number of bytes to read for a piped password, which exceeds any valid password.
@@ -27,6 +29,12 @@ pub(crate) struct Users {
 
 #[derive(Debug, Subcommand)]
 enum UsersCommand {
+    /// List the users
+    List {
+        /// The credentials file
+        #[arg(long, value_name = "FILE")]
+        credentials: PathBuf,
+    },
     /// Add a user, or change a user's password
     Add(UserArgs),
     /// Remove a user
@@ -42,16 +50,24 @@ struct UserArgs {
 }
 
 impl Users {
-    pub(crate) fn run(&self) -> Result<()> {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let mut out = common.output();
         match &self.action {
-            UsersCommand::Add(UserArgs { name, credentials }) => {
-                Ok(set_password(credentials, name, &read_password()?)?)
+            UsersCommand::List { credentials } => {
+                list_users(credentials)?.iter().try_for_each(|name| out.report(&json!({"user": name}), name))?;
             }
-            UsersCommand::Remove(UserArgs { name, credentials }) => match remove_user(credentials, name)? {
-                true => Ok(()),
-                false => failed(format!("{} has no user {name}", credentials.display())),
-            },
+            UsersCommand::Add(UserArgs { name, credentials }) => {
+                set_password(credentials, name, &read_password()?)?;
+                out.json(&json!({"user": name, "added": true}))?;
+            }
+            UsersCommand::Remove(UserArgs { name, credentials }) => {
+                if !remove_user(credentials, name)? {
+                    return failed(format!("{} has no user {name}", credentials.display()));
+                }
+                out.json(&json!({"user": name, "removed": true}))?;
+            }
         }
+        Ok(out.flush()?)
     }
 }
 

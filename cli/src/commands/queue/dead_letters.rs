@@ -1,0 +1,139 @@
+//! Listing, redriving and discarding dead letters.
+
+use clap::Args;
+use serde_json::json;
+use thalweg::queue::{DeadLetter, JobId, ShareGroupDescription};
+use thalweg::{Connection, ErrorKind};
+
+use super::{preview, unknown_queue_error};
+use crate::cli::GlobalOptions;
+use crate::failure::Result;
+use crate::output::Output;
+use crate::record_format::insert_as_text_or_base64;
+use crate::table::Table;
+use crate::units::{self, pluralize};
+
+/// Number of dead letters that are loaded into memory at a time.
+const DEAD_LETTERS_PER_PAGE: usize = 1000;
+
+#[derive(Args, Debug)]
+pub(super) struct LetterSelection {
+    /// The name of the queue
+    queue: String,
+    /// Select only dead letters whose reason contains this text
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Select only the job with this id; can be repeated
+    #[arg(long, value_parser = |text: &str| text.trim().parse::<JobId>())]
+    id: Vec<JobId>,
+    /// Apply the change instead of counting the dead letters
+    #[arg(long)]
+    execute: bool,
+}
+
+impl LetterSelection {
+    pub(super) fn redrive(&self, common: &GlobalOptions, to: Option<&str>, out: &mut Output) -> Result<()> {
+        if !self.execute {
+            return self.preview(common, "sent again", out);
+        }
+        let redriven =
+            self.change(common, |broker| Ok(broker.redrive(&self.queue, |letter| self.includes(letter), to)?))?;
+        let (sent, missing, conflicts) = (redriven.sent, redriven.missing, redriven.conflicts);
+        let object = json!({"queue": self.queue, "sent": sent, "missing": missing, "conflicts": conflicts});
+        out.report(&object, format!("sent {sent} again"))?;
+        if 0 < missing {
+            out.text(format!("{missing} had no copy, and their records are gone"))?;
+        }
+        if 0 < conflicts {
+            out.text(format!("{conflicts} were kept, because other jobs hold their unique keys"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn discard(&self, common: &GlobalOptions, out: &mut Output) -> Result<()> {
+        if !self.execute {
+            return self.preview(common, "discarded", out);
+        }
+        let count = self.change(common, |broker| Ok(broker.discard(&self.queue, |letter| self.includes(letter))?))?;
+        let text = format!("discarded {}", pluralize(count as u64, "dead letter"));
+        Ok(out.report(&json!({"queue": self.queue, "discarded": count}), text)?)
+    }
+
+    fn includes(&self, letter: &DeadLetter) -> bool {
+        self.reason.as_ref().is_none_or(|text| letter.message.contains(text))
+            && (self.id.is_empty() || letter.job_id().is_some_and(|id| self.id.contains(&id)))
+    }
+
+    /// Runs `change`, unless the queue does not exist.
+    fn change<T>(&self, common: &GlobalOptions, change: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        common.change(|broker| {
+            check_exists(&self.queue, &broker.dead_letters_page(&self.queue, None, 1)?, || {
+                broker.share_group(&self.queue)
+            })?;
+            change(broker)
+        })
+    }
+
+    /// Prints how many dead letters would be `done`.
+    fn preview(&self, common: &GlobalOptions, done: &str, out: &mut Output) -> Result<()> {
+        let mut count = 0;
+        for_each(common, &self.queue, |letter| {
+            count += u64::from(self.includes(letter));
+            Ok(())
+        })?;
+        let text =
+            format!("{} would be {done}; nothing was changed: --execute does it", pluralize(count, "dead letter"));
+        Ok(out.report(&json!({"queue": self.queue, "selected": count}), text)?)
+    }
+}
+
+/// Fails if `queue` has neither dead letters nor a group.
+fn check_exists(
+    queue: &str,
+    letters: &[DeadLetter],
+    describe: impl FnOnce() -> thalweg::Result<ShareGroupDescription>,
+) -> Result<()> {
+    let is_unknown = |error: thalweg::Error| matches!(error.kind(), ErrorKind::GroupIdNotFound { .. });
+    let is_mirror = queue == "mirror"; // has dead letters, but is not a share group
+    if letters.is_empty() && !is_mirror && describe().is_err_and(is_unknown) {
+        Err(unknown_queue_error(queue))
+    } else {
+        Ok(())
+    }
+}
+
+/// Visits the dead letters of a queue a page at a time.
+fn for_each(common: &GlobalOptions, queue: &str, mut visit: impl FnMut(&DeadLetter) -> Result<()>) -> Result<()> {
+    let broker = common.open_read_only()?;
+    let mut letters = broker.dead_letters_page(queue, None, DEAD_LETTERS_PER_PAGE)?;
+    check_exists(queue, &letters, || broker.share_group(queue))?;
+    loop {
+        letters.iter().try_for_each(&mut visit)?;
+        if letters.len() < DEAD_LETTERS_PER_PAGE {
+            return Ok(());
+        }
+        letters = broker.dead_letters_page(queue, letters.last(), DEAD_LETTERS_PER_PAGE)?;
+    }
+}
+
+pub(super) fn print(common: &GlobalOptions, queue: &str, out: &mut Output) -> Result<()> {
+    let mut table = Table::new(&["OFFSET", "TRIES", "GIVEN UP", "REASON", "JOB", "ID"]);
+    for_each(common, queue, |letter| {
+        let (value, id) =
+            (letter.letter.value.as_deref().unwrap_or_default(), letter.job_id().map(|id| id.to_string()));
+        if common.json {
+            let mut line = json!({"queue": letter.group, "topic": letter.origin.topic(), "partition": letter.origin.partition(),
+                "offset": letter.offset, "id": id, "tries": letter.delivery_count, "given_up": letter.letter.timestamp,
+                "reason": letter.message});
+            if let Some(line) = line.as_object_mut() {
+                insert_as_text_or_base64(line, "value", Some(value));
+            }
+            return Ok(out.json(&line)?);
+        }
+        let (offset, tries) = (letter.offset.to_string(), letter.delivery_count.to_string());
+        let time = units::time_text(letter.letter.timestamp);
+        table.add_row([offset, tries, time, letter.message.clone(), preview(value), id.unwrap_or_default()]);
+        Ok(())
+    })?;
+    Ok(out.table(&table)?)
+}

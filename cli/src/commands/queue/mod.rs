@@ -1,0 +1,303 @@
+//! The `thalweg queue` subcommand, which inspects and administers job queues.
+
+mod dead_letters;
+mod jobs;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use thalweg::queue::{JobId, JobInfo, ShareGroupDescription};
+use thalweg::{Connection, ErrorKind};
+
+use self::dead_letters::LetterSelection;
+use super::topics::holds_jobs;
+use crate::cli::GlobalOptions;
+use crate::directory::find_or_create_topic;
+use crate::failure::{CommandError, Result};
+use crate::output::{Output, notice};
+use crate::record_format::Format;
+use crate::sending::{LineFormat, LineSender, check_input_files, producer_config};
+use crate::stop::StopSignal;
+use crate::table::Table;
+use crate::units::{self, pluralize};
+
+/// Maximum number of characters of a job that a table shows.
+const MAX_JOB_PREVIEW_CHARS: usize = 60;
+
+const EXAMPLES: &str = "\
+Examples:
+  thalweg queue                                        list the queues and their backlog
+  thalweg queue peek mails -n 3                        print the next three jobs
+  thalweg queue jobs mails                             list the jobs with their ids
+  thalweg queue cancel mails 1x3k9ab-lp0ql8w0-0-2f
+  thalweg queue dead-letters mails                     print the failed jobs and the reasons
+  thalweg queue redrive mails --reason timeout --execute";
+
+/// Inspect and control job queues, add jobs, and redrive or discard dead letters
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Queue {
+    #[command(subcommand)]
+    command: Option<QueueCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum QueueCommand {
+    /// List all queues with their backlog (the default)
+    List,
+    /// Print the next jobs without acquiring them, with their attempts and last failures
+    Peek {
+        /// The name of the queue
+        queue: String,
+        /// The maximum number of jobs to print
+        #[arg(short = 'n', long, default_value_t = 10, value_name = "COUNT")]
+        count: usize,
+        /// The output format
+        #[arg(long, value_enum, default_value_t)]
+        format: Format,
+    },
+    /// Add jobs from the arguments, or from the lines of files or standard input
+    Push {
+        /// The name of the queue
+        queue: String,
+        /// The jobs to add, one per argument
+        jobs: Vec<String>,
+        /// A file with one job per line; can be repeated
+        #[arg(short, long, value_name = "FILE")]
+        file: Vec<PathBuf>,
+        /// Split the input at each LF, and change nothing else
+        #[arg(long)]
+        raw: bool,
+        /// How long to delay the jobs before workers receive them, such as 10m
+        #[arg(long, value_parser = units::parse_duration, value_name = "TIME", conflicts_with = "file", requires = "jobs")]
+        delay: Option<Duration>,
+    },
+    /// List the jobs that are waiting, running or retrying, with their ids
+    Jobs(JobListing),
+    /// List the jobs that are not due yet, with their ids
+    Scheduled(JobListing),
+    /// List the recurring jobs with their next runs
+    Recurring(QueueArg),
+    /// Print the status of jobs
+    Status(JobArgs),
+    /// Cancel jobs, and print their resulting status
+    Cancel(JobArgs),
+    /// Keep workers from starting jobs, until `resume`
+    Pause(QueueArg),
+    /// Let the workers of a paused queue start jobs again
+    Resume(QueueArg),
+    /// Print the dead-lettered jobs and the reason for each
+    DeadLetters(QueueArg),
+    /// Count the dead letters that would be sent again, or send them with --execute
+    Redrive {
+        #[command(flatten)]
+        selection: LetterSelection,
+        /// Send to this topic instead of the original one
+        #[arg(long, value_name = "TOPIC")]
+        to: Option<String>,
+    },
+    /// Count the dead letters that would be discarded, or discard them with --execute
+    Discard(LetterSelection),
+}
+
+#[derive(Args, Debug)]
+struct QueueArg {
+    /// The name of the queue
+    queue: String,
+}
+
+#[derive(Args, Debug)]
+struct JobListing {
+    /// The name of the queue
+    queue: String,
+    /// The maximum number of jobs to print
+    #[arg(short = 'n', long, default_value_t = 100, value_name = "COUNT")]
+    count: usize,
+}
+
+impl JobListing {
+    fn print(
+        &self,
+        common: &GlobalOptions,
+        list: impl FnOnce(&thalweg::queue::Queue, usize) -> thalweg::Result<Vec<JobInfo>>,
+        out: &mut Output,
+    ) -> Result<()> {
+        let JobListing { queue: name, count } = self;
+        let (jobs, is_paused) =
+            with_queue(common, name, |queue| Ok((list(queue, count.saturating_add(1))?, queue.is_paused()?)))?;
+        jobs::print_jobs(jobs.get(..*count).unwrap_or(&jobs), out)?;
+        out.flush()?;
+        if *count < jobs.len() {
+            notice(format!("there are more than {}; pass -n to list more", pluralize(*count as u64, "job")));
+        }
+        if is_paused {
+            notice(pause_notice(name));
+        }
+        Ok(())
+    }
+}
+
+fn pause_notice(queue: &str) -> String {
+    format!("{queue} is paused; `thalweg queue resume {queue}` lets its workers start jobs")
+}
+
+#[derive(Args, Debug)]
+struct JobArgs {
+    /// The name of the queue
+    queue: String,
+    /// The ids of the jobs
+    #[arg(required = true, value_name = "ID", value_parser = |text: &str| text.trim().parse::<JobId>())]
+    ids: Vec<JobId>,
+}
+
+impl Queue {
+    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let mut out = common.output();
+        match self.command.as_ref().unwrap_or(&QueueCommand::List) {
+            QueueCommand::List => list_queues(common, &mut out)?,
+            QueueCommand::Peek { queue, count, format } => jobs::peek(common, queue, *count, *format, &mut out)?,
+            QueueCommand::Push { queue, jobs, file, raw, delay } => {
+                check_input_files(file)?;
+                if let Some(job) = jobs.iter().find(|job| *job == "-" || Path::new(job).is_file()) {
+                    notice(format!("the job is the text {job:?}; to push the lines of that input, use --file"));
+                }
+                let format = LineFormat { topic: queue, is_raw: *raw, ..LineFormat::default() };
+                let count = common.create_and_change(|broker| push_jobs(broker, &format, jobs, file, *delay))?;
+                notice(format!("added {} to {queue}", pluralize(count, "job")));
+                out.json(&json!({"queue": queue, "added": count}))?;
+            }
+            QueueCommand::Jobs(listing) => listing.print(common, thalweg::queue::Queue::unfinished_jobs, &mut out)?,
+            QueueCommand::Scheduled(listing) => {
+                listing.print(common, thalweg::queue::Queue::scheduled_jobs, &mut out)?
+            }
+            QueueCommand::Recurring(QueueArg { queue }) => {
+                jobs::print_recurring(&with_queue(common, queue, |queue| Ok(queue.recurring_jobs()?))?, &mut out)?;
+            }
+            QueueCommand::Status(JobArgs { queue, ids }) => with_queue(common, queue, |queue| {
+                ids.iter().try_for_each(|id| jobs::print_status(*id, &queue.status(*id)?, &mut out))
+            })?,
+            QueueCommand::Cancel(JobArgs { queue, ids }) => with_queue(common, queue, |queue| {
+                ids.iter().try_for_each(|id| queue.status(*id).map(drop))?; // so that a wrong id changes nothing
+                let cancelled = ids.iter().map(|id| Ok((*id, queue.cancel(*id)?))).collect::<Result<Vec<_>>>()?;
+                cancelled.iter().try_for_each(|(id, status)| jobs::print_status(*id, status, &mut out))
+            })?,
+            QueueCommand::Pause(QueueArg { queue }) => {
+                with_queue(common, queue, |queue| Ok(queue.pause()?))?;
+                out.report(&json!({"queue": queue, "paused": true}), format!("paused {queue}"))?;
+            }
+            QueueCommand::Resume(QueueArg { queue }) => {
+                with_queue(common, queue, |queue| Ok(queue.resume()?))?;
+                out.report(&json!({"queue": queue, "paused": false}), format!("resumed {queue}"))?;
+            }
+            QueueCommand::DeadLetters(QueueArg { queue }) => dead_letters::print(common, queue, &mut out)?,
+            QueueCommand::Redrive { selection, to } => selection.redrive(common, to.as_deref(), &mut out)?,
+            QueueCommand::Discard(selection) => selection.discard(common, &mut out)?,
+        }
+        Ok(out.flush()?)
+    }
+}
+
+/// Runs `action` on an existing queue. Opening a missing one would create it.
+fn with_queue<T>(
+    common: &GlobalOptions,
+    name: &str,
+    action: impl FnOnce(&thalweg::queue::Queue) -> Result<T>,
+) -> Result<T> {
+    common.change(
+        |broker| if is_queue(broker, name)? { action(&broker.queue(name)?) } else { Err(unknown_queue_error(name)) },
+    )
+}
+
+/// Returns whether `name` is a queue, as opposed to a plain topic or a share group of one.
+fn is_queue(broker: &Connection, name: &str) -> Result<bool> {
+    match broker.topic(name) {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(false),
+        topic => Ok(holds_jobs(&topic?)
+            && broker.groups()?.iter().any(|group| group.group == name && group.protocol_type == "share")),
+    }
+}
+
+fn unknown_queue_error(name: &str) -> CommandError {
+    CommandError::Failed(format!("there is no queue {name}: `thalweg queue` lists the queues"))
+}
+
+/// Returns the start of a job, for a table.
+fn preview(value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(value);
+    match text.char_indices().nth(MAX_JOB_PREVIEW_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.into_owned(),
+    }
+}
+
+/// Returns the share groups, each with whether it is a paused queue. Only a running application can tell that, and
+/// which jobs its workers have.
+fn describe_share_groups(common: &GlobalOptions) -> Result<Vec<(ShareGroupDescription, bool)>> {
+    let reader = common.open_read_only()?;
+    let ask = |application: Connection| -> thalweg::Result<_> {
+        let groups = application.groups()?.into_iter().filter(|group| group.protocol_type == "share");
+        let describe = |name: &str| {
+            let is_queue = application.topic(name).is_ok_and(|topic| holds_jobs(&topic));
+            Ok((application.share_group(name)?, is_queue && application.queue(name)?.is_paused()?))
+        };
+        groups.map(|group| describe(&group.group)).collect()
+    };
+    match common.connect().and_then(ask) {
+        Ok(groups) => Ok(groups),
+        Err(_) => Ok(reader.describe_share_groups()?.into_iter().map(|group| (group, false)).collect()),
+    }
+}
+
+fn list_queues(common: &GlobalOptions, out: &mut Output) -> Result<()> {
+    let mut table = Table::new(&["QUEUE", "TOPIC", "TO DO", "IN HAND", "WAITING", "OLDEST"]);
+    let groups = describe_share_groups(common)?;
+    for (group, _) in &groups {
+        let queue = &group.listing.group;
+        if queue.starts_with("redrive.") {
+            continue; // an internal group that tracks redriven dead letters
+        }
+        for share in &group.partitions {
+            let (topic, backlog) = (share.partition.topic(), share.backlog);
+            out.json(&json!({"queue": queue, "topic": topic, "partition": share.partition.partition(),
+                "to_do": backlog, "in_hand": share.in_hand, "waiting": share.waiting, "oldest": share.oldest}))?;
+            let backlog = backlog.map_or("-".to_owned(), |backlog| backlog.to_string());
+            let (in_hand, waiting) = (share.in_hand.to_string(), share.waiting.to_string());
+            let oldest = share.oldest.map_or(String::new(), units::time_text);
+            table.add_row([queue.clone(), topic.to_owned(), backlog, in_hand, waiting, oldest]);
+        }
+    }
+    out.table(&table)?;
+    out.flush()?;
+    for (group, _) in groups.iter().filter(|(_, is_paused)| *is_paused) {
+        notice(pause_notice(&group.listing.group));
+    }
+    Ok(())
+}
+
+fn push_jobs(
+    broker: &Connection,
+    format: &LineFormat<'_>,
+    jobs: &[String],
+    files: &[PathBuf],
+    delay: Option<Duration>,
+) -> Result<u64> {
+    let name = format.topic;
+    let topic = find_or_create_topic(broker, name, "queue", || broker.queue(name).map(drop))?;
+    let (was_queue, queue) = (is_queue(broker, name)?, broker.queue(name)?);
+    if !was_queue {
+        notice(format!("the topic {name} is now a queue: its records are jobs, and stay until they are finished"));
+    }
+    if let Some(delay) = delay {
+        for (count, job) in jobs.iter().enumerate() {
+            queue.push_after(delay, job).and_then(|ack| ack.wait()).map_err(|error| {
+                CommandError::from(error)
+                    .append_to_message(&format!("; {} added before that", pluralize(count as u64, "job")))
+            })?;
+        }
+        return Ok(jobs.len() as u64);
+    }
+    let stop = StopSignal::on_signals()?;
+    LineSender::new(broker.producer(producer_config())?, &topic, format, None, &stop).send_all(jobs, files)
+}
