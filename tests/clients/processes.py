@@ -116,6 +116,10 @@ def run(*command: str, text: str = "") -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+def assert_equal(got: object, expected: object) -> None:
+    assert got == expected, f"got {got!r:.1000}, expected {expected!r:.1000}"
+
+
 def until(condition: Callable[[], bool], pause: float = 0.05) -> None:
     deadline = time.monotonic() + TIMEOUT
     while not condition():

@@ -21,8 +21,9 @@ from confluent_kafka import ConsumerGroupState, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from confluent_kafka.cimpl import NewTopic
 
+from frameworks import connect_through_restarts, streams_through_restarts
 from kills import kills_during_mixed_load
-from processes import CLIENTS, CODECS, HERE, JAVA, LIBRDKAFKA, TIMEOUT, Client, Server, run, until
+from processes import CLIENTS, CODECS, HERE, JAVA, LIBRDKAFKA, TIMEOUT, Client, Server, assert_equal, run, until
 
 Scenario = Callable[[Server, str], None]
 DEFAULT_PRODUCE = {"compression": "none", "transaction": "", "singly": False}
@@ -233,10 +234,6 @@ def rows(values: list[str], start: int = 0, partition: int = 0) -> list[Any]:
     return [[partition, at, "key", "header", value] for at, value in enumerate(values, start)]
 
 
-def assert_equal(got: object, expected: object) -> None:
-    assert got == expected, f"got {got!r:.1000}, expected {expected!r:.1000}"
-
-
 def scenarios(families: list[str]) -> Iterator[tuple[str, Scenario]]:
     clients = [client for client in CLIENTS if client.name in families]
     for client in clients:
@@ -256,6 +253,10 @@ def scenarios(families: list[str]) -> Iterator[tuple[str, Scenario]]:
     if "tools" in families:
         for main, steps in TOOLS.items():
             yield f"tools: {main.rpartition('.')[2]}", partial(tool, main, steps)
+    if "streams" in families:
+        yield "streams: exactly once through restarts", streams_through_restarts
+    if "connect" in families:
+        yield "connect: source and sink through restarts", connect_through_restarts
     if LIBRDKAFKA in clients:
         yield "librdkafka: kills during mixed load", kills_during_mixed_load
         yield "librdkafka: the example", example

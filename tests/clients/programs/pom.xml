@@ -1,0 +1,25 @@
+<!-- The jars of the families `streams` and `connect`. `run` sets kafka.version from tests/kafka/common.sh. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>thalweg</groupId>
+  <artifactId>kafka-frameworks</artifactId>
+  <version>0</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-streams</artifactId>
+      <version>${kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>connect-runtime</artifactId>
+      <version>${kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>1.7.36</version>
+    </dependency>
+  </dependencies>
+</project>
