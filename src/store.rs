@@ -3,10 +3,11 @@
 use crate::broker::Broker;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
-use crate::error::Result;
+use crate::error::{Error, Result};
 #[cfg(feature = "kafka")]
 use crate::kafka::Cluster;
 use crate::producer::Producer;
+use crate::queue::{Queue, QueueConfig};
 use crate::topic::TopicDescription;
 
 /// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time.
@@ -65,6 +66,24 @@ pub trait Store: Send + Sync {
     /// See [`Broker::consumer`].
     fn consumer(&self, config: ConsumerConfig) -> Result<Consumer>;
 
+    /// Opens a job queue, or creates it.
+    ///
+    /// # Errors
+    ///
+    /// See [`Broker::queue`]. The provided method, for stores outside this crate, always fails.
+    fn queue(&self, name: &str) -> Result<Queue> {
+        self.queue_with(name, QueueConfig::new())
+    }
+
+    /// Opens a job queue with the given settings.
+    ///
+    /// # Errors
+    ///
+    /// See [`Broker::queue_with`]. The provided method, for stores outside this crate, always fails.
+    fn queue_with(&self, name: &str, _config: QueueConfig) -> Result<Queue> {
+        Err(Error::illegal_state(format!("cannot open queue {name}: this store has no queues")))
+    }
+
     /// Closes the broker or the connection. Close producers and consumers first.
     ///
     /// # Errors
@@ -94,6 +113,14 @@ macro_rules! store {
 
             fn consumer(&self, config: ConsumerConfig) -> Result<Consumer> {
                 $type::consumer(self, config)
+            }
+
+            fn queue(&self, name: &str) -> Result<Queue> {
+                $type::queue(self, name)
+            }
+
+            fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
+                $type::queue_with(self, name, config)
             }
 
             fn close(self: Box<Self>) -> Result<()> {

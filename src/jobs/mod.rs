@@ -40,6 +40,7 @@ mod tracker;
 pub use completion::JobCompletion;
 pub(crate) use headers::{KeyMode, application_headers};
 pub use id::JobId;
+pub(crate) use id::QueueTag;
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
 pub(crate) use recurring::Payload;

@@ -15,6 +15,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
 use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
+use super::share::{NativeError, request_group_settings};
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
@@ -375,6 +376,19 @@ impl ClusterAdmin {
             return Err(ClusterFailure::Transient(cluster_error(text, true)));
         }
         Ok(found)
+    }
+
+    /// Returns the settings of a share group, which need not exist. The rdkafka crate cannot parse them.
+    pub(super) fn group_config(&self, name: &str) -> std::result::Result<HashMap<String, String>, NativeError> {
+        request_group_settings(self.admin.inner(), name, &[])
+    }
+
+    pub(super) fn alter_group_config(
+        &self,
+        name: &str,
+        changes: &[(&str, String)],
+    ) -> std::result::Result<(), NativeError> {
+        request_group_settings(self.admin.inner(), name, changes).map(drop)
     }
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops

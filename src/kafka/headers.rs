@@ -3,14 +3,24 @@
 use std::ffi::CStr;
 use std::{ptr, slice};
 
-use rdkafka::bindings::{rd_kafka_header_get_all, rd_kafka_message_headers};
+use rdkafka::bindings::{rd_kafka_header_get_all, rd_kafka_message_headers, rd_kafka_message_t};
 use rdkafka::message::BorrowedMessage;
 
 /// Returns copies of a message's headers. Invalid UTF-8 in a name becomes U+FFFD, as in Kafka's Java client.
 pub(super) fn headers_of(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>>)> {
+    // SAFETY: the message is alive while it is borrowed.
+    unsafe { headers_at(message.ptr()) }
+}
+
+/// Copies headers like [`headers_of`].
+///
+/// # Safety
+///
+/// `message` must be a live message of librdkafka.
+pub(super) unsafe fn headers_at(message: *const rd_kafka_message_t) -> Vec<(String, Option<Vec<u8>>)> {
     let (mut all, mut found) = (ptr::null_mut(), Vec::new());
-    // SAFETY: the message is alive while it is borrowed, and owns the list that `all` then points to.
-    if unsafe { rd_kafka_message_headers(message.ptr(), &raw mut all) } as i32 != 0 {
+    // SAFETY: the message is alive, and owns the list that `all` then points to.
+    if unsafe { rd_kafka_message_headers(message, &raw mut all) } as i32 != 0 {
         return found;
     }
     let (mut name, mut value, mut len) = (ptr::null(), ptr::null(), 0);

@@ -1,6 +1,6 @@
 //! Clients for a Kafka cluster, and replication to and from one. Requires the feature `kafka`.
 //!
-//! - A [`Cluster`] creates producers and consumers that work on a Kafka cluster instead of a data directory.
+//! - A [`Cluster`] creates producers, consumers and job queues that work on a Kafka cluster instead of a data directory.
 //! - A [`Mirror`] replicates local topics to a cluster exactly once, or keeps local copies of a cluster's topics. Create one with
 //!   [`Broker::mirror`](crate::Broker::mirror).
 //!
@@ -16,6 +16,8 @@ mod flush;
 #[allow(unsafe_code, reason = "two FFI calls into librdkafka, with SAFETY comments")]
 mod headers;
 mod mirror;
+#[allow(unsafe_code, reason = "the bindings to librdkafka's share consumer, with SAFETY comments")]
+mod share;
 mod threads;
 
 pub use client::{Cluster, ClusterConfig};

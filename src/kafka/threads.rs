@@ -123,7 +123,7 @@ pub(super) fn retry_until<T>(time: Duration, request: impl Fn(Duration) -> T, is
     }
 }
 
-fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
+pub(super) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {
     let spawned = thread::Builder::new().name(name.to_owned()).spawn(run);
     spawned
         .map(drop)

@@ -4,14 +4,16 @@ use std::fmt;
 use std::time::Duration;
 
 use super::calls::{PushJob, tracker};
+use super::cluster::{job_id_of, unsupported};
 use super::queue::{Backend, Queue};
 use crate::client::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::jobs::{KeyMode, NewJob, PushAck};
+use crate::jobs::{KeyMode, NewJob, PushAck, Pushed};
 use crate::share::Priority;
 use crate::types::Timestamp;
+use crate::wait::Reply;
 
 /// The name of the header with a W3C trace context.
 pub(super) const TRACEPARENT_HEADER: &str = "traceparent";
@@ -160,8 +162,24 @@ impl<'a> JobBuilder<'a> {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
                 PushAck::from_reply(client.start_stamped(request))
             }
+            Backend::Cluster if priority != Priority::Normal => PushAck::new(Err(unsupported("priorities"))),
+            Backend::Cluster if due_at.is_some() => PushAck::new(Err(unsupported("delayed jobs"))),
+            Backend::Cluster if key.is_some() => PushAck::new(Err(unsupported("unique and replaceable jobs"))),
+            Backend::Cluster => push_to_cluster(queue, &record),
         }
     }
+}
+
+fn push_to_cluster(queue: &Queue, record: &OwnedRecord) -> PushAck {
+    let (reply, slot) = Reply::pending();
+    match queue.producer().try_send(ProducerRecord { topic: queue.name(), ..record.as_record() }) {
+        Ok(ack) => ack.on_complete(move |sent| {
+            let id = sent.map(|sent| job_id_of(&sent.partition, sent.offset, sent.timestamp));
+            slot.complete(id.map(|id| Pushed { id, is_duplicate: false }));
+        }),
+        Err(refused) => slot.complete(Err(refused.error)),
+    }
+    PushAck::from_reply(reply)
 }
 
 /// Prints the options, but not the payload.

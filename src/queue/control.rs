@@ -4,12 +4,13 @@ use super::calls::{
     AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, SetPaused, list_jobs,
     tracker,
 };
+use super::cluster::{job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
 use crate::client::RecordMetadata;
 #[cfg(doc)]
 use crate::error::ErrorKind;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::jobs::{JobCompletion, JobId, JobStatus, ListedJob};
 use crate::schedule::ScheduledId;
 use crate::share::Priority;
@@ -68,7 +69,7 @@ impl Queue {
     /// - [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted.
     /// - [`Closed`](ErrorKind::Closed), or an error from reading the job's state.
     pub fn status(&self, id: impl Into<JobId>) -> Result<JobStatus> {
-        self.call(GetJobStatus { queue: self.shared_name(), id: id.into() })
+        self.call("the status of a job", GetJobStatus { queue: self.shared_name(), id: id.into() })
     }
 
     /// Returns the end of a job, which you can `await` or wait for. If the job has already ended, it is ready at once.
@@ -79,6 +80,7 @@ impl Queue {
         match self.backend() {
             Backend::Local(engine) => call.serve(engine),
             Backend::Remote(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
+            Backend::Cluster => JobCompletion::new(Err(unsupported("waiting for a job")), call.id),
         }
     }
 
@@ -95,7 +97,7 @@ impl Queue {
     /// The errors of [`status`](Queue::status). After a disk error the job may or may not be cancelled, and you can repeat
     /// the call.
     pub fn cancel(&self, id: impl Into<JobId>) -> Result<JobStatus> {
-        self.call(CancelJob { queue: self.shared_name(), id: id.into() })
+        self.call("cancellation", CancelJob { queue: self.shared_name(), id: id.into() })
     }
 
     /// Cancels a job like [`cancel`](Queue::cancel), without blocking the task. If the future is dropped, the job may or may
@@ -108,7 +110,7 @@ impl Queue {
         let id = id.into();
         let engine = match self.backend() {
             Backend::Local(engine) if engine.linger_timer.has_thread() => engine,
-            Backend::Local(_) => return self.cancel(id),
+            Backend::Local(_) | Backend::Cluster => return self.cancel(id),
             Backend::Remote(client) => {
                 return CompletionFuture::new(client.start(&CancelJob { queue: self.shared_name(), id })).await;
             }
@@ -128,7 +130,12 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was sent to another topic, or with `acks=0`. Also the
     /// errors of [`status`](Queue::status).
     pub fn job_id(&self, sent: &RecordMetadata) -> Result<JobId> {
-        self.call(GetIdOfSent { queue: self.shared_name(), sent: sent.clone() })
+        if matches!(self.backend(), Backend::Cluster) {
+            let is_of_queue = sent.partition.topic() == self.name() && 0 <= sent.offset;
+            let id = is_of_queue.then(|| job_id_of(&sent.partition, sent.offset, sent.timestamp));
+            return id.ok_or_else(|| Error::illegal_argument("the record was sent to another topic, or with acks=0"));
+        }
+        self.call("job_id", GetIdOfSent { queue: self.shared_name(), sent: sent.clone() })
     }
 
     /// Returns the id of a job from the acknowledgement of [`push_after`](Queue::push_after) or [`push_at`](Queue::push_at).
@@ -141,7 +148,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was scheduled for another topic. Also the errors of
     /// [`status`](Queue::status).
     pub fn scheduled_job_id(&self, scheduled: ScheduledId) -> Result<JobId> {
-        self.call(GetIdOfScheduled { queue: self.shared_name(), scheduled })
+        self.call("delayed jobs", GetIdOfScheduled { queue: self.shared_name(), scheduled })
     }
 
     /// Returns the first `max` jobs that have not entered the queue yet, earliest first.
@@ -172,6 +179,7 @@ impl Queue {
         let listed = match self.backend() {
             Backend::Local(engine) => return list_jobs(&*tracker(engine, self.name())?, is_scheduled, max, convert),
             Backend::Remote(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
+            Backend::Cluster => return Err(unsupported("listing jobs")),
         };
         let convert = |JobInfo { id, status, priority, key, value, headers }: JobInfo| {
             // A deserializer takes the headers in their stored form.
@@ -191,7 +199,7 @@ impl Queue {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted, and
     /// [`Closed`](ErrorKind::Closed). After a disk error the change may or may not be stored, and you can repeat the call.
     pub fn pause(&self) -> Result<()> {
-        self.call(SetPaused { queue: self.shared_name(), is_paused: true })
+        self.call("pausing", SetPaused { queue: self.shared_name(), is_paused: true })
     }
 
     /// Lets the workers of a [paused](Queue::pause) queue start jobs again. The call blocks until the change is durable.
@@ -200,7 +208,7 @@ impl Queue {
     ///
     /// The same as [`pause`](Queue::pause).
     pub fn resume(&self) -> Result<()> {
-        self.call(SetPaused { queue: self.shared_name(), is_paused: false })
+        self.call("pausing", SetPaused { queue: self.shared_name(), is_paused: false })
     }
 
     /// Returns whether the queue is [paused](Queue::pause).
@@ -210,7 +218,7 @@ impl Queue {
     /// [`UnknownTopicOrPartition`](ErrorKind::UnknownTopicOrPartition) if the queue was deleted, and
     /// [`Closed`](ErrorKind::Closed).
     pub fn is_paused(&self) -> Result<bool> {
-        self.call(GetPaused { queue: self.shared_name() })
+        self.call("pausing", GetPaused { queue: self.shared_name() })
     }
 }
 

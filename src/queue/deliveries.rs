@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use super::cluster::ClusterPool;
 use super::delivery::{Acquired, Delivery};
 use super::end::{End, IntoEnd, job_outcome_from_panic};
 use super::local::{ExchangeSlot, IdleWorkers, WorkerPool};
@@ -58,6 +59,8 @@ pub struct Deliveries(pub(super) Source);
 pub(super) enum Source {
     Local(Arc<WorkerPool>),
     Remote(Arc<RemotePool>),
+    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this pool"))]
+    Cluster(Arc<ClusterPool>),
 }
 
 /// How long a worker sleeps after a retriable error.
@@ -68,6 +71,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => &**pool,
             Source::Remote(pool) => &**pool,
+            Source::Cluster(pool) => &**pool,
         }
     }
 
@@ -85,6 +89,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire(is_for_handler)?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
+            Source::Cluster(pool) => Ok(pool.take(Duration::ZERO)?.map(Delivery::cluster)),
         }
     }
 
@@ -103,6 +108,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire_within(timeout, is_for_handler)?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::remote)),
+            Source::Cluster(pool) => Ok(pool.take(timeout)?.map(Delivery::cluster)),
         }
     }
 
@@ -119,6 +125,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_async().await?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take_async(false).await?.map(Delivery::remote)),
+            Source::Cluster(pool) => Ok(pool.take_async().await?.map(Delivery::cluster)),
         }
     }
 
@@ -127,6 +134,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_for_async_handler(idle).await?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take_async(true).await?.map(Delivery::remote)),
+            Source::Cluster(pool) => Ok(pool.take_async().await?.map(Delivery::cluster)),
         }
     }
 
@@ -187,7 +195,8 @@ impl Deliveries {
                 (Acquired::Local(job), Source::Local(pool)) => {
                     next = pool.exchange(&slot, job, end).map(Delivery::local)
                 }
-                (Acquired::Local(job), Source::Remote(_)) => job.end(end).detach(),
+                (Acquired::Local(job), _) => job.end(end).detach(),
+                (Acquired::Cluster(job), _) => job.end(end).detach(),
                 (Acquired::Remote(job), _) => job.end(end, false).detach(),
             }
         }
@@ -226,6 +235,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => pool.release_all(),
             Source::Remote(pool) => CompletionFuture::new(pool.start_release()).await,
+            Source::Cluster(pool) => CompletionFuture::new(pool.start_release()).await,
         }
     }
 

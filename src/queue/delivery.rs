@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::time::Duration;
 
+use super::cluster::ClusterDelivery;
 use super::end::{End, IntoEnd, failure_reason};
 use super::job_record::JobRecord;
 use super::local::LocalDelivery;
@@ -31,6 +32,7 @@ pub struct Delivery(pub(super) Acquired);
 pub(super) enum Acquired {
     Local(LocalDelivery),
     Remote(RemoteDelivery),
+    Cluster(ClusterDelivery),
 }
 
 impl Delivery {
@@ -42,10 +44,15 @@ impl Delivery {
         Delivery(Acquired::Remote(job))
     }
 
+    pub(super) fn cluster(job: ClusterDelivery) -> Self {
+        Delivery(Acquired::Cluster(job))
+    }
+
     pub(super) fn lease(&self) -> &dyn Lease {
         match &self.0 {
             Acquired::Local(job) => job,
             Acquired::Remote(job) => job,
+            Acquired::Cluster(job) => job.lease(),
         }
     }
 
@@ -151,6 +158,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.end(end.into_end()),
             Acquired::Remote(job) => job.end(end.into_end(), true),
+            Acquired::Cluster(job) => job.end(end.into_end()),
         }
     }
 
@@ -164,6 +172,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.end_async(end).await,
             Acquired::Remote(job) => job.end(end, true).await,
+            Acquired::Cluster(job) => job.end(end).await,
         }
     }
 
@@ -172,6 +181,7 @@ impl Delivery {
         match self.0 {
             Acquired::Local(job) => job.submit_async(end).await,
             Acquired::Remote(job) => job.end(end, false),
+            Acquired::Cluster(job) => job.end(end),
         }
     }
 
@@ -180,6 +190,7 @@ impl Delivery {
         match &mut self.0 {
             Acquired::Local(job) => job.release_on_drop(),
             Acquired::Remote(job) => job.release_on_drop(),
+            Acquired::Cluster(job) => job.release_on_drop(),
         }
     }
 }
@@ -208,6 +219,7 @@ impl Deref for Delivery {
         match &self.0 {
             Acquired::Local(job) => job.record(),
             Acquired::Remote(job) => job.record(),
+            Acquired::Cluster(job) => job.record(),
         }
     }
 }

@@ -11,6 +11,7 @@
 mod async_workers;
 mod builder;
 pub(crate) mod calls;
+mod cluster;
 mod control;
 mod dead_letters;
 mod deliveries;
@@ -41,6 +42,8 @@ pub use crate::share::{
 };
 pub use async_workers::AsyncWorkers;
 pub use builder::JobBuilder;
+#[cfg(feature = "kafka")]
+pub(crate) use cluster::{ClusterQueueSettings, FetchedRecord, LOCK_RESERVE, ShareClient, ShareTransport};
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};
 pub use deliveries::Deliveries;

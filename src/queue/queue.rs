@@ -1,9 +1,13 @@
 //! A job queue that needs no knowledge of Kafka.
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
 use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
+use super::cluster::{BACKOFF_KEY, JOB_TIMEOUT_KEY, unsupported};
+#[cfg(feature = "kafka")]
+use super::cluster::{ClusterPool, ClusterQueueSettings, ShareTransport};
 use super::deliveries::{Deliveries, Source, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
@@ -30,7 +34,8 @@ use crate::types::{Durability, Timestamp};
 /// [`job`](Queue::job) pushes a job with options, and returns an id for [`status`](Queue::status) and [`cancel`](Queue::cancel).
 /// [`work_async`](Queue::work_async) and [`work`](Queue::work) run the jobs.
 ///
-/// A queue is a topic with a share group of the same name, so all calls for topics and share groups also work on it.
+/// A queue is a topic with a share group of the same name, so all calls for topics and share groups also work on it. A queue
+/// [on a Kafka cluster](crate::manual::cluster#queues) has fewer features.
 #[derive(Clone, Debug)]
 pub struct Queue {
     name: Arc<str>,
@@ -44,6 +49,9 @@ pub struct Queue {
 pub(super) enum Backend {
     Local(Arc<Engine>),
     Remote(Arc<Client>),
+    /// A Kafka cluster, which has no such calls.
+    #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this backend"))]
+    Cluster,
 }
 
 /// The settings of a [`Queue`]. [`Broker::queue_with`] stores them with the queue.
@@ -65,6 +73,8 @@ pub(super) enum Backend {
 pub struct QueueConfig {
     group: ShareConsumerConfig,
     topic: TopicConfig,
+    /// The keys that were set explicitly, among those whose default a cluster cannot provide.
+    explicit_keys: BTreeSet<&'static str>,
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
@@ -81,7 +91,7 @@ impl QueueConfig {
     /// power loss.
     pub fn new() -> Self {
         let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
-        QueueConfig { group: ShareConsumerConfig::new(), topic }
+        QueueConfig { group: ShareConsumerConfig::new(), topic, explicit_keys: BTreeSet::new() }
     }
 
     /// Sets the number of attempts after which a job moves to the dead-letter topic. The range is 1 to 32767, and the
@@ -101,6 +111,7 @@ impl QueueConfig {
     /// The delay after the nth attempt is n⁴ times as long, up to one day.
     pub fn retry_backoff(mut self, wait: Duration) -> Self {
         self.group = self.group.share_retry_backoff(wait.min(MAX_DURATION_SETTING));
+        self.explicit_keys.insert(BACKOFF_KEY);
         self
     }
 
@@ -115,6 +126,7 @@ impl QueueConfig {
     /// again while its handler is still running.
     pub fn job_timeout(mut self, time: Duration) -> Self {
         self.group = self.group.max_poll_interval(time.min(MAX_DURATION_SETTING));
+        self.explicit_keys.insert(JOB_TIMEOUT_KEY);
         self
     }
 
@@ -187,6 +199,7 @@ impl QueueConfig {
     /// Replaces all settings of the share group, including those set so far. `group.id` is always the queue's name.
     pub fn group(mut self, config: ShareConsumerConfig) -> Self {
         self.group = config;
+        self.explicit_keys.clear();
         self
     }
 
@@ -196,6 +209,18 @@ impl QueueConfig {
     pub fn topic(mut self, config: TopicConfig) -> Self {
         self.topic = config;
         self
+    }
+
+    pub(super) fn group_settings(&self) -> &ShareConsumerConfig {
+        &self.group
+    }
+
+    pub(super) fn topic_settings(&self) -> &TopicConfig {
+        &self.topic
+    }
+
+    pub(super) fn is_explicit(&self, key: &str) -> bool {
+        self.explicit_keys.contains(key)
     }
 }
 
@@ -322,6 +347,22 @@ impl Queue {
         })
     }
 
+    /// Creates the handle of a queue whose topics and share group exist on a cluster.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn for_cluster(
+        transport: Box<dyn ShareTransport>,
+        name: &str,
+        settings: ClusterQueueSettings,
+        job_timeout: Duration,
+        max_job_bytes: usize,
+    ) -> Result<Self> {
+        let producer = transport.producer(super::cluster::producer_config(max_job_bytes))?;
+        producer.partitions_for(name)?; // so that the first push does not block a task
+        let pool = ClusterPool::new(transport, name.into(), settings, job_timeout, max_job_bytes);
+        let deliveries = Deliveries(Source::Cluster(pool));
+        Ok(Queue { name: name.into(), producer: Arc::new(producer), deliveries, backend: Backend::Cluster })
+    }
+
     /// Returns the queue's name, which is also the name of its topic and its group.
     pub fn name(&self) -> &str {
         &self.name
@@ -339,18 +380,23 @@ impl Queue {
         &self.deliveries
     }
 
-    /// Runs a call in the process that has the directory open.
-    pub(super) fn call<C: Run<Engine>>(&self, call: C) -> Result<C::Response> {
+    /// Runs a call in the process that has the directory open. On a cluster, it fails with an error that names `feature`.
+    pub(super) fn call<C: Run<Engine>>(&self, feature: &str, call: C) -> Result<C::Response> {
         match &self.backend {
             Backend::Local(engine) => call.run(engine),
             Backend::Remote(client) => client.call(&call),
+            Backend::Cluster => Err(unsupported(feature)),
         }
+    }
+
+    fn check_not_on_cluster(&self, feature: &str) -> Result<()> {
+        if matches!(self.backend, Backend::Cluster) { Err(unsupported(feature)) } else { Ok(()) }
     }
 
     fn now(&self) -> Timestamp {
         match &self.backend {
             Backend::Local(engine) => engine.clock.now(),
-            Backend::Remote(_) => SystemClock.now(),
+            Backend::Remote(_) | Backend::Cluster => SystemClock.now(),
         }
     }
 
@@ -477,6 +523,7 @@ impl Queue {
     ///
     /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
+        self.check_not_on_cluster("work_until_empty")?;
         self.run_on_threads(workers, || {
             self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
         })
@@ -504,6 +551,7 @@ impl Queue {
 
     /// Acquires a job for a handler. If none is available, first does the background work that could make one available.
     pub(super) fn take_due(&self) -> Result<Option<Delivery>> {
+        self.check_not_on_cluster("run_due")?;
         if let Some(job) = self.deliveries.acquire(true)? {
             return Ok(Some(job));
         }
@@ -517,7 +565,7 @@ impl Queue {
         if let Source::Remote(pool) = &self.deliveries.0 {
             pool.wait_for_ends();
         }
-        self.call(CompleteReplacements { queue: self.shared_name() })?;
+        self.call("run_due", CompleteReplacements { queue: self.shared_name() })?;
         self.deliveries.acquire(true)
     }
 
@@ -580,7 +628,7 @@ impl Queue {
     ///
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     pub fn len(&self) -> Result<u64> {
-        self.call(CountJobs { queue: self.shared_name() })
+        self.call("counting jobs", CountJobs { queue: self.shared_name() })
     }
 
     /// Returns whether all jobs are done.
@@ -610,7 +658,7 @@ impl Queue {
     ///
     /// The same as [`len`](Queue::len).
     pub fn describe(&self) -> Result<ShareGroupDescription> {
-        self.call(DescribeShareGroup { group: self.shared_name() })
+        self.call("descriptions", DescribeShareGroup { group: self.shared_name() })
     }
 }
 

@@ -53,7 +53,10 @@ impl Queue {
     }
 
     pub(crate) fn declare_recurring(&self, name: &str, recurrence: Recurrence, record: OwnedRecord) -> Result<()> {
-        self.call(DeclareRecurring { queue: self.shared_name(), name: name.to_owned(), recurrence, record })
+        self.call(
+            "recurring jobs",
+            DeclareRecurring { queue: self.shared_name(), name: name.to_owned(), recurrence, record },
+        )
     }
 
     /// Returns the recurring jobs with their next runs, sorted by name.
@@ -62,7 +65,7 @@ impl Queue {
     ///
     /// The same as [`is_paused`](Queue::is_paused).
     pub fn recurring_jobs(&self) -> Result<Vec<RecurringJob>> {
-        self.call(ListRecurring { queue: self.shared_name() })
+        self.call("recurring jobs", ListRecurring { queue: self.shared_name() })
     }
 
     /// Pushes a recurring job now, even if it is paused or its previous job is unfinished. Its next run does not change.
@@ -72,7 +75,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if there is no such entry, and the errors of a
     /// [push](super::JobBuilder::push).
     pub fn trigger_recurring(&self, name: &str) -> Result<JobId> {
-        self.call(TriggerRecurring { queue: self.shared_name(), name: name.to_owned() })
+        self.call("recurring jobs", TriggerRecurring { queue: self.shared_name(), name: name.to_owned() })
     }
 
     /// Stops pushing a recurring job until [`resume_recurring`](Queue::resume_recurring).
@@ -81,7 +84,10 @@ impl Queue {
     ///
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if there is no such entry, and the errors of [`pause`](Queue::pause).
     pub fn pause_recurring(&self, name: &str) -> Result<()> {
-        self.call(SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: true })
+        self.call(
+            "recurring jobs",
+            SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: true },
+        )
     }
 
     /// Resumes a recurring job with its next occurrence. Those during the pause do not count as missed.
@@ -90,7 +96,10 @@ impl Queue {
     ///
     /// The same as [`pause_recurring`](Queue::pause_recurring).
     pub fn resume_recurring(&self, name: &str) -> Result<()> {
-        self.call(SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: false })
+        self.call(
+            "recurring jobs",
+            SetRecurringPaused { queue: self.shared_name(), name: name.to_owned(), is_paused: false },
+        )
     }
 
     /// Removes a recurring job, and returns whether it existed. Jobs that it has already pushed stay in the queue.
@@ -99,6 +108,6 @@ impl Queue {
     ///
     /// The errors of [`pause`](Queue::pause).
     pub fn remove_recurring(&self, name: &str) -> Result<bool> {
-        self.call(RemoveRecurring { queue: self.shared_name(), name: name.to_owned() })
+        self.call("recurring jobs", RemoveRecurring { queue: self.shared_name(), name: name.to_owned() })
     }
 }

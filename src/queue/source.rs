@@ -1,4 +1,4 @@
-//! What the public types need from a pool of workers and from a delivery, in this process or in another one.
+//! The interfaces of a pool of workers and of a delivery, whether the queue is local, in another process or on a cluster.
 
 use std::time::{Duration, Instant};
 

@@ -19,7 +19,7 @@ use crate::wait::{Completion, CompletionFuture, Reply, Waiter};
 /// `share.coordinator.state.topic.durability` requires. If the acknowledgement failed and you drop this without reading the result,
 /// the error is logged.
 ///
-/// Through a [`Connection`](crate::Connection), the acknowledgement is in the log only once this has resolved.
+/// Through a [`Connection`](crate::Connection) and on a cluster, the acknowledgement is in the log only once this has resolved.
 #[derive(Debug)]
 pub struct ShareAck {
     write: CompletionFuture<AckStateLogWrite>,

@@ -45,6 +45,7 @@ const THREADS: &[&str] = &[
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",
+    "kafka/share.rs",
     "record/crc.rs",
     "sys/erased_error.rs",
     "sys/unix/barrier.rs",

@@ -9,5 +9,6 @@ mod errors;
 mod kafka;
 mod mirror;
 mod partitions;
+mod queues;
 mod settings;
 mod timeouts;

@@ -20,7 +20,7 @@ use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name};
 
-/// A connection to a Kafka cluster. It creates the same [`Producer`] and [`Consumer`] types as a [`Broker`], so a
+/// A connection to a Kafka cluster. It creates the same [`Producer`], [`Consumer`] and [`Queue`](crate::queue::Queue) types as a [`Broker`], so a
 /// program that outgrows one machine only needs different settings. The [manual](crate::manual::cluster) lists the
 /// differences.
 ///
@@ -120,6 +120,10 @@ impl Cluster {
         })))
     }
 
+    pub(super) fn connection(&self) -> &ClusterConnection {
+        &self.0
+    }
+
     /// Creates a producer that sends to the cluster. See [`Broker::producer`].
     ///
     /// # Errors
@@ -190,7 +194,7 @@ impl Cluster {
         self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)
     }
 
-    /// Closes the connection. Its producers then accept no more records, and its consumers return
+    /// Closes the connection. Its producers then accept no more records, and its consumers and queues return
     /// [`Closed`](ErrorKind::Closed). Close them first, as with a broker.
     ///
     /// # Errors

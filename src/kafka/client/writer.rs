@@ -185,7 +185,13 @@ impl KafkaWriter {
         // Idempotence is on by default here and in Kafka, but not in librdkafka. As in Kafka, that default yields to
         // settings that conflict with it, which librdkafka rejects.
         let created = match config.get_enable_idempotence() && client.get("enable.idempotence").is_none() {
-            true => create(client.clone().set("enable.idempotence", "true")).or_else(|_| create(&client)),
+            true => create(client.clone().set("enable.idempotence", "true")).or_else(|_| {
+                create(&client).inspect(|_| {
+                    tracing::warn!(
+                        "the producer's settings conflict with idempotence, so a retry can duplicate records"
+                    )
+                })
+            }),
             false => create(&client),
         };
         let client = Arc::new(created.map_err(|error| config_failure(error).into_error())?);

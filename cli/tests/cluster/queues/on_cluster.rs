@@ -1,0 +1,99 @@
+//! Behaviour that only queues on a cluster have.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use thalweg::kafka::Cluster;
+use thalweg::queue::{Priority, QueueConfig};
+use thalweg::{CleanupPolicy, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
+
+use super::{Check, assert_drained, config, dead_letter, header, take};
+
+pub(super) const CHECKS: &[Check<Cluster>] = &[
+    ("unsupported", features_that_kafka_lacks_are_refused),
+    ("unclaimed", job_that_no_worker_claims_uses_no_attempt),
+    ("batch", batch_of_another_producer_is_shared_with_other_handles),
+    ("large", job_too_large_for_a_retry_is_dead_lettered),
+];
+
+fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
+    let second = Duration::from_secs(1);
+    for (config, key) in [
+        (QueueConfig::new().retry_backoff(second), "share.retry.backoff.ms"),
+        (QueueConfig::new().one_at_a_time_by_key(), "share.order"),
+        (QueueConfig::new().rate_limit(5, second), "share.rate.limit.records"),
+    ] {
+        let error = cluster.queue_with(name, config).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::InvalidConfig { key: found, .. } if found == key), "{error}");
+    }
+    assert!(cluster.topic(name).is_err(), "a refused queue must not be created");
+    cluster.create_topic("compacted", 1, TopicConfig::new().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    assert!(cluster.queue("compacted").unwrap_err().to_string().contains("would lose jobs"));
+
+    let queue = cluster.queue(name).unwrap();
+    assert!(cluster.topic(name).unwrap().config().to_properties().contains(&("retention.ms", "-1".to_owned())));
+    let id = queue.job("only").push().wait().unwrap().id;
+    let job = take(&queue);
+    let errors = [
+        queue.job("x").priority(Priority::High).push().wait().unwrap_err(),
+        queue.job("x").delay(second).push().wait().unwrap_err(),
+        queue.job("x").unique("k").push().wait().unwrap_err(),
+        queue.push_after(second, "x").map(drop).unwrap_err(),
+        queue.cron("c", "* * * * *", "UTC", "x").unwrap_err(),
+        queue.status(id).unwrap_err(),
+        queue.finished(id).wait().unwrap_err(),
+        queue.cancel(id).unwrap_err(),
+        queue.pause().unwrap_err(),
+        queue.len().unwrap_err(),
+        queue.unfinished_jobs(1).unwrap_err(),
+        queue.run_due(|_| ()).unwrap_err(),
+        queue.work_until_empty(1, |_| ()).unwrap_err(),
+        job.renew().unwrap_err(),
+        job.set_progress(1).unwrap_err(),
+        job.set_result("x").unwrap_err(),
+        job.postpone(second).wait().unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.to_string().contains("Kafka cluster does not support"), "{error}");
+    }
+    let job = take(&queue);
+    assert_eq!((job.id(), job.delivery_count()), (id, 2));
+    job.accept().wait().unwrap();
+    assert_drained(&queue);
+}
+
+fn job_that_no_worker_claims_uses_no_attempt(cluster: &Cluster, name: &str) {
+    let [idle, active] = [(); 2].map(|()| cluster.queue_with(name, config().max_attempts(1)).unwrap());
+    idle.push("first").unwrap().wait().unwrap();
+    take(&idle).accept().wait().unwrap();
+    assert_drained(&idle); // its fetch stays in flight, and acquires the next job
+    let pushed = idle.job("second").push().wait().unwrap();
+    std::thread::sleep(Duration::from_secs(1));
+    let job = take(&active);
+    assert_eq!((job.id(), job.delivery_count()), (pushed.id, 1));
+}
+
+fn batch_of_another_producer_is_shared_with_other_handles(cluster: &Cluster, name: &str) {
+    let [slow, other] = [(); 2].map(|()| cluster.queue(name).unwrap());
+    let values: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+    let producer = cluster.producer(ProducerConfig::new().linger(Duration::from_millis(500))).unwrap();
+    producer.send_all(values.iter().map(|value| ProducerRecord::new(name, value))).unwrap().wait().unwrap();
+    let held = take(&slow);
+    let mut seen = BTreeSet::from([held.text().into_owned()]);
+    for _ in 1..values.len() {
+        let job = take(&other);
+        assert!(job.delivery_count() == 1 && seen.insert(job.text().into_owned()));
+        job.accept().wait().unwrap();
+    }
+    held.accept().wait().unwrap();
+}
+
+fn job_too_large_for_a_retry_is_dead_lettered(cluster: &Cluster, name: &str) {
+    let queue = cluster.queue_with(name, config().topic(TopicConfig::new().max_message_bytes(2000))).unwrap();
+    let payload = vec![b'x'; 1920];
+    queue.push(&payload).unwrap().wait().unwrap();
+    take(&queue).fail("busy").wait().unwrap();
+    let letter = dead_letter(cluster, name);
+    assert_eq!(letter.value, Some(payload));
+    assert_eq!(header(&letter, "__dlq.errors.message"), "busy (a retry would exceed max.message.bytes)");
+}

@@ -1,0 +1,112 @@
+//! Queues on a cluster that denies requests or restarts. The cluster is thalweg's own server.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use thalweg::kafka::Cluster;
+use thalweg::server::{Server, ServerConfig};
+use thalweg::{Broker, BrokerConfig, ErrorKind, TopicConfig};
+
+use super::{TIMEOUT, assert_drained, config, dead_letter, take};
+
+/// The permissions that the manual lists.
+const MINIMAL_RULES: [&str; 8] = [
+    "allow * create topic *",
+    "allow * read topic jobs",
+    "allow * write topic jobs",
+    "allow * describe-configs topic jobs",
+    "allow * write topic dlq.jobs",
+    "allow * read group jobs",
+    "allow * describe-configs group jobs",
+    "allow * alter-configs group jobs",
+];
+
+fn with_rules(omitted: &str, test: impl FnOnce(&Cluster, &Broker)) {
+    let dir = tempfile::tempdir().unwrap();
+    let rules: Vec<_> = MINIMAL_RULES.into_iter().filter(|rule| *rule != omitted).collect();
+    std::fs::write(dir.path().join("rules"), rules.join("\n")).unwrap();
+    let config = ServerConfig::new().acl_file(dir.path().join("rules"));
+    let server = thalweg::testing::server_with(BrokerConfig::new(), config).unwrap();
+    test(&Cluster::connect(server.bootstrap_servers()).unwrap(), server.broker());
+}
+
+#[test]
+fn documented_permissions_suffice() {
+    with_rules("", |cluster, broker| {
+        let queue = cluster.queue_with("jobs", config().job_timeout(Duration::from_secs(50))).unwrap();
+        let id = queue.job("x").push().wait().unwrap().id;
+        take(&queue).fail("once").wait().unwrap();
+        take(&queue).reject("never").wait().unwrap();
+        let letters = broker.dead_letters("jobs").unwrap();
+        assert_eq!(
+            Vec::from_iter(letters.iter().map(|letter| (letter.job_id(), &*letter.message))),
+            [(Some(id), "never")]
+        );
+    });
+}
+
+#[test]
+fn missing_permission_reaches_the_caller() {
+    with_rules("allow * alter-configs group jobs", |cluster, _| {
+        let error = cluster.queue_with("jobs", config().job_timeout(Duration::from_secs(50))).unwrap_err();
+        assert!(!error.is_retriable() && error.to_string().contains("grant AlterConfigs"), "{error}");
+    });
+    for omitted in ["allow * read group jobs", "allow * read topic jobs"] {
+        with_rules(omitted, |cluster, _| {
+            let error = cluster.queue("jobs").unwrap().take(TIMEOUT).unwrap_err();
+            assert!(!error.is_retriable() && error.to_string().contains("uthoriz"), "{error}");
+        });
+    }
+}
+
+#[test]
+fn job_is_kept_until_its_dead_letter_can_be_written() {
+    let server = thalweg::testing::server().unwrap();
+    let broker = server.broker();
+    broker.create_topic("dlq.jobs", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
+    let queue = Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap();
+    queue.push_all(["dead", "next"]).unwrap().wait().unwrap();
+    let error = take(&queue).reject("never").wait().unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }), "{error}");
+    assert!(queue.take(TIMEOUT).is_err(), "no job may start while an outcome cannot be stored");
+
+    broker.alter_topic("dlq.jobs", TopicConfig::new()).unwrap();
+    assert_eq!(dead_letter(broker, "jobs").value.unwrap(), b"dead");
+    let next = queue.take(TIMEOUT).or_else(|_| queue.take(TIMEOUT)).unwrap().unwrap();
+    assert_eq!(next.text(), "next");
+}
+
+#[test]
+fn workers_continue_after_a_restart_of_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let start = || {
+        let broker = Broker::open(dir.path()).unwrap();
+        (Server::bind(&broker, ServerConfig::new().listeners(&address)).unwrap(), broker)
+    };
+    let (server, broker) = start();
+    let queue = Cluster::connect(&address).unwrap().queue("jobs").unwrap();
+    queue.push_all(["done", "interrupted"]).unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
+    let interrupted = take(&queue);
+    drop(server);
+    broker.close().unwrap();
+
+    let _restarted = start();
+    assert!(interrupted.accept().wait().is_err());
+    let job = take(&queue);
+    assert_eq!(job.text(), "interrupted");
+    job.accept().wait().unwrap();
+    assert_drained(&queue);
+}
+
+#[test]
+fn closing_the_cluster_ends_a_waiting_take() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    assert_drained(&queue);
+    let taker = std::thread::spawn(move || queue.take(TIMEOUT).map(drop));
+    cluster.close().unwrap();
+    assert_eq!(*taker.join().unwrap().unwrap_err().kind(), ErrorKind::Closed);
+}
