@@ -22,7 +22,7 @@ pub(crate) trait Run<Context>: Call {
     fn run(self, context: &Context) -> Result<Self::Response>;
 }
 
-/// What a client does with a request that it has sent, if the connection is lost before the response arrives.
+/// How a client treats a request that it has sent, if the connection is lost before the response arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallKind {
     /// It repeats the request, which is harmless.

@@ -22,7 +22,7 @@ use crate::types::Timestamp;
 /// The largest total size of the jobs in one listing for another process.
 const LISTING_BYTES_MAX: usize = 64 << 20;
 
-/// What a listed job counts toward that size, in addition to its content.
+/// The bytes that a listed job counts toward that size, in addition to its content.
 const LISTED_JOB_OVERHEAD_BYTES: usize = 256;
 
 /// Returns the state of a queue's jobs. It is looked up for each call, because a handle outlives a deletion of its queue.

@@ -21,7 +21,7 @@ pub(super) struct DeadLetterRedrive<'a> {
     first_error: Option<Error>,
 }
 
-/// What has become of one dead letter.
+/// The result of resending one dead letter.
 enum Resent {
     /// Its record ends at this offset, and is not synced yet. The ticket is that of a job which has returned to its queue.
     Appended {

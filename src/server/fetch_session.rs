@@ -37,7 +37,7 @@ pub(super) struct PartitionKey {
     pub(super) index: i32,
 }
 
-/// What a client requests from one partition.
+/// A client's request for one partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartitionRequest {
     pub(super) offset: Offset,

@@ -13,7 +13,7 @@ use crate::types::{ConsumedRecord, Offset, Timestamp};
 const PAGE_BYTES: usize = 1 << 20;
 const LETTERS_PER_READ: usize = 32;
 
-/// What a letter counts toward a page, in addition to its content.
+/// The bytes that a letter counts toward a page, in addition to its content.
 const LETTER_OVERHEAD_BYTES: usize = 512;
 
 /// The number of letters that one request selects. It fits the lowest limit on the size of a request.

@@ -20,7 +20,7 @@ use crate::sys::PeerRights;
 /// A call that may block for long, with its encoded result.
 pub(super) type BlockingCall = Box<dyn FnOnce(&Broker) -> Result<Vec<u8>> + Send>;
 
-/// What a session must do for a request.
+/// The next step of a session for a request.
 pub(super) enum Handling {
     NoResponse,
     /// Ends the wait of the request with this id.
@@ -32,7 +32,7 @@ pub(super) enum Handling {
     Blocking(BlockingCall),
 }
 
-/// What a request can use of its session.
+/// The parts of a session that a request can use.
 pub(super) struct RequestContext<'a> {
     pub(super) broker: &'a Broker,
     pub(super) jobs: &'a Rc<LentJobs>,

@@ -41,7 +41,7 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The largest number of calls of a session that run on threads of their own.
 const BLOCKING_CALLS_MAX: usize = 4;
 
-/// What all sessions of a broker share.
+/// The state that all sessions of a broker share.
 #[derive(Debug)]
 pub(super) struct SessionContext {
     pub(super) broker: Broker,

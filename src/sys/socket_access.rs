@@ -7,7 +7,7 @@ pub(crate) struct FileId {
     pub(crate) inode: u64,
 }
 
-/// What the user of a connecting process may do.
+/// The permission of a connecting process's user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(any(not(unix), thalweg_portable), expect(dead_code, reason = "this platform has no socket"))]
 pub(crate) enum PeerRights {

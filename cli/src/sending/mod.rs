@@ -25,7 +25,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum bytes that are sent but not yet durable. Large writes are the most efficient for the device.
 const MAX_IN_FLIGHT_BYTES: usize = 32 << 20;
 
-/// What a record in flight counts beyond its line, so that short lines take bounded memory too.
+/// The bytes that a record in flight counts beyond its line, so that short lines take bounded memory too.
 const BYTES_PER_ACKNOWLEDGEMENT: usize = 100;
 
 /// Returns the producer configuration for sending lines. Retries are off, because a local disk error is unlikely to

@@ -55,7 +55,7 @@ pub(super) struct WaitingBatch {
     pub(super) records: Vec<QueuedRecord>,
     /// The strongest durability that one of its records requests.
     pub(super) durability: Durability,
-    /// What it counts toward `buffer.memory`, in bytes.
+    /// The bytes that it counts toward `buffer.memory`.
     pub(super) size: usize,
 }
 

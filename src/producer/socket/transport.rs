@@ -30,7 +30,7 @@ use crate::wait::{Deadlines, OneShot, check_may_wait_for_replies};
 /// The bytes of a request that are reserved for what accompanies a batch: names, and the growth of incompressible data.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
-/// What a record counts toward `buffer.memory` in addition to its bytes.
+/// The overhead of a record in `buffer.memory`, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 256;
 
 #[derive(Debug)]

@@ -31,7 +31,7 @@ pub(in crate::queue) struct LocalDelivery {
     is_released_on_drop: bool,
 }
 
-/// What the handler has reported during one delivery.
+/// The reports of the handler during one delivery.
 #[derive(Debug, Default)]
 struct HandlerReports {
     result: Option<Vec<u8>>,
