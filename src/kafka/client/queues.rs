@@ -28,7 +28,8 @@ const LOCK_DURATION_KEY: &str = "share.record.lock.duration.ms";
 const LOCK_DURATION_MIN: Duration = Duration::from_secs(15);
 
 /// The properties that librdkafka rejects for a share consumer. A cluster may have them for its other consumers.
-const NOT_FOR_SHARE_CONSUMERS: [&str; 15] = [
+const NOT_FOR_SHARE_CONSUMERS: [&str; 20] = [
+    "allow.auto.create.topics",
     "auto.offset.reset",
     "consume.callback.max.messages",
     "enable.auto.commit",
@@ -37,12 +38,16 @@ const NOT_FOR_SHARE_CONSUMERS: [&str; 15] = [
     "fetch.queue.backoff.ms",
     "group.instance.id",
     "group.protocol",
+    "group.protocol.type",
     "group.remote.assignor",
+    "heartbeat.interval.ms",
     "isolation.level",
     "message.copy.max.bytes",
     "partition.assignment.strategy",
     "queued.max.messages.kbytes",
     "queued.min.messages",
+    "session.timeout.ms",
+    "socket.max.fails",
     "topic.blacklist",
 ];
 

@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use thalweg::kafka::Cluster;
+use thalweg::kafka::{Cluster, ClusterConfig};
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, ErrorKind, TopicConfig};
 
@@ -74,6 +74,20 @@ fn job_is_kept_until_its_dead_letter_can_be_written() {
     assert_eq!(dead_letter(broker, "jobs").value.unwrap(), b"dead");
     let next = queue.take(TIMEOUT).or_else(|_| queue.take(TIMEOUT)).unwrap().unwrap();
     assert_eq!(next.text(), "next");
+}
+
+#[test]
+fn workers_ignore_properties_that_share_consumers_reject() {
+    let server = thalweg::testing::server().unwrap();
+    let config = ClusterConfig::new(server.bootstrap_servers())
+        .property("allow.auto.create.topics", "false")
+        .property("group.protocol.type", "consumer")
+        .property("heartbeat.interval.ms", "3000")
+        .property("session.timeout.ms", "45000")
+        .property("socket.max.fails", "3");
+    let queue = Cluster::connect(config).unwrap().queue("jobs").unwrap();
+    queue.push("x").unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
 }
 
 #[test]
