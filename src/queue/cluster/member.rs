@@ -122,6 +122,7 @@ impl Member<'_> {
             }
             was_stalled = true;
             self.waiter.wait_until(Some(SystemClock.instant() + STORE_BACKOFF));
+            endings.extend(self.pool.take_endings(self.number)); // the other jobs of the batch must not wait
         }
         if was_stalled {
             self.pool.set_stalled(self.number, None);

@@ -348,6 +348,11 @@ impl PoolCore {
         }
     }
 
+    /// Removes and returns the outcomes that wait for a member.
+    pub(super) fn take_endings(&self, number: MemberNumber) -> Vec<Ending> {
+        self.state.lock().members.get_mut(&number).map(|member| std::mem::take(&mut member.endings)).unwrap_or_default()
+    }
+
     /// Offers fetched jobs to the workers, except those that already have an outcome.
     pub(super) fn admit(&self, number: MemberNumber, jobs: Vec<(Job, Option<Outcome>)>) {
         let mut state = self.state.lock();

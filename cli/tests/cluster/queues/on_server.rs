@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg::kafka::{Cluster, ClusterConfig};
 use thalweg::server::{Server, ServerConfig};
-use thalweg::{Broker, BrokerConfig, ErrorKind, TopicConfig};
+use thalweg::{Broker, BrokerConfig, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
 use super::{TIMEOUT, assert_drained, config, dead_letter, take};
 
@@ -88,6 +88,18 @@ fn workers_ignore_properties_that_share_consumers_reject() {
     let queue = Cluster::connect(config).unwrap().queue("jobs").unwrap();
     queue.push("x").unwrap().wait().unwrap();
     take(&queue).accept().wait().unwrap();
+}
+
+#[test]
+fn unwritable_dead_letter_does_not_delay_other_outcomes_of_its_batch() {
+    let server = thalweg::testing::server().unwrap();
+    server.broker().create_topic("dlq.jobs", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
+    let queue = Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap();
+    let producer = server.broker().producer(ProducerConfig::new()).unwrap();
+    producer.send_all(["dead", "done"].map(|job| ProducerRecord::new("jobs", job))).unwrap().wait().unwrap();
+    let (dead, done) = (take(&queue), take(&queue));
+    dead.reject("never").wait().unwrap_err();
+    done.accept().wait_timeout(Duration::from_secs(20)).unwrap();
 }
 
 #[test]
