@@ -63,8 +63,15 @@ struct PoolState {
     error: Option<Error>,
     last_number: u64,
     is_released: bool,
-    /// The closing calls that wait for the last member, each with the number of jobs that it has returned to the queue.
-    closers: Vec<(Arc<OneShot<Result<u64>>>, u64)>,
+    closers: Vec<Closer>,
+}
+
+/// A closing call that waits for the last member.
+#[derive(Debug)]
+struct Closer {
+    reply: Arc<OneShot<Result<u64>>>,
+    /// The number of jobs that the call has returned to the queue, or why a member has left without storing an outcome.
+    result: Result<u64>,
 }
 
 #[derive(Debug)]
@@ -258,7 +265,7 @@ impl ClusterPool {
         if state.members.is_empty() {
             slot.complete(Ok(count));
         } else {
-            state.closers.push((slot, count));
+            state.closers.push(Closer { reply: slot, result: Ok(count) });
         }
         drop(state);
         self.0.watchers.wake_all();
@@ -396,6 +403,11 @@ impl PoolCore {
         let member = state.members.remove(&number);
         state.ready.retain(|held| held.member != number);
         state.running.retain(|_, held| held.member != number);
+        if let Some(error) = error.as_ref().filter(|_| member.as_ref().is_some_and(|member| member.is_stalled)) {
+            for closer in &mut state.closers {
+                closer.result = Err(error.clone());
+            }
+        }
         state.error = error.or(state.error.take());
         state.members.values().for_each(|member| member.waiter.wake());
         let closers = if state.members.is_empty() { std::mem::take(&mut state.closers) } else { Vec::new() };
@@ -404,8 +416,8 @@ impl PoolCore {
         for reply in member.into_iter().flat_map(|member| member.endings).filter_map(|ending| ending.reply) {
             reply.complete(Err(Error::new(ErrorKind::Closed)));
         }
-        for (closer, count) in closers {
-            closer.complete(Ok(count));
+        for closer in closers {
+            closer.reply.complete(closer.result);
         }
         wake_all(takers);
     }

@@ -103,6 +103,19 @@ fn unwritable_dead_letter_does_not_delay_other_outcomes_of_its_batch() {
 }
 
 #[test]
+fn close_fails_if_an_outcome_is_not_stored() {
+    let server = thalweg::testing::server().unwrap();
+    server.broker().create_topic("dlq.jobs", 1, TopicConfig::new().max_message_bytes(100)).unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    queue.push("dead").unwrap().wait().unwrap();
+    take(&queue).reject("never").wait().unwrap_err();
+    let error = queue.close(Duration::ZERO).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::RecordTooLarge { .. }), "{error}");
+    assert_eq!(take(&cluster.queue("jobs").unwrap()).text(), "dead");
+}
+
+#[test]
 fn workers_continue_after_a_restart_of_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
