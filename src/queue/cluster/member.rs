@@ -156,12 +156,16 @@ impl Member<'_> {
 
     fn wait_for_successor(&self, ending: &Ending, sent: Result<Option<Ack>>) -> Result<()> {
         let wait = |sent: Result<Option<Ack>>| sent?.map_or(Ok(()), |ack| ack.wait().map(drop));
-        match wait(sent) {
-            Err(error) if matches!(error.kind(), ErrorKind::RecordTooLarge { .. }) => {
-                wait(self.send_successor(ending, true))
-            }
-            result => result,
+        let is_too_large = |result: &Result<()>| {
+            result.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::RecordTooLarge { .. }))
+        };
+        let mut result = wait(sent);
+        if is_too_large(&result) && ending.outcome == Outcome::Returned {
+            // The job has not failed, and it fitted without the headers of a copy. Omitting them only changes its id.
+            let original = ProducerRecord::forward(&self.pool.queue, &ending.job.record);
+            result = wait(self.pool.producer()?.send(original).map(Some));
         }
+        if is_too_large(&result) { wait(self.send_successor(ending, true)) } else { result }
     }
 
     fn accept(&mut self, endings: Vec<Ending>) {

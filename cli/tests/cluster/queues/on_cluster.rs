@@ -92,7 +92,10 @@ fn job_too_large_for_a_retry_is_dead_lettered(cluster: &Cluster, name: &str) {
     let queue = cluster.queue_with(name, config().topic(TopicConfig::new().max_message_bytes(2000))).unwrap();
     let payload = vec![b'x'; 1920];
     queue.push(&payload).unwrap().wait().unwrap();
-    take(&queue).fail("busy").wait().unwrap();
+    take(&queue).postpone(Duration::ZERO).wait().unwrap(); // a job that has not failed stays in the queue
+    let job = take(&queue);
+    assert_eq!(job.delivery_count(), 1);
+    job.fail("busy").wait().unwrap();
     let letter = dead_letter(cluster, name);
     assert_eq!(letter.value, Some(payload));
     assert_eq!(header(&letter, "__dlq.errors.message"), "busy (a retry would exceed max.message.bytes)");
