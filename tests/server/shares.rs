@@ -371,6 +371,58 @@ fn records_are_redelivered_when_share_member_leaves_or_times_out() {
     );
 }
 
+/// The expected responses are those of Kafka 4.2.1.
+#[test]
+fn repeated_share_requests_get_kafkas_responses() {
+    let server = with_records(12);
+    let mut a = RemoteShareMember::join(&server, "a");
+    assert_eq!(a.acquire(2), [(0, 1, 1)]);
+    a.epoch = 0;
+    assert_eq!(a.acquire(2), [(2, 3, 1)], "reopening the session should not release its records");
+    assert_eq!(a.acknowledge(&[(1, 1, &[ACCEPT])]), Code::None);
+    a.epoch -= 1;
+    assert_eq!(a.acknowledge(&[(1, 1, &[ACCEPT])]), Code::InvalidShareSessionEpoch);
+    assert_eq!(a.acknowledge(&[(1, 1, &[ACCEPT])]), Code::InvalidRecordState);
+    assert_eq!([(); 2].map(|()| a.acknowledge(&[(0, 0, &[ACCEPT])])), [Code::None; 2], "below the start offset");
+
+    let mut request = a.next_fetch(1);
+    let release = m!(share_fetch_request::AcknowledgementBatch {
+        first_offset: 2,
+        last_offset: 2,
+        acknowledge_types: vec![RELEASE]
+    });
+    let partitions = vec![m!(share_fetch_request::FetchPartition { acknowledgement_batches: vec![release] })];
+    request.topics = vec![m!(share_fetch_request::FetchTopic { topic_id: a.topic_id, partitions })];
+    assert_eq!(ranges(&a.wire.round_trip(2, &request)), [(2, 2, 2)]);
+    assert_eq!(Code::from(a.wire.round_trip(2, &request).error_code), Code::InvalidShareSessionEpoch);
+    request.share_session_epoch = 0;
+    assert_eq!(Code::from(a.wire.round_trip(2, &request).error_code), Code::InvalidRequest);
+    assert_eq!(a.acquire(1), [(4, 4, 1)], "the rejected requests should have no effect");
+
+    for expected in [Code::None, Code::ShareSessionNotFound] {
+        a.epoch = -1;
+        assert_eq!(a.acknowledge(&[(3, 3, &[ACCEPT])]), expected);
+    }
+    assert_eq!(a.acquire(3), [(2, 2, 3), (4, 4, 2), (5, 5, 1)]);
+    assert_eq!([(); 2].map(|()| Code::from(a.heartbeat(-1).error_code)), [Code::None, Code::UnknownMemberId]);
+}
+
+#[test]
+fn share_session_reopened_on_another_connection_takes_over_the_acquired_records() {
+    let server = with_records(4);
+    let [mut old, mut other] = ["a", "b"].map(|id| RemoteShareMember::join(&server, id));
+    assert_eq!(set_group_config(&mut old.wire, "share.record.lock.duration.ms", "600000"), Code::None);
+    assert_eq!(old.acquire(2), [(0, 1, 1)]);
+    let mut new = RemoteShareMember::new(WireClient::to(&server), server.broker(), "a");
+    assert_eq!(new.acquire(2), [(2, 3, 1)]);
+    old.wire.0.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(old.wire.read_frame(), None);
+    assert_eq!(ranges(&other.fetch(9, |request| request.max_wait_ms = 100)), []);
+    assert_eq!(new.acknowledge(&[(0, 0, &[ACCEPT]), (2, 3, &[ACCEPT])]), Code::None);
+    drop(new);
+    assert_eq!(other.acquire_waiting(9), [(1, 1, 2)]);
+}
+
 #[test]
 fn renewal_restarts_the_acquisition_lock() {
     let server = with_records(2);

@@ -63,7 +63,8 @@ impl SessionRegistry {
 pub(crate) struct ShareSession {
     members: Arc<RemoteMembers>,
     member_key: MemberKey,
-    /// The number that identifies this session as the owner of its acquisition locks.
+    /// The number that identifies this session as the owner of its acquisition locks. A session that replaces this one
+    /// inherits it.
     lock_owner_member_number: u32,
     next_epoch: Mutex<i32>,
     /// The session's partitions. Locked during acquisition, so that no record is acquired after the session closes.
@@ -76,21 +77,28 @@ pub(crate) struct ShareSession {
 }
 
 impl RemoteMembers {
-    /// Opens a share session for a member, and closes the member's previous session.
+    /// Opens a share session for a member. If the member has one already, the new session replaces it and takes over its
+    /// acquired records, as in Kafka. A client that has lost a response can therefore still acknowledge them.
     pub(crate) fn open_session(self: &Arc<Self>, name: MemberKey) -> Arc<ShareSession> {
+        let mut sessions = self.sessions.0.lock();
+        let previous = sessions.get(&name).and_then(Weak::upgrade);
+        // The thread that clears `is_open` decides between releasing the records and taking them over.
+        let replaced = previous.as_ref().filter(|previous| previous.is_open.swap(false, Ordering::AcqRel));
         let session = Arc::new(ShareSession {
             members: Arc::clone(self),
             member_key: name.clone(),
-            lock_owner_member_number: self.groups.context.next_member_number(),
+            lock_owner_member_number: replaced
+                .map_or_else(|| self.groups.context.next_member_number(), |replaced| replaced.lock_owner_member_number),
             next_epoch: Mutex::new(1),
             partitions: Mutex::default(),
             partitions_rejected_in_last_fetch: Mutex::default(),
             next_partition: AtomicUsize::new(0),
             is_open: AtomicBool::new(true),
         });
-        let previous = self.sessions.0.lock().insert(name, Arc::downgrade(&session));
-        if let Some(previous) = previous.and_then(|previous| previous.upgrade()) {
-            previous.close();
+        sessions.insert(name, Arc::downgrade(&session));
+        drop(sessions); // dropping `previous` may lock it
+        if let Some(replaced) = replaced {
+            replaced.partitions.lock().clear(); // waits for an acquisition in progress
         }
         session
     }
