@@ -13,6 +13,7 @@ use super::protocol::Disconnect;
 use crate::config::ServerConfig;
 use crate::error::{Error, Result};
 use crate::sync::Arc;
+use crate::wait::block_on;
 
 /// How long shutdown waits for blocking work that has already started.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,8 +76,9 @@ pub(super) enum WorkQueue {
     Decoding,
     /// Password verification, which is deliberately slow and can be triggered by unauthenticated clients.
     Authentication,
-    /// All work that may decompress a batch: validating an append, a lookup by time, and acquiring records for a share
+    /// All work that may decompress a batch: validating an append, a lookup by time, and reading records for a share
     /// group. The limit on its concurrency bounds the memory for decompression. Evictions for an append run here too.
+    /// Work in other queues may wait for this one, so work in this queue must not wait for another.
     Decompression,
 }
 
@@ -111,6 +113,12 @@ impl WorkQueues {
     pub(super) async fn run_on_current_thread<T>(&self, queue: WorkQueue, work: impl FnOnce() -> T) -> T {
         let _permit = self.0[queue as usize].acquire().await;
         tokio::task::block_in_place(work)
+    }
+
+    /// Blocks until `queue` has capacity, and occupies it until the result is dropped. This is for a handler that runs in
+    /// another queue. The caller must not hold a lock.
+    pub(super) fn enter_blocking(&self, queue: WorkQueue) -> impl Sized + '_ {
+        block_on(self.0[queue as usize].acquire())
     }
 
     /// Awaits a future whose `poll` may block, by running each poll through `run_on_current_thread`. Between polls, the

@@ -11,6 +11,8 @@ mod access;
 mod administration;
 mod bad_input;
 mod configs;
+#[cfg(target_os = "linux")]
+mod decompression;
 mod fetch_sessions;
 mod groups;
 mod large_records;

@@ -29,9 +29,9 @@ const RENEW: i8 = 4;
 type AcquiredRanges = Vec<(i64, i64, i16)>;
 
 /// A remote member that consumes partition 0 of `t`, in group `g` unless a test changes that.
-struct RemoteShareMember {
-    wire: WireClient,
-    group: KafkaString,
+pub(crate) struct RemoteShareMember {
+    pub(crate) wire: WireClient,
+    pub(crate) group: KafkaString,
     id: KafkaString,
     topic_id: KafkaUuid,
     /// The share session epoch of the next request.
@@ -39,7 +39,7 @@ struct RemoteShareMember {
 }
 
 impl RemoteShareMember {
-    fn new(wire: WireClient, broker: &Broker, id: &str) -> Self {
+    pub(crate) fn new(wire: WireClient, broker: &Broker, id: &str) -> Self {
         RemoteShareMember { wire, group: s("g"), id: s(id), topic_id: topic_id(broker, "t"), epoch: 0 }
     }
 
@@ -49,7 +49,7 @@ impl RemoteShareMember {
         member
     }
 
-    fn heartbeat(&mut self, member_epoch: i32) -> k::ShareGroupHeartbeatResponseData {
+    pub(crate) fn heartbeat(&mut self, member_epoch: i32) -> k::ShareGroupHeartbeatResponseData {
         let (group_id, member_id, subscribed_topic_names) =
             (self.group.clone(), self.id.clone(), (member_epoch == 0).then(|| vec![s("t")]));
         self.wire.round_trip(
@@ -72,7 +72,11 @@ impl RemoteShareMember {
         })
     }
 
-    fn fetch(&mut self, count: i32, change: impl FnOnce(&mut k::ShareFetchRequestData)) -> k::ShareFetchResponseData {
+    pub(crate) fn fetch(
+        &mut self,
+        count: i32,
+        change: impl FnOnce(&mut k::ShareFetchRequestData),
+    ) -> k::ShareFetchResponseData {
         let mut request = self.next_fetch(count);
         change(&mut request);
         self.wire.round_trip(2, &request)
@@ -108,7 +112,7 @@ impl RemoteShareMember {
     }
 }
 
-fn ranges(response: &k::ShareFetchResponseData) -> AcquiredRanges {
+pub(crate) fn ranges(response: &k::ShareFetchResponseData) -> AcquiredRanges {
     assert_eq!(response.error_code, 0);
     let parts = response.responses.iter().flat_map(|topic| &topic.partitions);
     let acquired = parts.inspect(|part| assert_eq!(part.error_code, 0)).flat_map(|part| &part.acquired_records);
@@ -147,13 +151,17 @@ fn local_worker(broker: &Broker, config: ShareConsumerConfig) -> Deliveries {
 
 /// Sets a configuration key of group `g`, or deletes it if `value` is `None`.
 fn set_group_config<'a>(wire: &mut WireClient, key: &str, value: impl Into<Option<&'a str>>) -> Code {
-    let value = value.into().map(s);
+    set_config_of(wire, "g", key, value.into())
+}
+
+pub(crate) fn set_config_of(wire: &mut WireClient, group: &str, key: &str, value: Option<&str>) -> Code {
+    let value = value.map(s);
     let config_operation = value.is_none().into();
     let configs =
         vec![m!(incremental_alter_configs_request::AlterableConfig { name: s(key), config_operation, value })];
     let group = m!(incremental_alter_configs_request::AlterConfigsResource {
         resource_type: 32,
-        resource_name: s("g"),
+        resource_name: s(group),
         configs
     });
     wire.round_trip(1, &m!(IncrementalAlterConfigsRequestData { resources: vec![group] })).responses[0]

@@ -87,6 +87,11 @@ impl DecompressedBuffer {
         self.0.as_slice()
     }
 
+    #[cfg(feature = "server")]
+    pub(in crate::log) fn capacity(&self) -> usize {
+        self.0.capacity()
+    }
+
     /// Returns the content as `Bytes` that keep the buffer alive.
     pub(in crate::log) fn to_shared_bytes(self: &Arc<Self>) -> Bytes {
         Bytes::from_owner(DecompressedBytesOwner(Arc::clone(self)))

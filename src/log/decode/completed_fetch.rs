@@ -95,6 +95,13 @@ impl CompletedFetch {
     pub(crate) fn fetched_bytes(&self) -> usize {
         self.fetched.len()
     }
+
+    /// Returns the heap memory in bytes that the remaining records hold. `is_mapped` tells whether the fetched batches
+    /// are memory-mapped.
+    #[cfg(feature = "server")]
+    pub(crate) fn heap_bytes(&self, is_mapped: bool) -> usize {
+        self.validated_records.decompression_buffer_bytes() + if is_mapped { 0 } else { self.fetched.len() }
+    }
 }
 
 #[cfg(test)]

@@ -95,6 +95,12 @@ impl Records {
         self.decompressed.is_some()
     }
 
+    /// Returns the size in bytes of the attached decompression buffer, or 0 if there is none.
+    #[cfg(feature = "server")]
+    pub(in crate::log) fn decompression_buffer_bytes(&self) -> usize {
+        self.decompressed.as_ref().map_or(0, |buffer| buffer.capacity())
+    }
+
     /// Drops the first `count` records.
     pub(in crate::log) fn skip(&mut self, count: usize) {
         if 0 < count {

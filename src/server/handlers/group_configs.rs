@@ -8,6 +8,7 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{ApiError, ErrorCode, text};
+use crate::server::threads::WorkQueue;
 use crate::share::wire::DEAD_LETTER_TOPIC_KEY;
 
 /// The value of Kafka's `ConfigSource` for a setting that was set on a group.
@@ -59,6 +60,8 @@ pub(super) fn alter(
             client.authorize(Operation::Create, Resource::Topic(topic))?;
         }
     }
+    // A change to `share.order=key` reads the keys of all unfinished records.
+    let _decompressing = client.server_context.work_queues.enter_blocking(WorkQueue::Decompression);
     Ok(client.engine().share_groups.alter_settings(
         group,
         &changes,

@@ -14,6 +14,7 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, RequestHeader, check_count_and_deduplicate,
     check_item_count, text, wire,
 };
+use crate::server::threads::WorkQueue;
 use crate::share::wire::{DescribedMember, Heartbeat, MemberKey};
 
 /// Maximum length of a member id in bytes. Kafka's clients use 22.
@@ -35,7 +36,10 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
     let topics =
         requested.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
     topics.iter().flatten().try_for_each(|topic| client.authorize(Operation::Describe, Resource::Topic(topic)))?;
-    let result = client.server_context.share_group_members.heartbeat(Heartbeat {
+    let (context, members) = (&client.server_context, &client.server_context.share_group_members);
+    let _decompressing = (topics.is_some() && members.subscribing_reads_records(&name.group))
+        .then(|| context.work_queues.enter_blocking(WorkQueue::Decompression));
+    let result = members.heartbeat(Heartbeat {
         member_key: name,
         epoch: requested.member_epoch,
         topics,

@@ -102,7 +102,10 @@ impl SharePartition {
                 self.advance_to_log_start(&mut state)?;
                 state.in_flight.first_unfinished_range_from(from)
             };
-            let Some((first, last)) = next else { return Ok(()) };
+            let Some((first, last)) = next else {
+                reader.discard_buffer(); // the group may stay idle
+                return Ok(());
+            };
             let plan = InFlightRecords::read_only_plan(first, last);
             let records = match reader.read(&self.partition, &plan, MAX_RECORD_KEYS_PER_READ, false, &options) {
                 Err(_) if first < self.partition.log_start()? => continue, // deleted meanwhile

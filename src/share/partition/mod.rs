@@ -11,6 +11,8 @@
 
 mod acknowledge;
 mod acquire;
+#[cfg(feature = "server")]
+pub(super) mod buffer_budget;
 mod jobs;
 mod overruns;
 pub(super) mod reader;

@@ -2,6 +2,8 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+#[cfg(feature = "server")]
+use super::buffer_budget::{BufferBudget, BufferReservation};
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{CompletedFetch, Records};
@@ -15,6 +17,9 @@ pub(in crate::share) struct BufferedRecordReader {
     /// The offset of the first buffered record.
     next_offset: Offset,
     queue: Option<CompletedFetch>,
+    /// The memory of `queue`, if a remote member has left records in it.
+    #[cfg(feature = "server")]
+    reservation: Option<BufferReservation>,
     /// The isolation level at which the buffered records were fetched.
     level: Option<IsolationLevel>,
     /// Whether the share-partition has stopped delivering records.
@@ -76,11 +81,32 @@ impl BufferedRecordReader {
     /// Discards the buffered records, so that the next read fetches again.
     pub(in crate::share) fn discard_buffer(&mut self) {
         self.queue = None;
+        #[cfg(feature = "server")]
+        drop(self.reservation.take());
+    }
+
+    /// Reserves the memory of the buffered records from `budget`, or discards them if they do not fit.
+    #[cfg(feature = "server")]
+    pub(super) fn charge_to(&mut self, budget: &crate::sync::Arc<BufferBudget>, is_mapped: bool) {
+        self.reservation = None;
+        let Some(queue) = &self.queue else { return };
+        self.reservation = budget.try_reserve(queue.heap_bytes(is_mapped));
+        if self.reservation.is_none() {
+            self.discard_buffer();
+        }
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn discard_if_charged(&mut self) {
+        if self.reservation.is_some() {
+            self.discard_buffer();
+        }
     }
 
     /// Discards the buffered records and marks the reader as closed.
     pub(in crate::share) fn close(&mut self) {
-        (self.queue, self.is_closed) = (None, true);
+        self.discard_buffer();
+        self.is_closed = true;
     }
 
     pub(in crate::share) fn is_closed(&self) -> bool {

@@ -9,12 +9,13 @@ use uuid::Uuid;
 
 use super::session::{MemberKey, SessionRegistry};
 use super::settings::HeartbeatTiming;
-use crate::config::ServerConfig;
+use crate::config::{AutoOffsetReset, ServerConfig};
 use crate::error::{Error, ErrorKind};
 use crate::group::GroupError;
 use crate::share::group::{MemberInfo, MemberKind};
 use crate::share::groups::ShareGroups;
 use crate::share::member::ShareMember;
+use crate::share::partition::buffer_budget::BufferBudget;
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
@@ -33,6 +34,7 @@ const TOPIC_OVERHEAD_BYTES: usize = 128;
 pub(crate) struct RemoteMembers {
     pub(super) groups: Arc<ShareGroups>,
     pub(super) sessions: SessionRegistry,
+    pub(super) buffer_budget: Arc<BufferBudget>,
     /// The default heartbeat interval and session timeout, for groups that do not override them.
     timing: HeartbeatTiming,
     /// The maximum number of remote members in a group (`group.share.max.size`).
@@ -94,6 +96,7 @@ impl RemoteMembers {
         let members = Arc::new(RemoteMembers {
             groups: Arc::clone(groups),
             sessions: SessionRegistry::default(),
+            buffer_budget: BufferBudget::new(config.get_queued_max_request_bytes() / 2),
             timing: HeartbeatTiming {
                 heartbeat_interval: config.get_group_share_heartbeat_interval(),
                 session_timeout: config.get_group_share_session_timeout(),
@@ -122,6 +125,15 @@ impl RemoteMembers {
 
     pub(super) fn find(&self, name: &MemberKey) -> Option<Arc<ShareMember>> {
         self.active_members.lock().get(name).map(|active| Arc::clone(&active.member))
+    }
+
+    /// Returns whether joining `group` or changing a subscription can read records, to look up a start offset by time or
+    /// to load the keys of unfinished records.
+    pub(crate) fn subscribing_reads_records(&self, group: &str) -> bool {
+        self.groups.current_config(group, self.timing).is_ok_and(|config| {
+            let rules = GroupRules::new(&config);
+            rules.is_ordered_by_key || matches!(rules.auto_offset_reset, AutoOffsetReset::ByDuration(_))
+        })
     }
 
     /// Handles a heartbeat, with which a member joins, stays or leaves. The group's start offsets in the assigned

@@ -216,6 +216,7 @@ impl ShareSession {
             let Some(share) = share else { continue };
             let (mut batches, is_first) = (AcquiredBatches::default(), request.is_first_record_of_poll);
             let outcome = acquire_from_partition(&share, &mut request, &mut batches, &mut wakeups);
+            share.charge_buffer_to(&self.members.buffer_budget);
             if batches.ranges().len() == 0 {
                 found.extend(outcome.err().map(|error| (*key, Err(error.into()))));
                 continue;
@@ -235,6 +236,7 @@ impl ShareSession {
         }
         self.partitions.lock().clear();
         for share in self.group().iter().flat_map(|group| group.share_partitions()) {
+            share.discard_charged_buffer();
             // If the release cannot be written, the records are redelivered when their locks expire.
             let _ = share.release_all(Some(self.lock_owner_member_number), !self.members.is_shutting_down());
         }

@@ -53,6 +53,12 @@ impl ShareGroups {
         Ok(alterable_settings(&config, timing).into_iter().map(describe).collect())
     }
 
+    /// Returns the configuration that a remote member of the group would get now.
+    pub(super) fn current_config(&self, name: &str, defaults: HeartbeatTiming) -> Result<ShareConsumerConfig> {
+        let stored = self.context.settings.for_group(&self.context, name)?;
+        self.effective_config(name, &stored, defaults).map(|(config, _)| config)
+    }
+
     /// Returns the names of the groups that have stored settings other than queue settings.
     pub(crate) fn groups_with_settings(&self) -> Result<Vec<String>> {
         let known = self.context.settings.read(&self.context)?;
