@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::access::{AccessControl, Operation, Resource};
 use super::fetch_session::{FetchSessionPool, FetchSessions};
+use super::log_rate_limiter::LogRateLimiter;
 use super::protocol::{ApiError, Disconnect, ErrorCode};
 use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
@@ -120,6 +121,16 @@ impl Client {
         let allowed =
             resource.applicable_operations().iter().filter(|operation| self.is_authorized(**operation, resource));
         if is_requested { allowed.map(|operation| 1 << *operation as i32).sum() } else { i32::MIN }
+    }
+
+    /// Logs why a request was rejected, because many responses have no field for a message.
+    pub(super) fn log_limit_exceeded(&self, reason: impl fmt::Display) {
+        static LIMITER: LogRateLimiter = LogRateLimiter::new();
+        if LIMITER.should_log() {
+            tracing::warn!(peer = %self.peer, "rejected a request: {reason}");
+        } else {
+            tracing::debug!(peer = %self.peer, "rejected a request: {reason}");
+        }
     }
 
     /// Runs blocking `work` on a separate thread, so that the connection's task does not block.

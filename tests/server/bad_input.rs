@@ -22,13 +22,13 @@ fn is_served(wire: &mut WireClient) -> bool {
 fn malformed_request_closes_only_its_own_connection() {
     let server = serve(ServerConfig::new());
     let mut other = WireClient::to(&server);
-    let many_topics =
-        m!(MetadataRequestData { topics: Some(vec![m!(MetadataRequestTopic { name: Some(s("t")) }); 10_001]) });
-    let many_batches = m!(ProduceRequestData { acks: 1, topic_data: vec![Default::default(); 10_001] });
+    let many_batches = m!(ProduceRequestData { acks: 0, topic_data: vec![Default::default(); 10_001] });
+    let too_many_to_list = [&700_000_i32.to_be_bytes()[..], &[0; 1_400_000]].concat();
     for (what, bytes) in [
         ("a negative size", vec![0xff; 4]),
         ("a huge size", vec![0x7f, 0, 0, 0]),
-        ("a 5 MiB request other than Produce", vec![0, 0x50, 0, 0, 0, 3]),
+        ("5 MiB with an unknown key", vec![0, 0x50, 0, 0, 0x7f, 0x7f, 0, 0]),
+        ("a TLS handshake", vec![0x16, 3, 1, 2, 0, 1]),
         ("another protocol", b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         ("nothing", with_size_prefix(b"")),
         ("an unknown key", with_size_prefix(b"\x7f\x7f\0\0\0\0\0\0\xff\xff")),
@@ -38,8 +38,8 @@ fn malformed_request_closes_only_its_own_connection() {
         ("a long varint", frame(3, 9, &[0xff; 9])),
         ("invalid UTF-8", frame(3, 1, &[0, 0, 0, 1, 0, 1, 0xff])),
         ("a truncated body", frame(0, 3, &[0; 11])),
-        ("many topics", frame(3, 9, &many_topics.body(9))),
-        ("many batches", frame(0, 9, &many_batches.body(9))),
+        ("too many topics to list in an error response", frame(3, 1, &too_many_to_list)),
+        ("many batches with acks=0", frame(0, 9, &many_batches.body(9))),
     ] {
         let mut wire = WireClient::to(&server);
         wire.0.write_all(&bytes).unwrap();

@@ -19,6 +19,7 @@ mod large_records;
 mod listeners;
 mod records;
 mod released;
+mod request_limits;
 mod shares;
 mod transactions;
 mod versions;

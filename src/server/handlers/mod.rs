@@ -18,6 +18,7 @@ mod metadata;
 mod offsets;
 mod produce;
 mod producer_ids;
+mod rejection;
 mod share_fetch;
 mod share_groups;
 mod share_offsets;
@@ -31,8 +32,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub(super) use login::{Authenticator, SaslReply};
-pub(super) use produce::{max_produce_request_bytes, reject_oversized_produce};
+pub(super) use produce::max_produce_request_bytes;
+pub(super) use rejection::reject_oversized;
 
+use self::rejection::reject_too_many_items;
 use super::client::Client;
 use super::protocol::{Api, Disconnect, KafkaString, RequestBody, RequestHeader, Response, ResponseBody};
 use super::threads::WorkQueue::{self, AdminChanges, Coordination, LargeResponses, Queries};
@@ -51,7 +54,22 @@ pub(super) async fn dispatch(
     body: &mut [u8],
 ) -> Result<ResponseFuture, Disconnect> {
     client.engine().check_open().map_err(Disconnect::because)?;
-    let request = Request { client: Arc::clone(client), header, body };
+    let response_header = RequestHeader { client_id: String::new(), ..header };
+    match call_handler(Request { client: Arc::clone(client), header, body }).await {
+        Err(Disconnect::TooManyItems(reason)) => {
+            let reject = || reject_too_many_items(client, &response_header, body, &reason);
+            client
+                .server_context
+                .work_queues
+                .run_on_current_thread(WorkQueue::LargeRequests, reject)
+                .await
+                .map(ready_response)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn call_handler(request: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     match request.header.api {
         Api::Produce => produce::produce(request).await,
         Api::Fetch => fetch::fetch(request).await,
@@ -165,7 +183,10 @@ impl Request<'_> {
         } else {
             queue
         };
-        let work = move |client: &Client| Response::encode(&header, &handler(client, &header, header.decode(body)?)?);
+        let work = move |client: &Client| match handler(client, &header, header.decode(body.clone())?) {
+            Err(Disconnect::TooManyItems(reason)) => reject_too_many_items(client, &header, &body, &reason),
+            response => Response::encode(&header, &response?),
+        };
         Ok(blocking_response(self.client, queue, Box::new(work)))
     }
 }

@@ -11,8 +11,8 @@ use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
 use crate::server::protocol::wire::PartitionProduceResponse;
 use crate::server::protocol::{
-    ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, ProduceRequest, RequestHeader, Response,
-    ResponseBuilder, text, wire,
+    ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, KafkaString, OutlineReader, ProduceRequest,
+    RequestHeader, RequestOutline, Response, ResponseBuilder, text, wire,
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
@@ -78,7 +78,8 @@ type AppendResult = Result<PendingBatch, BatchError>;
 pub(super) async fn produce(Request { client, header, body }: Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let mut request = ProduceRequest::read(&header, body)?;
     if header.version < FIRST_PRODUCE_VERSION_WITH_BATCHES {
-        return reject_old_message_format(&header, &request).map(ready_response);
+        let outline = OutlineReader::new(&*body, None).read_body(&header).await?;
+        return reject_old_message_format(&header, &outline).map(ready_response);
     }
     let mut appended = Vec::new();
     for topic in &request.topics {
@@ -136,49 +137,21 @@ pub(in crate::server) fn max_produce_request_bytes(client: &Client) -> usize {
     (largest_batch + REQUEST_HEADROOM_BYTES).min(config.get_queued_max_request_bytes()).max(configured)
 }
 
-/// Responds with `MESSAGE_TOO_LARGE` for every partition of a request of `size` bytes. `frame` is that request without its
-/// records.
-pub(in crate::server) fn reject_oversized_produce(
-    frame: &[u8],
-    size: usize,
-    limit: usize,
-) -> Result<Response, Disconnect> {
-    let (header, body_start) = RequestHeader::read(frame)?;
-    let request = ProduceRequest::read(&header, &frame[body_start..])?;
-    if header.version < FIRST_PRODUCE_VERSION_WITH_BATCHES {
-        return reject_old_message_format(&header, &request);
-    }
-    let reason = format!(
-        "a request of {size} bytes exceeds the limit of {limit} bytes: raise the server's socket.request.max.bytes"
-    );
-    if request.acks == 0 {
-        return Err(Disconnect::because(reason));
-    }
-    let rejection = error_response(ApiError::new(ErrorCode::MessageTooLarge, reason).into());
-    let responses = request.topics.into_iter().map(|topic| wire::TopicProduceResponse {
-        name: text(topic.name),
-        partition_responses: topic
-            .batches
-            .iter()
-            .map(|(index, _)| PartitionProduceResponse { index: *index, ..rejection.clone() })
-            .collect(),
-        ..Default::default()
-    });
-    Response::encode(&header, &wire::ProduceResponseData { responses: responses.collect(), ..Default::default() })
-}
-
 /// Responds to versions 0 to 2, which the protocol crate cannot encode, with an error for every partition.
-fn reject_old_message_format(header: &RequestHeader, request: &ProduceRequest) -> Result<Response, Disconnect> {
-    if request.acks == 0 {
+pub(super) fn reject_old_message_format(
+    header: &RequestHeader,
+    request: &RequestOutline,
+) -> Result<Response, Disconnect> {
+    if request.acks == Some(0) {
         return Err(Disconnect::because("records sent with acks=0 use a message format from before Kafka 0.11"));
     }
     let mut response = ResponseBuilder::new(header);
     let mut fields = response.field_writer();
-    fields.array_count(request.topics.len())?;
-    for topic in &request.topics {
-        fields.string(&topic.name)?;
-        fields.array_count(topic.batches.len())?;
-        for (partition, _) in &topic.batches {
+    fields.array_count(request.items.len())?;
+    for topic in &request.items {
+        fields.string(topic.name.as_ref().map_or("", KafkaString::as_str))?;
+        fields.array_count(topic.partitions.len())?;
+        for partition in &topic.partitions {
             fields.i32(*partition);
             fields.i16(ErrorCode::UnsupportedVersion.code());
             fields.i64(-1); // base offset

@@ -10,17 +10,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::frames::FrameReader;
+use super::frames::{FrameReader, MAX_NON_PRODUCE_REQUEST_BYTES};
 use super::memory::{MemoryReservation, PER_CONNECTION_BYTES_OUTSIDE_POOL, RequestMemoryPool};
-use super::oversized_produce::read_without_records;
 use super::socket::{self, Socket};
 use crate::server::client::Client;
 use crate::server::handlers::{self, Authenticator, ResponseFuture, SaslReply};
-use crate::server::protocol::{Api, Disconnect, RequestHeader, Response};
+use crate::server::protocol::{Api, Disconnect, OutlineReader, RequestHeader, Response};
+use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 
 /// Maximum number of `Produce` requests per connection that wait for a sync at the same time.
@@ -39,9 +39,9 @@ pub(super) struct Connection<'m, S> {
     in_flight: VecDeque<(ResponseFuture, MemoryReservation<'m>)>,
     /// The Kafka API of the requests in `in_flight`, which all have the same one.
     in_flight_api: Api,
-    /// The size limit of the next request, if that is a `Produce` request above `socket.request.max.bytes`. It depends on
+    /// The size limit of the next request, if that is larger than most APIs allow. For `Produce` the limit depends on
     /// the topics, and must not change while the request arrives.
-    large_produce_limit: Option<usize>,
+    large_request_limit: Option<usize>,
 }
 
 impl<'m, S: Socket> Connection<'m, S> {
@@ -60,7 +60,7 @@ impl<'m, S: Socket> Connection<'m, S> {
             frames,
             in_flight,
             in_flight_api: Api::ApiVersions,
-            large_produce_limit: None,
+            large_request_limit: None,
         }
     }
 
@@ -117,7 +117,7 @@ impl<'m, S: Socket> Connection<'m, S> {
     /// the pool that all connections share.
     fn should_read(&self) -> bool {
         let is_oversized =
-            self.large_produce_limit.is_some_and(|limit| self.frames.large_produce_size(limit).is_some());
+            self.large_request_limit.is_some_and(|limit| self.frames.plausible_size_above(limit).is_some());
         let may_grow = !is_oversized && (self.in_flight.is_empty() || self.in_flight_api == Api::Produce);
         self.frames.len() < PER_CONNECTION_BYTES_OUTSIDE_POOL || may_grow && self.frames.has_partial_request()
     }
@@ -145,21 +145,22 @@ impl<'m, S: Socket> Connection<'m, S> {
         // connections share.
         let is_authenticated = self.client.principal().is_some() && self.authenticator.deadline().is_none();
         let mut size_max = if is_authenticated {
-            config.get_socket_request_max_bytes()
+            config.get_socket_request_max_bytes().min(MAX_NON_PRODUCE_REQUEST_BYTES)
         } else {
             PER_CONNECTION_BYTES_OUTSIDE_POOL / 2
         };
-        if is_authenticated && let Some(size) = self.frames.large_produce_size(size_max) {
-            if !self.frames.has_api_key() {
-                return Ok(false);
-            }
-            size_max =
-                *self.large_produce_limit.get_or_insert_with(|| handlers::max_produce_request_bytes(&self.client));
+        if is_authenticated && let Some(size) = self.frames.plausible_size_above(size_max) {
+            let Some(key) = self.frames.api_key() else { return Ok(false) };
+            size_max = *self.large_request_limit.get_or_insert_with(|| match config.get_socket_request_max_bytes() {
+                _ if key != Api::Produce as i16 => size_max,
+                configured if size <= configured => configured,
+                _ => handlers::max_produce_request_bytes(&self.client),
+            });
             if size_max < size {
                 if !self.in_flight.is_empty() {
                     return Ok(false);
                 }
-                return Box::pin(self.reject_oversized_produce(size, size_max)).await.map(|()| true);
+                return Box::pin(self.reject_oversized(size, size_max)).await.map(|()| true);
             }
         }
         let Some(frame) = self.frames.peek_request(size_max)? else { return Ok(false) };
@@ -176,7 +177,7 @@ impl<'m, S: Socket> Connection<'m, S> {
             return Ok(false);
         }
         self.in_flight_api = header.api;
-        self.large_produce_limit = None;
+        self.large_request_limit = None;
         self.authenticator.check_api_is_allowed(&self.client, header.api)?;
         if let Api::SaslHandshake | Api::SaslAuthenticate = header.api {
             if PER_CONNECTION_BYTES_OUTSIDE_POOL / 2 < frame.len() {
@@ -204,18 +205,24 @@ impl<'m, S: Socket> Connection<'m, S> {
         Ok(true)
     }
 
-    /// Reads the next request, a `Produce` request of `size` bytes, without buffering its records, and responds with an
-    /// error. No earlier response may be pending.
-    async fn reject_oversized_produce(&mut self, size: usize, limit: usize) -> Result<(), Disconnect> {
-        self.authenticator.check_api_is_allowed(&self.client, Api::Produce)?;
-        self.large_produce_limit = None;
+    /// Reads the next request, which has `size` bytes, without buffering it, and responds with an error. No earlier
+    /// response may be pending.
+    async fn reject_oversized(&mut self, size: usize, limit: usize) -> Result<(), Disconnect> {
+        self.large_request_limit = None;
         let start = self.frames.take_start_of_request(size);
-        let request = start.as_slice().chain(&mut self.stream).take(size as u64);
-        let time_limit = self.client.server_context.config.get_socket_transfer_timeout();
-        let frame = timeout(time_limit, read_without_records(request))
-            .await
-            .map_err(|_| Disconnect::because(REQUEST_TIMED_OUT))??;
-        self.send(handlers::reject_oversized_produce(&frame, size, limit)?).await
+        let request = BufReader::new(start.as_slice().chain(&mut self.stream).take(size as u64));
+        let mut reader = OutlineReader::new(request, Some(&self.memory.large_rejections));
+        let (client, authenticator) = (&self.client, &self.authenticator);
+        let read = timeout(client.server_context.config.get_socket_transfer_timeout(), async {
+            let header = reader.read_header().await?;
+            authenticator.check_api_is_allowed(client, header.api)?;
+            reader.read_body(&header).await.map(|outline| (header, outline))
+        });
+        let (header, outline) = read.await.map_err(|_| Disconnect::because(REQUEST_TIMED_OUT))??;
+        let reject = move |client: &Client| handlers::reject_oversized(client, &header, &outline, size, limit);
+        let response = client.run_blocking(WorkQueue::LargeRequests, reject).await??;
+        drop(reader); // releases its permit
+        self.send(response).await
     }
 
     async fn send_sasl_reply(&mut self, (response, outcome): SaslReply) -> Result<(), Disconnect> {

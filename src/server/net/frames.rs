@@ -17,11 +17,14 @@ use crate::server::protocol::{Api, Disconnect};
 const SIZE_PREFIX_BYTES: usize = 4;
 
 /// Maximum size of any request other than `Produce`. Decoding can expand it fiftyfold.
-const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
+pub(super) const MAX_NON_PRODUCE_REQUEST_BYTES: usize = 4 << 20;
 
-/// A `Produce` request above the size limit is read and answered with an error, unless it exceeds this size too. No client
+/// A request above its size limit is read and answered with an error, unless it exceeds this size too. No client
 /// sends more, so such a size prefix is most likely another protocol.
 const MAX_DISCARDED_REQUEST_BYTES: usize = 1 << 30;
+
+/// The first two bytes of a TLS handshake, which look like the start of a size prefix.
+const TLS_HANDSHAKE_PREFIX: usize = 0x1603;
 
 /// The minimum transfer rate, as bytes per duration, for a request that holds memory from the shared pool while that
 /// pool is exhausted. A slower client is disconnected.
@@ -60,28 +63,25 @@ impl<'m> FrameReader<'m> {
     pub(super) fn peek_request(&mut self, size_max: usize) -> Result<Option<&mut [u8]>, Disconnect> {
         let Some(size) = self.first_request_size() else { return Ok(None) };
         let rest = &mut self.bytes[self.first_request_start + SIZE_PREFIX_BYTES..];
-        let is_decoded = rest.first_chunk().is_some_and(|key| i16::from_be_bytes(*key) != Api::Produce as i16);
-        let size_max = if is_decoded { size_max.min(MAX_NON_PRODUCE_REQUEST_BYTES) } else { size_max };
         if size <= size_max {
             return Ok(rest.get_mut(..size));
         }
         Err(Disconnect::because(match size >> 16 {
-            0x1603 => "the client is using TLS, but this listener is not".to_owned(),
+            TLS_HANDSHAKE_PREFIX => "the client is using TLS, but this listener is not".to_owned(),
             _ => format!("a request of {size} bytes exceeds the limit of {size_max} bytes"),
         }))
     }
 
-    /// Returns the announced size of the first request if it exceeds `size_max`, and the request is a `Produce` request or
-    /// its API key has not arrived yet.
-    pub(super) fn large_produce_size(&self, size_max: usize) -> Option<usize> {
+    /// Returns the announced size of the first request if it exceeds `size_max`, but is still plausible for a Kafka request.
+    pub(super) fn plausible_size_above(&self, size_max: usize) -> Option<usize> {
         let size = self.first_request_size().filter(|size| size_max < *size && *size <= MAX_DISCARDED_REQUEST_BYTES)?;
-        let key = self.bytes[self.first_request_start + SIZE_PREFIX_BYTES..].first_chunk();
-        key.is_none_or(|key| i16::from_be_bytes(*key) == Api::Produce as i16).then_some(size)
+        let is_tls = size >> 16 == TLS_HANDSHAKE_PREFIX && self.api_key().is_some_and(|key| key != Api::Produce as i16);
+        (!is_tls).then_some(size)
     }
 
-    /// Returns whether the API key of the first request has arrived.
-    pub(super) fn has_api_key(&self) -> bool {
-        SIZE_PREFIX_BYTES + size_of::<i16>() <= self.len()
+    /// Returns the API key of the first request, if it has arrived.
+    pub(super) fn api_key(&self) -> Option<i16> {
+        self.bytes.get(self.first_request_start + SIZE_PREFIX_BYTES..)?.first_chunk().copied().map(i16::from_be_bytes)
     }
 
     /// Removes and returns what has arrived of the first request, which has `size` bytes, without the size prefix.

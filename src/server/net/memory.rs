@@ -15,6 +15,8 @@ pub(super) struct RequestMemoryPool {
     /// separate because a response cannot wait for memory, so large `Produce` requests must not be able to starve
     /// responses.
     response_bytes: Semaphore,
+    /// Limits how many connections build the error response to an oversized request with many items.
+    pub(super) large_rejections: Semaphore,
 }
 
 /// Memory reserved by one connection, which is released on drop.
@@ -27,7 +29,12 @@ pub(super) struct MemoryReservation<'m> {
 impl RequestMemoryPool {
     pub(super) fn new(bytes: usize) -> Self {
         let all = || Semaphore::new(bytes.min(Semaphore::MAX_PERMITS));
-        RequestMemoryPool { request_bytes: all(), over_limit_permit: Semaphore::new(1), response_bytes: all() }
+        RequestMemoryPool {
+            request_bytes: all(),
+            over_limit_permit: Semaphore::new(1),
+            response_bytes: all(),
+            large_rejections: Semaphore::new(1),
+        }
     }
 
     /// Returns whether the pool is exhausted, so that the next large request must wait.

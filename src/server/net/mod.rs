@@ -6,7 +6,6 @@ mod frames;
 mod listener;
 mod memory;
 mod network;
-mod oversized_produce;
 mod socket;
 
 pub(super) use listener::Listener;

@@ -100,7 +100,7 @@ impl ConnectionAcceptor {
             let login = new_authenticator(&client, ANONYMOUS, security, deadline);
             Connection::new(stream, client, login, &self.memory).serve(self.shutdown.clone()).await
         };
-        if let Err(Disconnect::Because(reason)) = served {
+        if let Err(Disconnect::Because(reason) | Disconnect::TooManyItems(reason)) = served {
             static DISCONNECT_LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
             if DISCONNECT_LOG_LIMITER.should_log() {
                 tracing::info!(%peer, "connection closed: {reason}");

@@ -17,6 +17,9 @@ pub(in crate::server) enum Disconnect {
     /// The client disconnected, which is not logged.
     ClientClosed,
     Because(String),
+    /// The request names too many items, and has had no effect. The dispatcher turns this into an error response, so the
+    /// connection stays open.
+    TooManyItems(String),
 }
 
 impl Disconnect {

@@ -3,12 +3,14 @@
 
 mod codes;
 mod messages;
+mod outline;
 mod produce_request;
 mod request_header;
 mod response;
 
 pub(super) use codes::{ApiError, Disconnect};
 pub(super) use messages::{Api, ErrorCode, KafkaString, KafkaUuid, RequestBody, ResponseBody, text, wire};
+pub(super) use outline::{OutlineItem, OutlineReader, RequestOutline};
 pub(super) use produce_request::{FIRST_PRODUCE_VERSION_WITH_BATCHES, ProduceRequest};
 pub(super) use request_header::{
     MAX_REQUEST_ITEMS, RequestHeader, check_count_and_deduplicate, check_item_count, check_partition_count,

@@ -58,7 +58,7 @@ impl RequestHeader {
 }
 
 /// Rejects a request whose lists, with the lengths `lens`, have more than [`MAX_REQUEST_ITEMS`] items in total. An empty list
-/// counts as one item.
+/// counts as one item. A handler must call this before it changes anything.
 pub(in crate::server) fn check_item_count(lens: impl IntoIterator<Item = usize>) -> Result<(), Disconnect> {
     check_total(lens, MAX_REQUEST_ITEMS)
 }
@@ -73,7 +73,7 @@ fn check_total(lens: impl IntoIterator<Item = usize>, limit: usize) -> Result<()
     if count <= limit {
         return Ok(());
     }
-    Err(Disconnect::because(format_args!("a request names {count} items, which exceeds the limit of {limit}")))
+    Err(Disconnect::TooManyItems(format!("the request names more than {limit} items: split it")))
 }
 
 /// Rejects a request that lists too many `items`, and removes items with a duplicate `key`. Otherwise a small request

@@ -17,7 +17,7 @@ use crate::server::client::Client;
 use crate::server::fetch_session::{PartitionRequest, TopicKey};
 use crate::server::protocol::wire::fetch_request::{FetchPartition, FetchRequestData};
 use crate::server::protocol::{
-    Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader, check_partition_count,
+    Disconnect, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader, check_partition_count,
 };
 use crate::sync::Arc;
 
@@ -37,12 +37,7 @@ pub(super) async fn fetch(request: Request<'_>) -> Result<ResponseFuture, Discon
 fn start_fetch(request: &Request<'_>) -> Result<ResponseFuture, Disconnect> {
     let requested: FetchRequestData = request.decode()?;
     let (client, header) = (Arc::clone(&request.client), request.header.clone());
-    if let Err(too_many) = check_partition_count(requested.topics.iter().map(|topic| topic.partitions.len())) {
-        return match FIRST_VERSION_WITH_SESSIONS <= header.version {
-            true => error_response(&header, ErrorCode::InvalidRequest).map(ready_response),
-            false => Err(too_many),
-        };
-    }
+    check_partition_count(requested.topics.iter().map(|topic| topic.partitions.len()))?;
     let parameters = FetchParameters::new(&client, &requested);
     match session::choose(&client, &header, &requested) {
         SessionChoice::Refused(code) => error_response(&header, code).map(ready_response),
