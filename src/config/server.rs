@@ -120,6 +120,37 @@ settings! {
         max_connection_creation_rate: usize = 100;
         fn max_connection_creation_rate(count: usize) = count, get_max_connection_creation_rate;
 
+        /// `max.topics` (not a Kafka key): the number of topics at which clients can create no more. Internal topics do not
+        /// count. Default 100000, range 1 to 2147483647.
+        "max.topics" in "1 to 2147483647" if is_count;
+        max_topics: usize = 100_000;
+        fn max_topics(count: usize) = count, get_max_topics;
+
+        /// `max.partitions` (not a Kafka key): the number of partitions, in all topics together, up to which clients can
+        /// create them. Internal topics do not count. Default 200000, range 1 to 2147483647.
+        "max.partitions" in "1 to 2147483647" if is_count;
+        max_partitions: usize = 200_000;
+        fn max_partitions(count: usize) = count, get_max_partitions;
+
+        /// `max.groups` (not a Kafka key): the number of consumer groups and share groups at which clients can create no
+        /// more. Default 100000, range 1 to 2147483647.
+        "max.groups" in "1 to 2147483647" if is_count;
+        max_groups: usize = 100_000;
+        fn max_groups(count: usize) = count, get_max_groups;
+
+        /// `max.transactional.ids` (not a Kafka key): the number of transactional ids at which clients can use no new ones.
+        /// An id counts until `transactional.id.expiration.ms` has passed. Default 1000000, range 1 to 2147483647.
+        "max.transactional.ids" in "1 to 2147483647" if is_count;
+        max_transactional_ids: usize = 1_000_000;
+        fn max_transactional_ids(count: usize) = count, get_max_transactional_ids;
+
+        /// `max.producer.ids` (not a Kafka key): the number of idempotent and transactional producers at which partitions
+        /// accept no new ones from clients. A producer counts once for each partition that it has written to, until
+        /// `producer.id.expiration.ms` has passed. Default 1000000, range 1 to 2147483647.
+        "max.producer.ids" in "1 to 2147483647" if is_count;
+        max_producer_ids: usize = 1_000_000;
+        fn max_producer_ids(count: usize) = count, get_max_producer_ids;
+
         /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or
         /// to read a response, before its connection is closed. Default 60000, range 1 to 2147483647.
         "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;

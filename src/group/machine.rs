@@ -436,6 +436,11 @@ impl GroupStateMachine {
         self.groups.get(name)
     }
 
+    #[cfg(feature = "server")]
+    pub(super) fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
     /// Returns each group that had not read some of the `deleted` offsets of `partition`, with the number of such
     /// offsets. Also adds that number to the group's total.
     ///

@@ -190,7 +190,19 @@ impl Log {
     /// Drops the state of producers that have been idle for at least `idle_ms` milliseconds, and returns their number.
     #[inline]
     pub(crate) fn expire_producers(&self, now: Timestamp, idle_ms: i64) -> usize {
-        self.writer.lock().producers().expire_producers(now, idle_ms)
+        self.writer.lock().producers().expire_producers(self, now, idle_ms)
+    }
+
+    /// Returns whether the log has state for this producer.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_producer(&self, producer_id: i64, now: Timestamp) -> Result<bool> {
+        self.writer.lock().producers().has_producer(self, producer_id, now)
+    }
+
+    /// Adds the producers of the newest snapshot to the directory's number of producer states, unless they are counted.
+    #[cfg(feature = "server")]
+    pub(crate) fn count_producers_in_snapshot(&self, now: Timestamp) {
+        self.writer.lock().producers().count_snapshot(self, now);
     }
 
     /// Returns the batch with this stamp, even if it has been deleted since. It must be the last of its producer id.

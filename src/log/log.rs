@@ -263,6 +263,7 @@ impl Log {
                 now,
             );
         }
+        self.writer.lock().producers().abandon(self);
         self.context.disk_usage.remove(self.size());
     }
 

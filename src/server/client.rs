@@ -7,6 +7,7 @@ use super::access::{AccessControl, Operation, Resource};
 use super::fetch_session::{FetchSessionPool, FetchSessions};
 use super::log_rate_limiter::LogRateLimiter;
 use super::protocol::{ApiError, Disconnect, ErrorCode};
+use super::resource_limits::ResourceLimits;
 use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
@@ -29,6 +30,7 @@ pub(super) struct ServerContext {
     pub(super) node_id: i32,
     pub(super) access: AccessControl,
     pub(super) work_queues: WorkQueues,
+    pub(super) resource_limits: ResourceLimits,
     pub(super) group_member_memory: MemberMemoryBudget,
     pub(super) fetch_session_pool: FetchSessionPool,
     pub(super) share_group_members: Arc<RemoteMembers>,

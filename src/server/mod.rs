@@ -17,6 +17,7 @@ mod handlers;
 mod log_rate_limiter;
 mod net;
 mod protocol;
+mod resource_limits;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod server;
 mod threads;

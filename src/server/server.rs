@@ -12,6 +12,7 @@ use super::access::AccessControl;
 use super::client::ServerContext;
 use super::fetch_session::FetchSessionPool;
 use super::net::{ConnectionAcceptor, Listener};
+use super::resource_limits::ResourceLimits;
 use super::threads::{ServerRuntime, WorkQueues};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
@@ -82,6 +83,7 @@ impl Server {
             node_id: id,
             access,
             work_queues,
+            resource_limits: ResourceLimits::new(broker.engine()),
             share_group_members,
         });
         node.engine.coordinator.mark_server_bound();

@@ -57,6 +57,8 @@ pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges
 pub(crate) use partition::{PendingWrite, UnwrittenProducerBatches};
 pub use topic::TopicDescription;
 pub(crate) use topic::{Topic, unknown_partition_error};
+#[cfg(feature = "server")]
+pub(crate) use topic_map::TopicTotals;
 pub(crate) use topic_name::{
     GROUP_CONFIGS_TOPIC, JOBS_TOPIC, OFFSETS_TOPIC, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, SCHEMAS_TOPIC,
     SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, check_topic_name, imported_topic_config, is_internal,

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use uuid::Uuid;
 
 use super::topic::Topic;
+use super::topic_name::is_internal;
 use crate::sync::Arc;
 
 /// The topics, indexed by name and id. Lookups and collision checks take constant time, regardless of the number of
@@ -17,9 +18,44 @@ pub(super) struct TopicMap {
     /// The number of topics for each metric name, which is the topic name with `.` replaced by `_`. Only topics whose
     /// name contains `.` or `_` are counted, because only they can collide.
     topic_counts_by_metric_name: HashMap<String, usize>,
+    totals: TopicTotals,
+}
+
+/// Sums over topics. Internal topics do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TopicTotals {
+    pub(crate) topics: usize,
+    pub(crate) partitions: usize,
+}
+
+impl TopicTotals {
+    fn of(topic: &Topic) -> Self {
+        if is_internal(topic.name()) {
+            return TopicTotals::default();
+        }
+        TopicTotals { topics: 1, partitions: topic.partitions().len() }
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn of_new_topic(partitions: i32) -> Self {
+        TopicTotals { topics: 1, partitions: partitions.unsigned_abs() as usize }
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Self {
+        TopicTotals { topics: self.topics + other.topics, partitions: self.partitions + other.partitions }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        TopicTotals { topics: self.topics - other.topics, partitions: self.partitions - other.partitions }
+    }
 }
 
 impl TopicMap {
+    #[cfg(feature = "server")]
+    pub(super) fn totals(&self) -> TopicTotals {
+        self.totals
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(name)
     }
@@ -49,7 +85,9 @@ impl TopicMap {
     pub(super) fn insert(&mut self, topic: Arc<Topic>) -> Option<Arc<Topic>> {
         let name = Arc::clone(topic.name());
         self.by_id.insert(topic.id(), Arc::clone(&name));
+        self.totals = self.totals.plus(TopicTotals::of(&topic));
         let previous = self.topics.insert(Arc::clone(&name), topic);
+        self.totals = self.totals.minus(previous.as_deref().map(TopicTotals::of).unwrap_or_default());
         if previous.is_none()
             && let Some(name) = metric_name(&name)
         {
@@ -62,6 +100,7 @@ impl TopicMap {
     pub(super) fn remove(&mut self, name: &str) -> Option<Arc<Topic>> {
         let previous = self.topics.remove(name)?;
         self.by_id.remove(&previous.id());
+        self.totals = self.totals.minus(TopicTotals::of(&previous));
         if let Some(name) = metric_name(name)
             && let Some(count) = self.topic_counts_by_metric_name.get_mut(&name)
         {

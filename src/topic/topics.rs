@@ -149,6 +149,12 @@ impl Topics {
         self.by_name.read().find_by_id(id).cloned()
     }
 
+    /// Returns the sums over all topics, in constant time.
+    #[cfg(feature = "server")]
+    pub(crate) fn totals(&self) -> super::TopicTotals {
+        self.by_name.read().totals()
+    }
+
     /// Returns the path of the data directory.
     #[cfg(feature = "server")]
     pub(crate) fn dir(&self) -> &std::path::Path {

@@ -71,6 +71,16 @@ impl TransactionCoordinator {
         initialized_metadata(&*self.entry(id).ok()?)
     }
 
+    #[cfg(feature = "server")]
+    pub(crate) fn has_id(&self, id: &str) -> bool {
+        self.entries.lock().contains_key(id)
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn id_count(&self) -> usize {
+        self.entries.lock().len()
+    }
+
     /// Returns the metadata of all initialized transactional ids.
     #[cfg(feature = "server")]
     pub(crate) fn describe_all(&self) -> impl Iterator<Item = (String, TransactionMetadata)> {

@@ -20,6 +20,7 @@ mod listeners;
 mod records;
 mod released;
 mod request_limits;
+mod resource_limits;
 mod shares;
 mod transactions;
 mod versions;

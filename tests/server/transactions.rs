@@ -17,7 +17,7 @@ requests! {
 }
 
 /// A transactional producer with its own connection. It uses only partition 0.
-struct TransactionalClient {
+pub(crate) struct TransactionalClient {
     wire: WireClient,
     name: &'static str,
     id: i64,
@@ -26,7 +26,7 @@ struct TransactionalClient {
 }
 
 impl TransactionalClient {
-    fn new(wire: WireClient) -> Self {
+    pub(crate) fn new(wire: WireClient) -> Self {
         let mut writer = TransactionalClient { wire, name: "id", id: -1, epoch: -1, version: 3 };
         assert_eq!(writer.init(60_000), Code::None);
         writer
@@ -43,7 +43,7 @@ impl TransactionalClient {
         response.error_code.into()
     }
 
-    fn add(&mut self, topics: &[&str]) -> Vec<Code> {
+    pub(crate) fn add(&mut self, topics: &[&str]) -> Vec<Code> {
         let topics = topics.iter().map(|name| m!(AddPartitionsToTxnTopic { name: s(name), partitions: vec![0] }));
         let request = m!(AddPartitionsToTxnRequestData {
             v3_and_below_transactional_id: s(self.name),
@@ -58,29 +58,23 @@ impl TransactionalClient {
     fn batch(&self, sequence: i32) -> Bytes {
         let mut batch = batch(b"v").to_vec();
         batch[22] |= 0x10;
-        batch[43..57].copy_from_slice(
-            &[&self.id.to_be_bytes()[..], &self.epoch.to_be_bytes(), &sequence.to_be_bytes()].concat(),
-        );
-        let shift = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
-        let crc = !batch[21..].iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift));
-        batch[17..21].copy_from_slice(&crc.to_be_bytes());
-        batch.into()
+        with_producer(&batch, self.id, self.epoch, sequence)
     }
 
-    fn send(&mut self, sequence: i32) -> Code {
+    pub(crate) fn send(&mut self, sequence: i32) -> Code {
         let request =
             k::ProduceRequestData { transactional_id: Some(s(self.name)), ..produce("t", &self.batch(sequence)) };
         produced(self.wire.round_trip(9, &request)).error_code.into()
     }
 
-    fn add_group(&mut self, group: &str) -> Code {
+    pub(crate) fn add_group(&mut self, group: &str) -> Code {
         let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
         let request =
             m!(AddOffsetsToTxnRequestData { transactional_id, producer_id, producer_epoch, group_id: s(group) });
         self.wire.round_trip(self.version, &request).error_code.into()
     }
 
-    fn commit(&mut self, group: &str, committed_offset: i64) -> Code {
+    pub(crate) fn commit(&mut self, group: &str, committed_offset: i64) -> Code {
         let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
         let partitions = vec![m!(TxnOffsetCommitRequestPartition { committed_offset })];
         let topics = vec![m!(TxnOffsetCommitRequestTopic { name: s("t"), partitions })];
@@ -94,7 +88,7 @@ impl TransactionalClient {
         self.wire.round_trip(self.version, &request).topics[0].partitions[0].error_code.into()
     }
 
-    fn end(&mut self, committed: bool) -> Code {
+    pub(crate) fn end(&mut self, committed: bool) -> Code {
         let (transactional_id, producer_id, producer_epoch) = (s(self.name), self.id, self.epoch);
         let request = m!(EndTxnRequestData { transactional_id, producer_id, producer_epoch, committed });
         self.wire.round_trip(self.version, &request).error_code.into()

@@ -184,6 +184,20 @@ pub(crate) fn batch(value: &[u8]) -> Bytes {
     batch_with(ProducerConfig::new().enable_idempotence(false), value)
 }
 
+/// Returns `batch` with these producer fields and a matching checksum.
+pub(crate) fn with_producer(batch: &[u8], id: i64, epoch: i16, sequence: i32) -> Bytes {
+    let mut batch = batch.to_vec();
+    batch[43..57].copy_from_slice(&[&id.to_be_bytes()[..], &epoch.to_be_bytes(), &sequence.to_be_bytes()].concat());
+    with_checksum(batch)
+}
+
+pub(crate) fn with_checksum(mut batch: Vec<u8>) -> Bytes {
+    let shift = |crc: u32, _| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
+    let crc = !batch[21..].iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), shift));
+    batch[17..21].copy_from_slice(&crc.to_be_bytes());
+    batch.into()
+}
+
 /// Builds a `Produce` request for partition 0 with `acks=all`.
 pub(crate) fn produce(topic: &str, batch: &Bytes) -> k::ProduceRequestData {
     let partition_data = vec![m!(PartitionProduceData { records: Some(batch.clone()) })];

@@ -165,6 +165,21 @@ impl GroupCoordinator {
         partitions
     }
 
+    /// Returns whether a group exists, or will exist when an open transaction commits.
+    pub(crate) fn has_group(&self, group: &str) -> bool {
+        let state = self.state();
+        state.machine.group(group).is_some() || state.pending_commits.transactional.has_group(group)
+    }
+
+    /// Returns whether [`has_group`](Self::has_group) is true for fewer than `count` groups. Only close to that number
+    /// does it visit the groups of open transactions.
+    pub(crate) fn has_fewer_groups_than(&self, count: usize) -> bool {
+        let state = self.state();
+        let (room, pending) =
+            (count.saturating_sub(state.machine.group_count()), state.pending_commits.transactional.groups());
+        pending.len() < room || pending.filter(|group| state.machine.group(group).is_none()).take(room).count() < room
+    }
+
     /// Returns Kafka's name for the type of a group, or `None` if the group does not exist.
     pub(crate) fn group_type(&self, group: &str) -> Option<&'static str> {
         self.with_group_kind(group, |kind| match kind {

@@ -64,6 +64,10 @@ pub(in crate::log) struct ProducerStateManager {
     pending_snapshot: Option<(Offset, ProducerStates)>,
     /// The offset of the snapshot that this process has synced for the latest deletion of segments.
     synced_snapshot_offset: Option<Offset>,
+    /// This log's part of the directory's number of producer states.
+    counted_states: usize,
+    /// Whether the log is being deleted, so that its producers no longer count.
+    is_abandoned: bool,
 }
 
 impl ProducerStateManager {
@@ -78,6 +82,43 @@ impl ProducerStateManager {
     pub(in crate::log) fn new_unloaded(mut snapshot_offsets: Vec<Offset>, was_closed_cleanly: bool) -> Self {
         snapshot_offsets.sort_unstable();
         ProducerStateManager { snapshot_offsets, needs_replay: !was_closed_cleanly, ..ProducerStateManager::default() }
+    }
+
+    /// Updates the directory's number of producer states after the loaded state has changed.
+    #[inline]
+    pub(in crate::log) fn update_count(&mut self, log: &Log) {
+        if let Some(states) = &self.states {
+            self.set_count(log, states.len());
+        }
+    }
+
+    #[inline]
+    fn set_count(&mut self, log: &Log, count: usize) {
+        if count != self.counted_states && !self.is_abandoned {
+            log.context.disk_usage.replace_producer_states(std::mem::replace(&mut self.counted_states, count), count);
+        }
+    }
+
+    /// Removes the producers of a deleted log from the directory's number of producer states.
+    pub(in crate::log) fn abandon(&mut self, log: &Log) {
+        self.set_count(log, 0);
+        self.is_abandoned = true;
+    }
+
+    /// Counts the producers of the newest snapshot, if the state is not loaded yet. Unlike loading, this reads no batches.
+    #[cfg(feature = "server")]
+    pub(in crate::log) fn count_snapshot(&mut self, log: &Log, now: Timestamp) {
+        if self.states.is_none()
+            && let Some(offset) = self.snapshot_offsets.last()
+            && let Ok(Ok(states)) = log.context.read_snapshot(*offset, now)
+        {
+            self.set_count(log, states.len());
+        }
+    }
+
+    #[cfg(feature = "server")]
+    pub(in crate::log) fn has_producer(&mut self, log: &Log, producer_id: i64, now: Timestamp) -> Result<bool> {
+        self.with_loaded_states(log, now, |states| states.contains(producer_id))
     }
 
     /// Updates the state after `batch` has been appended.
@@ -199,6 +240,7 @@ impl ProducerStateManager {
         };
         replay_producers(log, view.segments_from(from), from, &mut states, now)?;
         self.states = Some(states);
+        self.update_count(log);
         Ok(())
     }
 
@@ -301,8 +343,13 @@ impl ProducerStateManager {
     ///
     /// Follows Kafka's `ProducerStateManager.removeExpiredProducers`, but uses the time of the last append instead of
     /// the timestamps in the records.
-    pub(in crate::log) fn expire_producers(&mut self, now: Timestamp, idle_ms: i64) -> usize {
-        self.states.as_mut().map_or(0, |states| states.expire(now, idle_ms))
+    pub(in crate::log) fn expire_producers(&mut self, log: &Log, now: Timestamp, idle_ms: i64) -> usize {
+        if self.states.is_none() && 0 < self.counted_states {
+            let _ = self.load_producers(log, now); // otherwise they would count for ever; the next call retries
+        }
+        let expired = self.states.as_mut().map_or(0, |states| states.expire(now, idle_ms));
+        self.update_count(log);
+        expired
     }
 }
 

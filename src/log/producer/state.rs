@@ -259,6 +259,15 @@ impl ProducerStates {
         self.by_id.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn contains(&self, producer_id: i64) -> bool {
+        self.by_id.contains_key(&producer_id)
+    }
+
     /// Returns the last batch of each producer.
     pub(crate) fn last_batches(&self) -> HashMap<i64, LastProducerBatch, RandomState> {
         let last_of = |state: &ProducerState| LastProducerBatch {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::deleted_ranges::DeletedRanges;
 use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
-use crate::sync::{AtomicBool, AtomicU64, CachePadded, Condvar, Mutex, Ordering, Weak};
+use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The total size of all logs in a data directory, shared by those logs.
@@ -25,6 +25,9 @@ pub(crate) struct DiskUsage {
     total_appended_bytes: CachePadded<AtomicU64>,
     /// The size of the journal's files, which also counts toward the limit. A stale value is as harmless as for `bytes`.
     journal_bytes: AtomicU64,
+    /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
+    /// stale value, the server admits or rejects a producer wrongly at its limit.
+    producer_states: AtomicUsize,
     /// The size limit in bytes, if there is one.
     limit_bytes: Option<u64>,
     /// The mutex for the condition variable `space_freed`. A waiting thread holds it from checking `bytes` until it
@@ -164,6 +167,17 @@ impl DiskUsage {
     /// Adds `bytes` to the total.
     pub(in crate::log) fn add(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a log has state for `new` producers instead of `old`.
+    pub(in crate::log) fn replace_producer_states(&self, old: usize, new: usize) {
+        self.producer_states.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+    }
+
+    /// Returns the sum over all logs of the producers that each has state for.
+    #[cfg(feature = "server")]
+    pub(crate) fn producer_states(&self) -> usize {
+        self.producer_states.load(Ordering::Relaxed)
     }
 
     /// Adds an appended batch of `bytes` to the total.

@@ -199,6 +199,7 @@ impl Log {
             size += batch.size();
             producers.on_append(batch, now);
         }
+        producers.update_count(self);
         self.context.disk_usage.add_appended(size as u64);
         first_append.get_or_insert(now);
         drop(guard);

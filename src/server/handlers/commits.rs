@@ -108,6 +108,7 @@ fn commit(
 ) -> Result<(), ApiError> {
     let group = request.group_id.as_str();
     check_commit_size(group, offsets.len())?;
+    let _permit = client.admit_group(group)?;
     let member = member_identity(&request.member_id, &request.group_instance_id, request.generation_id_or_member_epoch);
     match client.engine().coordinator.commit_remote(group, &member, offsets) {
         // Follows Kafka's `OffsetMetadataManager.validateOffsetCommit`.

@@ -57,6 +57,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, mut requested: Heartbeat) 
     if header.version == 0 && requested.member_epoch == 0 && requested.member_id.is_empty() {
         requested.member_id = text(encode_topic_id(Uuid::new_v4()));
     }
+    let _permit = (requested.member_epoch == 0).then(|| client.admit_group(group)).transpose()?;
     let result = coordinator.heartbeat_remote(group, &to_coordinator_heartbeat(client, header, &requested))?;
     let assignment = result.assignment.map(|partitions| {
         let topics = group_partitions_by_topic(client, &partitions)

@@ -8,8 +8,10 @@ use crate::server::client::Client;
 use crate::server::protocol::wire::DescribeConfigsResourceResult as Entry;
 use crate::server::protocol::wire::incremental_alter_configs_request::AlterableConfig;
 use crate::server::protocol::{ApiError, ErrorCode, text};
+use crate::server::resource_limits::IdPermit;
 use crate::server::threads::WorkQueue;
 use crate::share::wire::DEAD_LETTER_TOPIC_KEY;
+use crate::topic::TopicTotals;
 
 /// The value of Kafka's `ConfigSource` for a setting that was set on a group.
 const DYNAMIC_GROUP_CONFIG: i8 = 8;
@@ -58,8 +60,10 @@ pub(super) fn alter(
         client.authorize(Operation::Write, Resource::Topic(topic))?;
         if client.engine().topics.get(topic).is_err() {
             client.authorize(Operation::Create, Resource::Topic(topic))?;
+            client.lock_topic_growth().check(TopicTotals::of_new_topic(1))?;
         }
     }
+    let _permit = if changes.values().any(Option::is_some) { admit_settings(client, group)? } else { None };
     // A change to `share.order=key` reads the keys of all unfinished records.
     let _decompressing = client.server_context.work_queues.enter_blocking(WorkQueue::Decompression);
     Ok(client.engine().share_groups.alter_settings(
@@ -68,4 +72,14 @@ pub(super) fn alter(
         client.server_context.share_group_members.timing(),
         validate_only,
     )?)
+}
+
+/// Applies `max.groups` to a group that gets its first settings. Groups that have only settings count here too.
+fn admit_settings<'c>(client: &'c Client, group: &str) -> Result<Option<IdPermit<'c>>, ApiError> {
+    let configured = client.engine().share_groups.groups_with_settings()?;
+    if configured.iter().any(|name| name == group) {
+        return Ok(None);
+    }
+    let uncounted = configured.iter().filter(|name| !client.engine().coordinator.has_group(name)).count();
+    client.admit_group_besides(group, uncounted).map(Some)
 }

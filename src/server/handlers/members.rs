@@ -26,10 +26,15 @@ pub(super) async fn join_group(request: Request<'_>) -> Result<ResponseFuture, D
     };
     let (member_id, protocol_type) = (join.member_id.clone().unwrap_or_default(), join.protocol_type.clone());
     let len = body.len() + header.client_id.len();
-    let pending = submit_to_coordinator(&client, &group, len, |coordinator, group, waiter| {
-        coordinator.join_remote(group, join, waiter)
+    let name = group.clone();
+    let pending = client.run_blocking(WorkQueue::Coordination, move |client| {
+        let _permit = client.admit_group(&name)?;
+        Ok(submit_to_coordinator(client, len, |coordinator, waiter| coordinator.join_remote(&name, join, waiter)))
     });
-    let pending = pending.await?;
+    let pending = match pending.await? {
+        Ok(pending) => pending,
+        Err(api_error) => return join_error_response(&header, api_error, text(member_id)).map(ready_response),
+    };
     Ok(Box::pin(async move {
         let result = wait_for_group_response(pending).await;
         if let Err(api_error) = authorize_group_read(&client, &group) {
@@ -148,8 +153,9 @@ pub(super) async fn sync_group(request: Request<'_>) -> Result<ResponseFuture, D
     if let Err(ApiError { error_code, .. }) = authorize_group_read(&client, &group) {
         return Response::encode(&header, &wire::SyncGroupResponseData { error_code, ..response }).map(ready_response);
     }
-    let pending = submit_to_coordinator(&client, &group, body.len(), |coordinator, group, waiter| {
-        coordinator.sync_remote(group, sync, waiter)
+    let (name, len) = (group.clone(), body.len());
+    let pending = client.run_blocking(WorkQueue::Coordination, move |client| {
+        submit_to_coordinator(client, len, |coordinator, waiter| coordinator.sync_remote(&name, sync, waiter))
     });
     let pending = pending.await?;
     Ok(Box::pin(async move {
@@ -181,24 +187,17 @@ fn decode_sync_request(request: &Request<'_>) -> Result<(String, SyncGroup), Dis
 /// A request that the coordinator has accepted, and the waiter that is woken when its response is ready.
 type PendingGroupRequest = Result<(Arc<group::PendingResponse>, Arc<Waiter>), GroupError>;
 
-/// Calls `submit` on a blocking thread to pass a request to the group coordinator. `len` is the number of request bytes
+/// Calls `submit`, which may block, to pass a request to the group coordinator. `len` is the number of request bytes
 /// that the group may keep in memory. The request is rejected if the server's memory budget for group member metadata
 /// has no space for them.
-async fn submit_to_coordinator(
-    client: &Arc<Client>,
-    group: &str,
+fn submit_to_coordinator(
+    client: &Client,
     len: usize,
-    submit: impl FnOnce(&GroupCoordinator, &str, &Arc<Waiter>) -> Result<Arc<group::PendingResponse>, GroupError>
-    + Send
-    + 'static,
-) -> Result<PendingGroupRequest, Disconnect> {
-    let group = group.to_owned();
-    let requested = client.run_blocking(WorkQueue::Coordination, move |client| {
-        let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
-        client.server_context.group_member_memory.reserve_bytes(coordinator, len)?;
-        Ok((submit(coordinator, &group, &waiter)?, waiter))
-    });
-    requested.await
+    submit: impl FnOnce(&GroupCoordinator, &Arc<Waiter>) -> Result<Arc<group::PendingResponse>, GroupError>,
+) -> PendingGroupRequest {
+    let (coordinator, waiter) = (&client.engine().coordinator, Arc::default());
+    client.server_context.group_member_memory.reserve_bytes(coordinator, len)?;
+    Ok((submit(coordinator, &waiter)?, waiter))
 }
 
 /// Waits for the coordinator's response, which may depend on other members, without occupying a thread.

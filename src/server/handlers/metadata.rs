@@ -12,7 +12,7 @@ use crate::server::protocol::{
 };
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
-use crate::topic::{Partition, Topic, check_topic_name, is_internal};
+use crate::topic::{Partition, Topic, TopicTotals, check_topic_name, is_internal};
 
 /// Maximum number of partitions in a `DescribeTopicPartitions` response: Kafka's `max.request.partition.size.limit`.
 const MAX_PARTITIONS_PER_PAGE: i32 = 2000;
@@ -125,8 +125,12 @@ fn find_or_auto_create_topic(
     check_topic_name(name)?;
     if let Some(creation_budget) = creation_budget.filter(|_| should_auto_create(client, name)) {
         client.authorize(Operation::Create, Resource::Topic(name))?;
+        let (config, limits) = (&client.server_context.config, client.lock_topic_growth());
+        if let Ok(topic) = client.engine().topics.get(name) {
+            return Ok(topic); // another client was faster
+        }
+        limits.check(TopicTotals::of_new_topic(config.get_num_partitions()))?;
         creation_budget.next().ok_or(ErrorCode::LeaderNotAvailable)?;
-        let config = &client.server_context.config;
         match client.engine().create_topic(name, config.get_num_partitions(), config.get_topic_defaults().clone()) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}
             created => return Ok(created?),

@@ -182,6 +182,8 @@ async fn append_partition_batch(
         return Err(ApiError::from(ErrorCode::UnsupportedCompressionType).into());
     }
     let (partition, producer) = (topic.partition(number)?, transactions::producer_of(batch));
+    let producer_id = BatchHeader::from_prefix_unchecked(batch).and_then(BatchHeader::producer_id);
+    let _permit = producer_id.map(|id| client.admit_producer(id, [&**partition])).transpose()?;
     let (engine, len) = (client.engine(), batch.len() as u64);
     let mut appended = match (codec, topic.config().get_compression_type()) {
         (Compression::None, TopicCompression::Producer) => append(client, request, partition, batch),

@@ -15,6 +15,7 @@ pub(super) fn init_producer_id(
             .map(|producer| (producer.id, producer.epoch))
     } else if client.is_authorized(Operation::Write, Resource::AnyTopic) {
         // As in Kafka, an idempotent producer gets a new id on every request, which restarts its sequence numbers.
+        // The id takes no memory yet. `max.producer.ids` applies to its first batch, whose error every client reports.
         client.engine().producer_ids.next().map(|id| (id, 0)).map_err(ApiError::from_coordinator)
     } else {
         Err(ErrorCode::ClusterAuthorizationFailed.into())

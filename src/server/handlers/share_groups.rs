@@ -36,6 +36,7 @@ fn heartbeat(client: &Client, header: &RequestHeader, requested: HeartbeatReques
     let topics =
         requested.subscribed_topic_names.map(|topics| Vec::from_iter(topics.iter().map(KafkaString::to_string)));
     topics.iter().flatten().try_for_each(|topic| client.authorize(Operation::Describe, Resource::Topic(topic)))?;
+    let _permit = (requested.member_epoch == 0).then(|| client.admit_group(&name.group)).transpose()?;
     let (context, members) = (&client.server_context, &client.server_context.share_group_members);
     let _decompressing = (topics.is_some() && members.subscribing_reads_records(&name.group))
         .then(|| context.work_queues.enter_blocking(WorkQueue::Decompression));

@@ -114,6 +114,7 @@ fn alter(
 ) -> Result<Vec<wire::AlterShareGroupOffsetsResponseTopic>, ApiError> {
     let (engine, group) = (client.engine(), request.group_id.as_str());
     client.authorize(Operation::Read, Resource::Group(group))?;
+    let _permit = client.admit_group(group)?;
     let mut offsets: Vec<(TopicPartition, _)> = Vec::new();
     let topics = request.topics.into_iter().map(|requested| {
         let topic = find_topic(client, Operation::Read, requested.topic_name.as_str());

@@ -10,27 +10,34 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, KafkaUuid, MAX_REQUEST_ITEMS, RequestHeader,
     check_count_and_deduplicate, text, wire,
 };
-use crate::topic::MAX_PARTITIONS;
+use crate::server::resource_limits::TopicGrowthGuard;
+use crate::topic::{MAX_PARTITIONS, TopicTotals};
 
-/// Tracks how many more partitions one `CreateTopics` or `CreatePartitions` request may create.
-struct PartitionCreationBudget {
+/// Tracks what one `CreateTopics` or `CreatePartitions` request may still create.
+struct PartitionCreationBudget<'c> {
+    limits: TopicGrowthGuard<'c>,
     /// Topic names that occur more than once in the request, and are rejected as ambiguous.
     duplicate_topic_names: HashSet<KafkaString>,
     remaining_partitions: usize,
-    validate_only: bool,
+    /// For a `validate_only` request, what it would have created so far.
+    validated: Option<TopicTotals>,
 }
 
-impl PartitionCreationBudget {
-    fn new<'a>(names: impl Iterator<Item = &'a KafkaString>, validate_only: bool) -> Self {
+impl<'c> PartitionCreationBudget<'c> {
+    fn new<'a>(client: &'c Client, names: impl Iterator<Item = &'a KafkaString>, validate_only: bool) -> Self {
         let mut seen = HashSet::new();
         let duplicate_topic_names = names.take(MAX_REQUEST_ITEMS).filter(|name| !seen.insert(*name)).cloned().collect();
-        PartitionCreationBudget { duplicate_topic_names, remaining_partitions: MAX_REQUEST_ITEMS, validate_only }
+        PartitionCreationBudget {
+            limits: client.lock_topic_growth(),
+            duplicate_topic_names,
+            remaining_partitions: MAX_REQUEST_ITEMS,
+            validated: validate_only.then(TopicTotals::default),
+        }
     }
 
-    /// Subtracts `partitions` from the number that the request may still create, or fails if too few remain or the
-    /// request names the topic twice. Returns whether to actually create them, which is `false` for a `validate_only`
-    /// request.
-    fn charge(&mut self, name: &KafkaString, partitions: i32) -> Result<bool, ApiError> {
+    /// Subtracts `growth` from what the request may still create, or fails if that exceeds a limit or the request names
+    /// the topic twice. Returns whether to actually create it, which is `false` for a `validate_only` request.
+    fn charge(&mut self, name: &KafkaString, growth: TopicTotals) -> Result<bool, ApiError> {
         if self.duplicate_topic_names.contains(name) {
             return Err(ApiError::new(ErrorCode::InvalidRequest, "the request names this topic more than once"));
         }
@@ -40,9 +47,11 @@ impl PartitionCreationBudget {
                 format!("one request can create at most {MAX_REQUEST_ITEMS} partitions"),
             )
         };
-        self.remaining_partitions =
-            self.remaining_partitions.checked_sub(partitions.unsigned_abs() as usize).ok_or_else(too_many)?;
-        Ok(!self.validate_only)
+        let remaining_partitions = self.remaining_partitions.checked_sub(growth.partitions).ok_or_else(too_many)?;
+        let growth = growth.plus(self.validated.unwrap_or_default());
+        self.limits.check(growth)?;
+        (self.remaining_partitions, self.validated) = (remaining_partitions, self.validated.and(Some(growth)));
+        Ok(self.validated.is_none())
     }
 }
 
@@ -52,7 +61,7 @@ pub(super) fn create_topics(
     request: wire::CreateTopicsRequestData,
 ) -> Result<wire::CreateTopicsResponseData, Disconnect> {
     let mut budget =
-        PartitionCreationBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
+        PartitionCreationBudget::new(client, request.topics.iter().map(|topic| &topic.name), request.validate_only);
     let topics =
         check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
             let result =
@@ -72,7 +81,7 @@ pub(super) fn create_topics(
 fn create(
     client: &Client,
     requested: &wire::CreatableTopic,
-    budget: &mut PartitionCreationBudget,
+    budget: &mut PartitionCreationBudget<'_>,
 ) -> Result<wire::CreatableTopicResult, ApiError> {
     let (engine, name) = (client.engine(), requested.name.as_str());
     client.authorize(Operation::Create, Resource::Topic(name))?;
@@ -89,7 +98,7 @@ fn create(
     });
     result.configs = Some(configs.collect());
     result.topic_config_error_code = ApiError::from_result(visible).error_code;
-    if budget.charge(&requested.name, num_partitions)? {
+    if budget.charge(&requested.name, TopicTotals::of_new_topic(num_partitions))? {
         result.topic_id = KafkaUuid::from_uuid(engine.create_topic(name, num_partitions, config)?.id());
         if 1 < requested.replication_factor {
             tracing::warn!(
@@ -144,7 +153,7 @@ pub(super) fn create_partitions(
     request: wire::CreatePartitionsRequestData,
 ) -> Result<wire::CreatePartitionsResponseData, Disconnect> {
     let mut budget =
-        PartitionCreationBudget::new(request.topics.iter().map(|topic| &topic.name), request.validate_only);
+        PartitionCreationBudget::new(client, request.topics.iter().map(|topic| &topic.name), request.validate_only);
     let results =
         check_count_and_deduplicate(request.topics, |topic| topic.name.clone())?.into_iter().map(|requested| {
             let ApiError { error_code, error_message } =
@@ -157,7 +166,7 @@ pub(super) fn create_partitions(
 fn add_partitions(
     client: &Client,
     requested: &wire::CreatePartitionsTopic,
-    budget: &mut PartitionCreationBudget,
+    budget: &mut PartitionCreationBudget<'_>,
 ) -> Result<(), ApiError> {
     let name = requested.name.as_str();
     let current = find_topic(client, Operation::Alter, name)?.partition_count();
@@ -174,7 +183,8 @@ fn add_partitions(
             return Err(invalid_assignment_error(client));
         }
     }
-    if budget.charge(&requested.name, requested.count - current)? {
+    let partitions = requested.count.abs_diff(current) as usize;
+    if budget.charge(&requested.name, TopicTotals { partitions, ..TopicTotals::default() })? {
         client.engine().create_partitions(name, requested.count)?;
     }
     Ok(())

@@ -39,6 +39,7 @@ pub(super) fn init_transactional_producer(
         (id @ 0.., epoch @ 0..) => Some(ProducerIdAndEpoch { id, epoch }),
         _ => return Err(ErrorCode::InvalidRequest.into()),
     };
+    let _permit = client.admit_transactional_id(id)?;
     let (timeout, now) = (duration_from_millis(request.transaction_timeout_ms), Some(engine.clock.instant()));
     engine
         .transactions
@@ -54,15 +55,15 @@ pub(super) fn add_partitions_to_txn(
 ) -> Result<wire::AddPartitionsToTxnResponseData, Disconnect> {
     check_item_count(request.v3_and_below_topics.iter().map(|topic| topic.partitions.len()))?;
     let id = authorize_transactional_id(client, &request.v3_and_below_transactional_id);
-    let mut names = Vec::new();
+    let mut partitions = Vec::new();
     let topics = request.v3_and_below_topics.iter().map(|requested| {
         let topic = id.clone().and_then(|_| find_topic(client, Operation::Write, requested.name.as_str()));
         let topic = topic.and_then(|topic| {
             if is_internal(topic.name()) { Err(ErrorCode::InvalidTopicException.into()) } else { Ok(topic) }
         });
         let results = requested.partitions.iter().map(|&partition_index| {
-            let found = find_partition_and_check_leader_epoch(&topic, partition_index, -1)
-                .map(|found| names.push(found.name().clone()));
+            let found =
+                find_partition_and_check_leader_epoch(&topic, partition_index, -1).map(|found| partitions.push(found));
             let partition_error_code = ApiError::from_result(found).error_code;
             wire::AddPartitionsToTxnPartitionResult { partition_index, partition_error_code, ..Default::default() }
         });
@@ -78,11 +79,7 @@ pub(super) fn add_partitions_to_txn(
     let producer =
         ProducerIdAndEpoch { id: request.v3_and_below_producer_id, epoch: request.v3_and_below_producer_epoch };
     let added = match id {
-        Ok(id) if failed.is_empty() => client
-            .engine()
-            .transactions
-            .add_partitions_durably(id, producer, &names)
-            .map_err(|error| to_api_error(header, error)),
+        Ok(id) if failed.is_empty() => add_partitions(client, header, id, producer, &partitions),
         _ => Err(ErrorCode::OperationNotAttempted.into()),
     };
     let error_code = ApiError::from_result(added).error_code;
@@ -90,6 +87,24 @@ pub(super) fn add_partitions_to_txn(
         result.partition_error_code = error_code;
     }
     Ok(wire::AddPartitionsToTxnResponseData { results_by_topic_v3_and_below: topics, ..Default::default() })
+}
+
+/// Adds partitions to a transaction. Each gets a marker and producer state when the transaction ends, even without
+/// records. A marker cannot be rejected, so the limits apply here.
+fn add_partitions(
+    client: &Client,
+    header: &RequestHeader,
+    id: &str,
+    producer: ProducerIdAndEpoch,
+    partitions: &[Arc<Partition>],
+) -> Result<(), ApiError> {
+    drop(client.admit_producer(producer.id, partitions.iter().map(Arc::as_ref))?);
+    let names: Vec<_> = partitions.iter().map(|partition| partition.name().clone()).collect();
+    client
+        .engine()
+        .transactions
+        .add_partitions_durably(id, producer, &names)
+        .map_err(|error| to_api_error(header, error))
 }
 
 pub(super) fn add_offsets_to_txn(
@@ -146,7 +161,7 @@ pub(super) fn txn_offset_commit(
     });
     let mut topics: Vec<_> = topics.collect();
     if !offsets.is_empty() {
-        let error_code = ApiError::from_result(commit(client.engine(), header, &request, &offsets)).error_code;
+        let error_code = ApiError::from_result(commit(client, header, &request, &offsets)).error_code;
         let passed =
             topics.iter_mut().flat_map(|topic| &mut topic.partitions).filter(|partition| partition.error_code == 0);
         for partition in passed {
@@ -157,13 +172,14 @@ pub(super) fn txn_offset_commit(
 }
 
 fn commit(
-    engine: &Engine,
+    client: &Client,
     header: &RequestHeader,
     request: &wire::TxnOffsetCommitRequestData,
     offsets: &[(TopicPartition, OffsetAndMetadata)],
 ) -> Result<(), ApiError> {
     let (id, group) = (request.transactional_id.as_str(), request.group_id.as_str());
     check_commit_size(group, offsets.len())?;
+    let (engine, _permit) = (client.engine(), client.admit_group(group)?);
     let member = Some(member_identity(&request.member_id, &request.group_instance_id, request.generation_id));
     let member = member.filter(|it| 0 <= it.generation || !it.member_id.is_empty());
     // Clients send offset -1 for a partition in which they have no position.

@@ -1,0 +1,210 @@
+//! The limits on how many topics, partitions, groups, transactional ids and producers clients may create.
+//!
+//! The broker keeps the counts, so they survive a restart and include what the embedding application creates. Only the
+//! requests of clients are rejected. A handler takes a permit before it may create something, and keeps the permit until the
+//! broker has counted the result, so that concurrent requests cannot exceed a limit together.
+
+use std::collections::HashMap;
+
+use super::client::Client;
+use super::protocol::{ApiError, ErrorCode};
+use crate::broker::Engine;
+use crate::sync::{Mutex, MutexGuard};
+use crate::topic::{Partition, TopicTotals};
+
+/// The creations that are in progress.
+#[derive(Debug, Default)]
+pub(super) struct ResourceLimits {
+    topic_growth: Mutex<()>,
+    groups: PendingIds,
+    transactional_ids: PendingIds,
+    /// The number of producer states that requests in progress may add.
+    producer_states: Mutex<usize>,
+}
+
+impl ResourceLimits {
+    /// Creates the limits of a new server. Logs load their producers on first use, so this counts them from snapshots.
+    pub(super) fn new(engine: &Engine) -> Self {
+        let (topics, now) = (engine.topics.all(), engine.clock.now());
+        for log in topics.iter().flat_map(|topic| topic.partitions()).filter_map(|partition| partition.log().ok()) {
+            log.count_producers_in_snapshot(now);
+        }
+        ResourceLimits::default()
+    }
+}
+
+/// The ids that requests in progress may create, each with the number of those requests. The lock is taken before the
+/// broker's locks.
+#[derive(Debug, Default)]
+struct PendingIds(Mutex<HashMap<String, usize>>);
+
+/// Permission to create a group or a transactional id. It is empty if the id exists.
+#[must_use]
+pub(super) struct IdPermit<'a>(Option<(&'a PendingIds, String)>);
+
+impl PendingIds {
+    /// Returns `None` if `id` is new, and would be one too many. `has_fewer_than` compares the number of existing ids.
+    fn admit(
+        &self,
+        id: &str,
+        limit: usize,
+        exists: impl Fn(&str) -> bool,
+        has_fewer_than: impl Fn(usize) -> bool,
+    ) -> Option<IdPermit<'_>> {
+        if exists(id) {
+            return Some(IdPermit(None));
+        }
+        let mut pending = self.0.lock();
+        // A pending id may exist by now. Only near the limit is it worth the time to avoid counting it twice.
+        let is_admitted = pending.contains_key(id)
+            || has_fewer_than(limit.saturating_sub(pending.len()))
+            || has_fewer_than(limit.saturating_sub(pending.keys().filter(|id| !exists(id)).count()))
+            || exists(id);
+        is_admitted.then(|| {
+            *pending.entry(id.to_owned()).or_default() += 1;
+            IdPermit(Some((self, id.to_owned())))
+        })
+    }
+}
+
+impl Drop for IdPermit<'_> {
+    fn drop(&mut self) {
+        let Some((ids, id)) = &self.0 else { return };
+        let mut pending = ids.0.lock();
+        match pending.get_mut(id) {
+            Some(requests @ 2..) => *requests -= 1,
+            _ => _ = pending.remove(id),
+        }
+    }
+}
+
+/// Permission to add producer states to partitions.
+#[must_use]
+pub(super) struct ProducerPermit<'a> {
+    pending: &'a Mutex<usize>,
+    count: usize,
+}
+
+impl Drop for ProducerPermit<'_> {
+    fn drop(&mut self) {
+        if 0 < self.count {
+            *self.pending.lock() -= self.count;
+        }
+    }
+}
+
+/// The exclusive right among clients to create topics and partitions.
+pub(super) struct TopicGrowthGuard<'a> {
+    client: &'a Client,
+    _lock: MutexGuard<'a, ()>,
+}
+
+impl TopicGrowthGuard<'_> {
+    /// Fails unless the limits allow adding `growth` to the existing topics.
+    pub(super) fn check(&self, growth: TopicTotals) -> Result<(), ApiError> {
+        let (client, config) = (self.client, &self.client.server_context.config);
+        let totals = client.engine().topics.totals().plus(growth);
+        if 0 < growth.topics && config.get_max_topics() < totals.topics {
+            return Err(client.limit_error("max.topics", config.get_max_topics(), "delete unused topics"));
+        }
+        if 0 < growth.partitions && config.get_max_partitions() < totals.partitions {
+            return Err(client.limit_error("max.partitions", config.get_max_partitions(), "delete unused topics"));
+        }
+        Ok(())
+    }
+}
+
+impl Client {
+    /// Blocks until no other client is creating topics or partitions.
+    pub(super) fn lock_topic_growth(&self) -> TopicGrowthGuard<'_> {
+        TopicGrowthGuard { client: self, _lock: self.server_context.resource_limits.topic_growth.lock() }
+    }
+
+    /// Fails if `group` does not exist and `max.groups` is reached.
+    pub(super) fn admit_group(&self, group: &str) -> Result<IdPermit<'_>, ApiError> {
+        self.admit_group_besides(group, 0)
+    }
+
+    /// Like [`admit_group`](Self::admit_group), with `uncounted` further groups that the coordinator does not know.
+    pub(super) fn admit_group_besides(&self, group: &str, uncounted: usize) -> Result<IdPermit<'_>, ApiError> {
+        let (coordinator, limit) = (&self.engine().coordinator, self.server_context.config.get_max_groups());
+        let permit = self.server_context.resource_limits.groups.admit(
+            group,
+            limit.saturating_sub(uncounted),
+            |group| coordinator.has_group(group),
+            |count| coordinator.has_fewer_groups_than(count),
+        );
+        permit.ok_or_else(|| self.limit_error("max.groups", limit, "delete unused groups"))
+    }
+
+    /// Fails if `id` is unknown and `max.transactional.ids` is reached.
+    pub(super) fn admit_transactional_id(&self, id: &str) -> Result<IdPermit<'_>, ApiError> {
+        let (coordinator, limit) =
+            (&self.engine().transactions, self.server_context.config.get_max_transactional_ids());
+        let permit = self.server_context.resource_limits.transactional_ids.admit(
+            id,
+            limit,
+            |id| coordinator.has_id(id),
+            |count| coordinator.id_count() < count,
+        );
+        permit.ok_or_else(|| self.limit_error("max.transactional.ids", limit, "lower transactional.id.expiration.ms"))
+    }
+
+    /// Fails if adding the producer to those of `partitions` that do not know it would exceed `max.producer.ids`.
+    pub(super) fn admit_producer<'p>(
+        &self,
+        producer_id: i64,
+        partitions: impl IntoIterator<Item = &'p Partition>,
+    ) -> Result<ProducerPermit<'_>, ApiError> {
+        // A log that cannot be read accepts no batch either, and the append reports why.
+        let is_new = |partition: &&Partition| {
+            matches!(partition.log().and_then(|log| log.has_producer(producer_id, partition.clock().now())), Ok(false))
+        };
+        let (pending, count) =
+            (&self.server_context.resource_limits.producer_states, partitions.into_iter().filter(is_new).count());
+        if 0 < count {
+            let (mut pending, limit) = (pending.lock(), self.server_context.config.get_max_producer_ids());
+            let total = self.engine().topics.disk_usage().producer_states() + *pending + count;
+            if limit < total {
+                return Err(self.limit_error("max.producer.ids", limit, "lower producer.id.expiration.ms"));
+            }
+            *pending += count;
+        }
+        Ok(ProducerPermit { pending, count })
+    }
+
+    /// Logs and returns the error for a request that would exceed a setting. Clients do not retry `POLICY_VIOLATION`, but
+    /// report it to the application.
+    fn limit_error(&self, key: &str, value: impl std::fmt::Display, remedy: &str) -> ApiError {
+        let reason = format!("the request would exceed the server's {key}={value}: {remedy}, or raise that setting");
+        self.log_limit_exceeded(&reason);
+        ApiError::new(ErrorCode::PolicyViolation, reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::broker::Broker;
+    use crate::client::ProducerRecord;
+    use crate::config::{ProducerConfig, TopicConfig};
+
+    #[test]
+    fn producers_of_an_idle_partition_count_after_a_restart_until_they_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let producer = broker.producer(ProducerConfig::new().enable_idempotence(true)).unwrap();
+        producer.send(ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
+        drop(producer);
+        broker.close().unwrap();
+
+        let broker = Broker::open(dir.path()).unwrap();
+        let (topics, _limits) = (&broker.engine().topics, ResourceLimits::new(broker.engine()));
+        assert_eq!(topics.disk_usage().producer_states(), 1);
+        topics.expire_producers(Duration::ZERO);
+        assert_eq!(topics.disk_usage().producer_states(), 0);
+    }
+}
