@@ -26,6 +26,10 @@ use crate::sync::{Arc, ArcSwap, Mutex, OnceLock};
 use crate::sys::{Disk, DiskSpaceReserve, OpenFiles, is_out_of_handles};
 use crate::types::{FilePos, Offset, Timestamp, TopicPartition};
 
+/// The smallest `index.interval.bytes` that takes effect under a `store.max.bytes`. It keeps the indexes below 0.5 % of
+/// the batches, where they could otherwise reach 30 %.
+const MIN_INDEX_INTERVAL_UNDER_SIZE_LIMIT: u64 = 4096;
+
 /// The log of one partition. One thread at a time appends to it, and any number read it without the writer lock.
 ///
 /// Each component owns its part of the state. An operation that involves several of them, such as a roll, is
@@ -264,6 +268,7 @@ impl Log {
             );
         }
         self.writer.lock().producers().abandon(self);
+        self.context.disk_usage.replace_rolled_segments(self.view.load().segments().len() - 1, 0);
         self.context.disk_usage.remove(self.size());
     }
 
@@ -303,13 +308,14 @@ impl Log {
 impl LogContext {
     /// Returns the location and settings of the segment with base offset `base`.
     pub(super) fn segment_context(&self, base: Offset) -> SegmentContext {
+        let min_interval = self.disk_usage.limit_bytes().map_or(0, |_| MIN_INDEX_INTERVAL_UNDER_SIZE_LIMIT);
         SegmentContext {
             disk: Arc::clone(&self.disk),
             open_files: Arc::clone(&self.open_files),
             dir: Arc::clone(&self.dir),
             base,
             offset_gaps_allowed_below: self.offset_gaps_allowed_below,
-            index_interval: u32::try_from(self.config.get_index_interval_bytes()).unwrap_or(u32::MAX),
+            index_interval: u32::try_from(self.config.get_index_interval_bytes().max(min_interval)).unwrap_or(u32::MAX),
         }
     }
 

@@ -8,6 +8,7 @@ use super::fetch_session::{FetchSessionPool, FetchSessions};
 use super::log_rate_limiter::LogRateLimiter;
 use super::protocol::{ApiError, Disconnect, ErrorCode};
 use super::resource_limits::ResourceLimits;
+use super::store_limit::StoreLimit;
 use super::threads::{WorkQueue, WorkQueues};
 use crate::broker::Engine;
 use crate::config::ServerConfig;
@@ -31,6 +32,7 @@ pub(super) struct ServerContext {
     pub(super) access: AccessControl,
     pub(super) work_queues: WorkQueues,
     pub(super) resource_limits: ResourceLimits,
+    pub(super) store_limit: Option<StoreLimit>,
     pub(super) group_member_memory: MemberMemoryBudget,
     pub(super) fetch_session_pool: FetchSessionPool,
     pub(super) share_group_members: Arc<RemoteMembers>,

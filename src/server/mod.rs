@@ -20,6 +20,7 @@ mod protocol;
 mod resource_limits;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
 mod server;
+mod store_limit;
 mod threads;
 
 pub use access::{list_users, remove_user, set_password};

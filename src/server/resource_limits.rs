@@ -110,7 +110,12 @@ impl TopicGrowthGuard<'_> {
         if 0 < growth.partitions && config.get_max_partitions() < totals.partitions {
             return Err(client.limit_error("max.partitions", config.get_max_partitions(), "delete unused topics"));
         }
-        Ok(())
+        match client.server_context.store_limit {
+            Some(store) if !store.allows_topic_growth(client.engine(), growth) => {
+                Err(client.limit_error("store.max.bytes", store.limit_bytes(), "delete records or unused topics"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -167,6 +172,13 @@ impl Client {
             let total = self.engine().topics.disk_usage().producer_states() + *pending + count;
             if limit < total {
                 return Err(self.limit_error("max.producer.ids", limit, "lower producer.id.expiration.ms"));
+            }
+            if let Some(store) = self.server_context.store_limit.filter(|store| !store.allows_producer_states(total)) {
+                return Err(self.limit_error(
+                    "store.max.bytes",
+                    store.limit_bytes(),
+                    "lower producer.id.expiration.ms",
+                ));
             }
             *pending += count;
         }

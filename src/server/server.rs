@@ -13,6 +13,7 @@ use super::client::ServerContext;
 use super::fetch_session::FetchSessionPool;
 use super::net::{ConnectionAcceptor, Listener};
 use super::resource_limits::ResourceLimits;
+use super::store_limit::StoreLimit;
 use super::threads::{ServerRuntime, WorkQueues};
 use crate::broker::Broker;
 use crate::config::ServerConfig;
@@ -84,6 +85,7 @@ impl Server {
             access,
             work_queues,
             resource_limits: ResourceLimits::new(broker.engine()),
+            store_limit: StoreLimit::new(broker.engine()), // after `ResourceLimits` has counted the producers
             share_group_members,
         });
         node.engine.coordinator.mark_server_bound();

@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::topic::Topic;
 use super::topic_name::is_internal;
+use crate::config::TopicConfig;
 use crate::sync::Arc;
 
 /// The topics, indexed by name and id. Lookups and collision checks take constant time, regardless of the number of
@@ -26,6 +27,8 @@ pub(super) struct TopicMap {
 pub(crate) struct TopicTotals {
     pub(crate) topics: usize,
     pub(crate) partitions: usize,
+    /// The length of the values of explicit settings, which topic files store.
+    pub(crate) settings_bytes: usize,
 }
 
 impl TopicTotals {
@@ -33,20 +36,31 @@ impl TopicTotals {
         if is_internal(topic.name()) {
             return TopicTotals::default();
         }
-        TopicTotals { topics: 1, partitions: topic.partitions().len() }
+        TopicTotals::of_new_topic(topic.partition_count(), topic.config())
     }
 
-    #[cfg(feature = "server")]
-    pub(crate) fn of_new_topic(partitions: i32) -> Self {
-        TopicTotals { topics: 1, partitions: partitions.unsigned_abs() as usize }
+    pub(crate) fn of_new_topic(partitions: i32, config: &TopicConfig) -> Self {
+        TopicTotals {
+            topics: 1,
+            partitions: partitions.unsigned_abs() as usize,
+            settings_bytes: config.explicit_value_bytes(),
+        }
     }
 
     pub(crate) fn plus(self, other: Self) -> Self {
-        TopicTotals { topics: self.topics + other.topics, partitions: self.partitions + other.partitions }
+        TopicTotals {
+            topics: self.topics + other.topics,
+            partitions: self.partitions + other.partitions,
+            settings_bytes: self.settings_bytes + other.settings_bytes,
+        }
     }
 
     fn minus(self, other: Self) -> Self {
-        TopicTotals { topics: self.topics - other.topics, partitions: self.partitions - other.partitions }
+        TopicTotals {
+            topics: self.topics - other.topics,
+            partitions: self.partitions - other.partitions,
+            settings_bytes: self.settings_bytes - other.settings_bytes,
+        }
     }
 }
 
@@ -122,7 +136,6 @@ fn metric_name(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::TopicConfig;
 
     #[test]
     fn topic_names_that_swap_dot_and_underscore_collide() {

@@ -22,5 +22,7 @@ mod released;
 mod request_limits;
 mod resource_limits;
 mod shares;
+#[cfg(unix)]
+mod store_limit;
 mod transactions;
 mod versions;

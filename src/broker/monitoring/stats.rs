@@ -203,6 +203,13 @@ mod tests {
             }
         }
         assert_eq!((broker.engine().topics.disk_usage().bytes(), broker.stats().bytes), (on_disk, on_disk));
+        #[cfg(feature = "server")]
+        {
+            let topics = broker.engine().topics.all();
+            let logs = topics.iter().flat_map(|topic| topic.partitions()).map(|partition| partition.log().unwrap());
+            let rolled: usize = logs.map(|log| log.counts().segments - 1).sum();
+            assert_eq!(broker.engine().topics.disk_usage().rolled_segments(), rolled);
+        }
         on_disk
     }
 

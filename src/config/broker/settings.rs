@@ -579,6 +579,7 @@ settings! {
         ///
         /// These do not count: indexes, checkpoints, the temporary copies made by compaction, partitions that failed to open,
         /// and deleted records that readers still hold. [`BrokerStats`](crate::admin::BrokerStats) reports the last of these.
+        /// For the clients of a [server](crate::manual::server), directories, indexes and other small files count too.
         ///
         /// Space is freed in whole segments, so keep `segment.bytes` much smaller than this limit.
         ///

@@ -54,6 +54,11 @@ impl ExplicitSettings {
 }
 
 impl TopicConfig {
+    /// Returns the total length of the values of the explicit settings.
+    pub(crate) fn explicit_value_bytes(&self) -> usize {
+        self.explicit_properties().iter().map(|(_, value)| value.len()).sum()
+    }
+
     /// Returns the settings that were given with a setter or as properties, sorted by key. They include values that equal
     /// the default, and Kafka's keys that have no effect here. A topic stores them, and the server reports them as set for
     /// that topic. They do not affect `==`.

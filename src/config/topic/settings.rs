@@ -132,7 +132,7 @@ settings! {
         /// range 0 (an entry for each append) to 2147483647.
         ///
         /// Smaller: larger indexes and more index writes. Larger: a fetch from the middle of a segment scans more batches to
-        /// find its offset.
+        /// find its offset. If the broker has a `store.max.bytes`, a value below 4096 acts like 4096.
         ///
         /// ```
         /// # use thalweg::TopicConfig;

@@ -129,6 +129,7 @@ impl Cleaner<'_> {
         let following = rest.iter().filter(|segment| !is_replaced(segment));
         let sealed = front.iter().chain(&segments).chain(following).cloned().collect();
         self.log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
+        self.log.context.disk_usage.replace_rolled_segments(group.segments.len(), segments.len());
         self.log.context.disk_usage.add(bytes_after);
         self.log.context.disk_usage.remove(bytes_before);
     }

@@ -220,6 +220,7 @@ impl Log {
             return Log::open(context, LastShutdown::Close).map(|(log, _)| (log, recovery));
         }
         log.context.disk_usage.add(log.size());
+        log.context.disk_usage.replace_rolled_segments(0, log.view.load().segments().len() - 1);
         Ok((log, recovery))
     }
 

@@ -378,6 +378,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
         let needs_snapshot = writer.producers().preserve_state_before_segment_deletion(log, first_base, log_end, now);
         let sealed = kept.split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         log.view.replace(&writer, view.with_segments(sealed, Arc::clone(view.active())));
+        log.context.disk_usage.replace_rolled_segments(deleted.len(), 0);
         log.context.disk_usage.remove(deleted.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum());
         (deleted.to_vec(), needs_snapshot, first_base)
     };

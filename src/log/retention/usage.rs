@@ -28,6 +28,8 @@ pub(crate) struct DiskUsage {
     /// The sum over all logs of the producers that each has state for. A log updates it under its writer lock. With a
     /// stale value, the server admits or rejects a producer wrongly at its limit.
     producer_states: AtomicUsize,
+    /// The number of segments in all logs that are not active. A stale value is as harmless as for `bytes`.
+    rolled_segments: AtomicUsize,
     /// The size limit in bytes, if there is one.
     limit_bytes: Option<u64>,
     /// The mutex for the condition variable `space_freed`. A waiting thread holds it from checking `bytes` until it
@@ -97,7 +99,7 @@ impl DiskUsage {
         self.limit_bytes.is_none_or(|limit| self.bytes_with_journal().saturating_add(size) <= limit)
     }
 
-    fn bytes_with_journal(&self) -> u64 {
+    pub(crate) fn bytes_with_journal(&self) -> u64 {
         self.bytes().saturating_add(self.journal_bytes.load(Ordering::Relaxed))
     }
 
@@ -152,9 +154,15 @@ impl DiskUsage {
     /// `has_rejected_append`, so that the background thread reclaims space.
     #[cold]
     pub(crate) fn reject_as_full(&self) -> Error {
+        self.reject_as_full_with(0)
+    }
+
+    /// Like [`reject_as_full`](DiskUsage::reject_as_full), for a caller that also counts `overhead` bytes of other files.
+    #[cold]
+    pub(crate) fn reject_as_full_with(&self, overhead: u64) -> Error {
         self.has_rejected_append.store(true, Ordering::Relaxed);
         Error::new(ErrorKind::StoreFull {
-            used: self.bytes_with_journal(),
+            used: self.bytes_with_journal().saturating_add(overhead),
             limit: self.limit_bytes.unwrap_or(u64::MAX),
         })
     }
@@ -178,6 +186,17 @@ impl DiskUsage {
     #[cfg(feature = "server")]
     pub(crate) fn producer_states(&self) -> usize {
         self.producer_states.load(Ordering::Relaxed)
+    }
+
+    /// Records that `added` segments that are not active have replaced `removed` ones.
+    pub(in crate::log) fn replace_rolled_segments(&self, removed: usize, added: usize) {
+        self.rolled_segments.fetch_add(added.wrapping_sub(removed), Ordering::Relaxed);
+    }
+
+    /// Returns the number of segments in all logs that are not active.
+    #[cfg(feature = "server")]
+    pub(crate) fn rolled_segments(&self) -> usize {
+        self.rolled_segments.load(Ordering::Relaxed)
     }
 
     /// Adds an appended batch of `bytes` to the total.

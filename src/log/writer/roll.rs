@@ -122,6 +122,7 @@ impl Log {
             segment_writer.add_final_time_index_entry();
         }
         self.view.replace(writer, self.view.load().with_new_active_segment(Arc::clone(&active)));
+        self.context.disk_usage.replace_rolled_segments(0, 1);
         writer.close_write_map();
         writer.active = active;
         writer.segment_writer = Some(segment_writer);

@@ -17,6 +17,7 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, KafkaString, RequestHeader, check_count_and_deduplicate, check_item_count, text,
     wire,
 };
+use crate::topic::TopicTotals;
 
 // Values of Kafka's `ConfigResource.Type`: the kind of resource that a setting belongs to.
 const RESOURCE_TYPE_TOPIC: i8 = 2;
@@ -52,6 +53,9 @@ const DEFAULTS_WITHOUT_EFFECT: &[(&str, &str)] = &[
 /// The topic settings whose values are comma-separated lists.
 const TOPIC_LIST_KEYS: [&str; 3] =
     ["cleanup.policy", "follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
+
+/// A topic's explicit settings can grow to this length even if `store.max.bytes` is reached.
+const SHORT_SETTINGS_BYTES: usize = 1024;
 
 type Settings<'a> = BTreeMap<&'a str, String>;
 
@@ -224,8 +228,14 @@ fn alter(
     if resource_type != RESOURCE_TYPE_TOPIC {
         return Err(ApiError::new(ErrorCode::InvalidRequest, "these settings cannot be changed while the server runs"));
     }
-    let config = change(find_topic(client, Operation::AlterConfigs, name)?.config())?;
+    let topic = find_topic(client, Operation::AlterConfigs, name)?;
+    let config = change(topic.config())?;
     client.engine().check_topic_is_mutable(name)?;
+    let settings_bytes = config.explicit_value_bytes().saturating_sub(topic.config().explicit_value_bytes());
+    // Short settings fit into the blocks that the topic has anyway. They may be needed to free space.
+    if SHORT_SETTINGS_BYTES < config.explicit_value_bytes() && 0 < settings_bytes {
+        client.lock_topic_growth().check(TopicTotals { settings_bytes, ..TopicTotals::default() })?;
+    }
     if !validate_only {
         client.engine().alter_topic(name, config)?;
     }

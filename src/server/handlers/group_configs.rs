@@ -60,7 +60,7 @@ pub(super) fn alter(
         client.authorize(Operation::Write, Resource::Topic(topic))?;
         if client.engine().topics.get(topic).is_err() {
             client.authorize(Operation::Create, Resource::Topic(topic))?;
-            client.lock_topic_growth().check(TopicTotals::of_new_topic(1))?;
+            client.lock_topic_growth().check(TopicTotals { topics: 1, partitions: 1, settings_bytes: 0 })?;
         }
     }
     let _permit = if changes.values().any(Option::is_some) { admit_settings(client, group)? } else { None };

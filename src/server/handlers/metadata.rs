@@ -129,7 +129,7 @@ fn find_or_auto_create_topic(
         if let Ok(topic) = client.engine().topics.get(name) {
             return Ok(topic); // another client was faster
         }
-        limits.check(TopicTotals::of_new_topic(config.get_num_partitions()))?;
+        limits.check(TopicTotals::of_new_topic(config.get_num_partitions(), config.get_topic_defaults()))?;
         creation_budget.next().ok_or(ErrorCode::LeaderNotAvailable)?;
         match client.engine().create_topic(name, config.get_num_partitions(), config.get_topic_defaults().clone()) {
             Err(error) if matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {}

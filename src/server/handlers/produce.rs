@@ -4,7 +4,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::metadata::{TopicLookup, find_topic};
 use super::{Request, ResponseFuture, duration_from_millis, ready_response, transactions};
-use crate::config::{ServerConfig, StoreFullPolicy, TopicCompression};
+use crate::config::{ServerConfig, TopicCompression};
 use crate::error::{Error, ErrorKind};
 use crate::record::{BatchHeader, Compression, ProducerIdAndEpoch};
 use crate::server::access::{Operation, Resource};
@@ -14,6 +14,7 @@ use crate::server::protocol::{
     ApiError, Disconnect, ErrorCode, FIRST_PRODUCE_VERSION_WITH_BATCHES, KafkaString, OutlineReader, ProduceRequest,
     RequestHeader, RequestOutline, Response, ResponseBuilder, text, wire,
 };
+use crate::server::store_limit::drops_oldest;
 use crate::server::threads::WorkQueue;
 use crate::sync::Arc;
 use crate::topic::{AppendedBatch, Partition, PendingWrite, is_internal};
@@ -198,11 +199,11 @@ async fn append_partition_batch(
     // If the append failed because `store.max.bytes` is reached and the policy is `DropOldest`, delete the oldest
     // segments and append again. Under other policies the client gets a retriable error, and retries until there is
     // space.
-    if engine.config.get_store_full_policy() == StoreFullPolicy::DropOldest
+    if let Some(store) = client.server_context.store_limit.filter(|_| drops_oldest(engine))
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
         let evict_and_append =
-            || engine.topics.evict_oldest_segments(len).and_then(|()| append(client, request, partition, batch));
+            || store.make_space(engine, len).and_then(|()| append(client, request, partition, batch));
         appended =
             client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, evict_and_append).await;
     }
@@ -232,9 +233,14 @@ fn append(
     // The topic's own limit is unsuitable here: clients can raise it, and by default it rejects batches that Kafka accepts.
     let max_decompressed_bytes = Some(client.server_context.config.get_queued_max_request_bytes());
     let id = request.transactional_id.as_deref();
-    partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| match id {
-        Some(id) => transactions::append(client.engine(), id, partition, checked),
-        None => partition.append(checked, Durability::Os, false),
+    partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| {
+        if let Some(store) = client.server_context.store_limit {
+            store.check_space(client.engine(), checked.len() as u64)?;
+        }
+        match id {
+            Some(id) => transactions::append(client.engine(), id, partition, checked),
+            None => partition.append(checked, Durability::Os, false),
+        }
     })
 }
 

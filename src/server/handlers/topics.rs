@@ -98,7 +98,7 @@ fn create(
     });
     result.configs = Some(configs.collect());
     result.topic_config_error_code = ApiError::from_result(visible).error_code;
-    if budget.charge(&requested.name, TopicTotals::of_new_topic(num_partitions))? {
+    if budget.charge(&requested.name, TopicTotals::of_new_topic(num_partitions, &config))? {
         result.topic_id = KafkaUuid::from_uuid(engine.create_topic(name, num_partitions, config)?.id());
         if 1 < requested.replication_factor {
             tracing::warn!(

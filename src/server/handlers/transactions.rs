@@ -26,6 +26,9 @@ use crate::sync::Arc;
 use crate::topic::{Partition, is_internal};
 use crate::types::{Durability, TopicPartition};
 
+/// The size of a batch with a commit or abort marker.
+const MARKER_BYTES: u64 = 78;
+
 /// Handles `InitProducerId` with a `transactional.id`.
 pub(super) fn init_transactional_producer(
     client: &Client,
@@ -99,6 +102,10 @@ fn add_partitions(
     partitions: &[Arc<Partition>],
 ) -> Result<(), ApiError> {
     drop(client.admit_producer(producer.id, partitions.iter().map(Arc::as_ref))?);
+    if let Some(store) = client.server_context.store_limit {
+        let marker_bytes = partitions.len() as u64 * MARKER_BYTES;
+        store.make_space(client.engine(), marker_bytes).map_err(ApiError::from_coordinator)?;
+    }
     let names: Vec<_> = partitions.iter().map(|partition| partition.name().clone()).collect();
     client
         .engine()

@@ -70,22 +70,28 @@ impl Topics {
     ///
     /// `StoreFull` if `bytes_needed` bytes still do not fit. Its source is the first error from removing a segment, if any.
     pub(crate) fn evict_oldest_segments(&self, bytes_needed: u64) -> Result<()> {
+        self.evict_oldest_segments_with(bytes_needed, &|| 0)
+    }
+
+    /// Like [`evict_oldest_segments`](Topics::evict_oldest_segments), but also counts the bytes that `overhead` returns.
+    /// It is called again after each deleted segment.
+    pub(crate) fn evict_oldest_segments_with(&self, bytes_needed: u64, overhead: &dyn Fn() -> u64) -> Result<()> {
         let usage = self.disk_usage();
         let (eviction, has_space) = {
             let _guard = usage.lock_eviction();
-            if usage.has_space(bytes_needed) {
+            if usage.has_space(bytes_needed.saturating_add(overhead())) {
                 return Ok(());
             }
-            let mut eviction = Eviction::new(usage, self.evictable_partitions());
+            let mut eviction = Eviction::new(usage, overhead, self.evictable_partitions());
             eviction.run(bytes_needed);
-            let has_space = usage.has_space(bytes_needed); // check under the lock, before other writers use the freed space
+            let has_space = usage.has_space(bytes_needed.saturating_add(overhead())); // check under the lock, before other writers use the freed space
             (eviction, has_space)
         };
         eviction.wake_partition_waiters(); // after unlocking: woken tasks may run inline and send records
         if has_space {
             return Ok(());
         }
-        let full = usage.reject_as_full();
+        let full = usage.reject_as_full_with(overhead());
         Err(match eviction.first_error {
             Some(error) => full.caused_by(error),
             None => full,
@@ -104,6 +110,8 @@ impl Topics {
 /// The state of one eviction pass, which deletes the oldest segments across partitions to free space.
 struct Eviction<'a> {
     usage: &'a DiskUsage,
+    /// Returns the bytes that count toward the limit besides those in `usage`.
+    overhead: &'a dyn Fn() -> u64,
     partitions: Vec<Arc<Partition>>,
     /// Indexes into `partitions` of the partitions whose waiters must be woken after the eviction, because their log
     /// start or high watermark may have moved.
@@ -113,8 +121,8 @@ struct Eviction<'a> {
 }
 
 impl<'a> Eviction<'a> {
-    fn new(usage: &'a DiskUsage, partitions: Vec<Arc<Partition>>) -> Self {
-        Eviction { usage, partitions, partition_indexes_to_wake: BTreeSet::new(), first_error: None }
+    fn new(usage: &'a DiskUsage, overhead: &'a dyn Fn() -> u64, partitions: Vec<Arc<Partition>>) -> Self {
+        Eviction { usage, overhead, partitions, partition_indexes_to_wake: BTreeSet::new(), first_error: None }
     }
 
     /// Deletes segments until `bytes_needed` more bytes fit within the store's size limit. It first deletes sealed
@@ -123,24 +131,28 @@ impl<'a> Eviction<'a> {
     fn run(&mut self, bytes_needed: u64) {
         let bytes_to_keep = self.usage.eviction_target_bytes(bytes_needed);
         self.drop_segments(false, bytes_to_keep);
-        if !self.usage.has_space(bytes_needed) {
+        if !self.has_space(bytes_needed) {
             self.sync_pending_records();
             self.drop_segments(false, bytes_to_keep);
         }
-        if !self.usage.has_space(bytes_needed) {
+        if !self.has_space(bytes_needed) {
             self.drop_segments(true, bytes_to_keep);
         }
     }
 
+    fn has_space(&self, bytes_needed: u64) -> bool {
+        self.usage.has_space(bytes_needed.saturating_add((self.overhead)()))
+    }
+
     /// Removes segments, oldest first, until all logs total at most `bytes_to_keep` or no segment is evictable.
     fn drop_segments(&mut self, evict_active_segments: bool, bytes_to_keep: u64) {
-        let Eviction { usage, partitions, partition_indexes_to_wake, first_error } = self;
+        let Eviction { usage, overhead, partitions, partition_indexes_to_wake, first_error } = self;
         let oldest_of = |index: usize| {
             let oldest = partitions.get(index)?.oldest_evictable_segment(evict_active_segments)?;
             Some(Reverse((oldest.largest_timestamp, index, oldest)))
         };
         let mut by_age: BinaryHeap<_> = (0..partitions.len()).filter_map(oldest_of).collect();
-        while bytes_to_keep < usage.bytes() {
+        while bytes_to_keep < usage.bytes().saturating_add(overhead()) {
             let Some(Reverse((_, index, oldest))) = by_age.pop() else { return };
             let Some(partition) = partitions.get(index) else { return };
             partition_indexes_to_wake.insert(index);
