@@ -8,7 +8,7 @@ use crate::config::{BrokerConfig, ConnectionConfig};
 use crate::error::{Error, Result};
 use crate::socket::{Connection, SocketListener};
 use crate::sync::Arc;
-use crate::sys::RealDisk;
+use crate::sys::{BorrowMark, RealDisk};
 
 impl Broker {
     /// Opens a data directory, and recovers it after a crash. A missing directory is created.
@@ -55,6 +55,20 @@ impl Broker {
             broker.attach(Box::new(listener));
         }
         Ok(broker)
+    }
+
+    /// Opens a data directory for one short `change`, and closes it again. It is meant for tools.
+    ///
+    /// An application that opens the directory meanwhile waits for up to two minutes instead of failing, except on Windows.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`open`](Broker::open) and [`close`](Broker::close).
+    pub fn borrow<T>(directory: impl AsRef<Path>, change: impl FnOnce(&Connection) -> T) -> Result<T> {
+        let _mark = BorrowMark::set(directory.as_ref());
+        let connection = Connection::from(Broker::open_with(directory, BrokerConfig::for_borrowing())?);
+        let result = change(&connection);
+        connection.close().map(|()| result)
     }
 
     /// Connects to the process that has a data directory open. See [Other processes](crate::manual::processes).

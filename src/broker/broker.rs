@@ -87,7 +87,7 @@ impl Broker {
         config: BrokerConfig,
         background: BackgroundMode,
     ) -> Result<Self> {
-        let directory = DataDirectory::open_within(path, &disk, config.get_lock_timeout())?;
+        let directory = DataDirectory::open_within(path, &disk, &config)?;
         let started_at = clock.instant();
         let handles_max = config.get_max_open_files().unwrap_or_else(OpenFiles::handles_max_default);
         let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());

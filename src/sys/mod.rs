@@ -16,6 +16,7 @@
 //! This layer has no notion of records. It contains most of the crate's `unsafe` code; the rest is in `record/crc.rs`,
 //! `kafka/flush.rs` and `kafka/headers.rs`. `tests/repository/layering.rs` checks the full list of files.
 
+mod borrow;
 mod desktop_files;
 mod disk;
 mod erased_error;
@@ -39,6 +40,7 @@ mod ticks;
 #[cfg(all(unix, not(thalweg_portable)))]
 mod unix;
 
+pub(crate) use borrow::BorrowMark;
 pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]

@@ -8,10 +8,13 @@ use uuid::Uuid;
 
 use super::permissions::{check_writable, permission_error};
 use crate::clock::{Clock, SystemClock};
+use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DamagedFile, LastShutdown};
 use crate::sync::Arc;
-use crate::sys::{Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically};
+use crate::sys::{
+    BorrowMark, Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically,
+};
 use crate::topic::{
     CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, SOCKET, TEMP_FILE_NAME, encode_topic_id,
     identifies_data_directory, is_meta_properties, read_text,
@@ -38,18 +41,29 @@ pub(in crate::broker) struct DataDirectory {
 /// How often an open tries to lock a directory that another broker has open.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long an open waits for a borrowed directory.
+const BORROW_TIMEOUT: Duration = Duration::from_secs(120);
+
 impl DataDirectory {
-    /// Opens the directory like [`open`](DataDirectory::open), and waits up to `timeout` of real time for its lock.
-    pub(in crate::broker) fn open_within(path: &Path, disk: &Arc<dyn Disk>, timeout: Duration) -> Result<Self> {
-        let deadline = SystemClock.instant() + timeout;
+    /// Opens the directory like [`open`](DataDirectory::open), and waits up to `lock.timeout.ms` of real time for its lock. It
+    /// waits longer while another process has [borrowed](crate::Broker::borrow) the directory.
+    pub(in crate::broker) fn open_within(path: &Path, disk: &Arc<dyn Disk>, config: &BrokerConfig) -> Result<Self> {
+        let started = SystemClock.instant();
+        // The mark may have been removed between a failed attempt and the check, so one more attempt follows.
+        let mut was_borrowed = !config.is_borrowing();
         loop {
-            let (opened, now) = (DataDirectory::open(path, Arc::clone(disk)), SystemClock.instant());
-            if deadline <= now
-                || !opened.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. }))
-            {
+            let opened = DataDirectory::open(path, Arc::clone(disk));
+            if !opened.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::DirectoryLocked { .. })) {
                 return opened;
             }
-            Waiter::default().wait_until(Some(deadline.min(now + LOCK_RETRY_INTERVAL)));
+            let now = SystemClock.instant();
+            let is_borrowed = !config.is_borrowing() && now < started + BORROW_TIMEOUT && BorrowMark::is_set(path);
+            if is_borrowed || now < started + config.get_lock_timeout() {
+                Waiter::default().wait_until(Some(now + LOCK_RETRY_INTERVAL));
+            } else if !was_borrowed {
+                return opened;
+            }
+            was_borrowed = is_borrowed;
         }
     }
 

@@ -643,6 +643,9 @@ settings! {
         "store.full.policy" in "refuse, block or drop-oldest";
         store_full_policy: StoreFullPolicy = StoreFullPolicy::Refuse;
         fn store_full_policy(policy: StoreFullPolicy) = policy, get_store_full_policy;
+    } without keys {
+        /// Whether the opener has set the directory's borrow mark, and so must not wait for it.
+        is_borrowing: bool = false;
     } and SettingKey {
         name: "group.consumer.migration.policy",
         range: "disabled, because groups cannot change their protocol in this version",
@@ -651,4 +654,16 @@ settings! {
         set: |_, text| text.eq_ignore_ascii_case("disabled"),
         accepts: |_| true,
     };
+}
+
+impl BrokerConfig {
+    /// Returns the settings of [`Broker::borrow`](crate::Broker::borrow).
+    pub(crate) fn for_borrowing() -> Self {
+        // Without a socket, because no process would take over its clients.
+        BrokerConfig { is_borrowing: true, ..BrokerConfig::new().local_socket_enable(false) }
+    }
+
+    pub(crate) fn is_borrowing(&self) -> bool {
+        self.is_borrowing
+    }
 }
