@@ -77,19 +77,19 @@ impl JobId {
         JobId { timestamp, source, offset: location.offset, queue }
     }
 
-    pub(super) fn scheduled(queue: QueueTag, id: ScheduledId) -> Self {
+    pub(crate) fn scheduled(queue: QueueTag, id: ScheduledId) -> Self {
         let source = FIRST_SCHEDULE_SOURCE + id.wheel_slot().rem_euclid(SCHEDULE_PARTITIONS) as u16;
         JobId { timestamp: id.at(), source, offset: id.offset(), queue }
     }
 
     /// Reassembles an id from its [`parts`](JobId::parts).
-    pub(super) fn from_parts(queue: QueueTag, timestamp: Timestamp, source: u16, offset: Offset) -> Option<Self> {
+    pub(crate) fn from_parts(queue: QueueTag, timestamp: Timestamp, source: u16, offset: Offset) -> Option<Self> {
         let is_valid = i32::from(source) < i32::from(FIRST_SCHEDULE_SOURCE) + SCHEDULE_PARTITIONS;
         (is_valid && (0..Offset::MAX).contains(&offset)).then_some(JobId { timestamp, source, offset, queue })
     }
 
     /// Returns the timestamp, the source and the offset.
-    pub(super) fn parts(self) -> (Timestamp, u16, Offset) {
+    pub(crate) fn parts(self) -> (Timestamp, u16, Offset) {
         (self.timestamp, self.source, self.offset)
     }
 
@@ -102,7 +102,7 @@ impl JobId {
     }
 
     /// Returns where the job was first stored, unless that was in the schedule.
-    pub(super) fn first_location(self) -> Option<JobLocation> {
+    pub(crate) fn first_location(self) -> Option<JobLocation> {
         let priority = *SOURCE_LEVELS.get(usize::from(self.source / SOURCES_PER_LEVEL))?;
         Some(JobLocation { priority, partition: (self.source % SOURCES_PER_LEVEL).into(), offset: self.offset })
     }

@@ -35,7 +35,9 @@ mod recurring;
 mod registry;
 mod status;
 mod store;
+mod stored_view;
 mod tracker;
+mod view;
 
 pub use completion::JobCompletion;
 pub(crate) use headers::{KeyMode, application_headers};
@@ -50,4 +52,6 @@ pub(crate) use registry::Jobs;
 pub use status::JobStatus;
 #[cfg(feature = "_fuzzing")]
 pub(crate) use store::record::check_round_trip;
+pub(crate) use stored_view::{StoredQueueView, read_stored_queues};
 pub(crate) use tracker::{ListedJob, NewJob, RedriveTicket, Tracker};
+pub(crate) use view::QueueView;

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+pub(crate) use super::browser::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
 use super::control::JobInfo;
 pub(crate) use super::remote::calls::{ClosePool, EndJob, RenewJob, SetJobProgress, TakeJob, WatchJobs};
 use crate::broker::Engine;

@@ -7,8 +7,10 @@
 //! - [`Queue`] is the simplest interface. [`Broker::queue`](crate::Broker::queue) opens one.
 //! - [`Deliveries`] serves a pool of workers from any topics.
 //! - [`ShareConsumer`] is Kafka's share consumer.
+//! - [`JobBrowser`] counts and lists jobs for a dashboard.
 
 mod async_workers;
+mod browser;
 mod builder;
 pub(crate) mod calls;
 mod cluster;
@@ -41,6 +43,7 @@ pub use crate::share::{
     ShareRecordDescription, ShareRecordState,
 };
 pub use async_workers::AsyncWorkers;
+pub use browser::{BrowsedJob, JobBrowser, JobPage, JobPosition, JobState, QueueSummary};
 pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
 pub(crate) use cluster::{ClusterQueueSettings, FetchedRecord, LOCK_RESERVE, ShareClient, ShareTransport};

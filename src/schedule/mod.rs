@@ -54,6 +54,8 @@ pub use counts::ScheduleStats;
 pub use id::ScheduledId;
 pub(crate) use observer::{ScheduleObserver, SendDecision, StoredEntry};
 pub(crate) use overdue::{OverdueRecordStats, read_skipping_corruption};
-pub(crate) use read_only::{read_overdue_counts, read_overdue_records};
+pub(crate) use read_only::{
+    EntryPosition, read_entry_at, read_overdue_counts, read_overdue_records, read_unsent_entries,
+};
 pub(crate) use schedule::Schedule;
 pub(crate) use sending::{check_record_fits_topic, encode_for_topic, encoding_error};

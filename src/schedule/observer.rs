@@ -50,7 +50,7 @@ pub(crate) struct StoredEntry<'a> {
 }
 
 impl<'a> StoredEntry<'a> {
-    fn decode(entry: &Record<'a>, slot: i32, is_sent: bool) -> Option<Self> {
+    pub(super) fn decode(entry: &Record<'a>, slot: i32, is_sent: bool) -> Option<Self> {
         let ScheduledEntry { topic, id, .. } = ScheduledEntry::decode(entry, slot)?;
         let headers = entry.headers().skip_prefixed(HEADER_PREFIX);
         Some(StoredEntry { id, topic, key: entry.key(), value: entry.value(), headers, is_sent })

@@ -1,26 +1,28 @@
-//! The overdue records of a directory that another process may have open.
+//! The unsent records of a directory that another process may have open.
 
 use std::collections::{BTreeSet, HashMap};
 
 use super::deletions::TopicDeletions;
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
+use super::observer::StoredEntry;
 use super::overdue::{OverdueRecordStats, read_skipping_corruption};
 use super::progress::WheelProgress;
-use super::schedule::slot_topic_partition;
+use super::schedule::{single_batch_fetch_options, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour, slots_that_may_have_due_entries, wheel_slot_of_hour};
 use super::wheel::{PROCESSED_SLOT_COMMIT_METADATA, PROGRESS_GROUP_ID};
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupsSnapshot;
 use crate::record::Record;
-use crate::topic::{DirectoryLayout, Partition, SCHEDULE_TOPIC};
+use crate::sync::Arc;
+use crate::topic::{DirectoryLayout, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
 /// as sent.
 pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, OverdueRecordStats>> {
     let mut counts = HashMap::<String, OverdueRecordStats>::new();
-    for_each_overdue(layout, |scheduled, _| {
+    for_each_unsent(layout, Unsent::Overdue, |scheduled, _, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
     })?;
     Ok(counts)
@@ -33,7 +35,7 @@ pub(crate) fn read_overdue_records(
     max: usize,
 ) -> Result<Vec<ConsumedRecord>> {
     let mut earliest = std::collections::BTreeMap::new();
-    for_each_overdue(layout, |scheduled, entry| {
+    for_each_unsent(layout, Unsent::Overdue, |scheduled, entry, _| {
         if scheduled.topic != partition.topic() {
             return;
         }
@@ -53,7 +55,49 @@ pub(crate) fn read_overdue_records(
     Ok(earliest.into_values().collect())
 }
 
-fn for_each_overdue(layout: &DirectoryLayout, mut visit: impl FnMut(&ScheduledEntry<'_>, &Record<'_>)) -> Result<()> {
+/// Where the schedule stores a record.
+#[derive(Debug)]
+pub(crate) struct EntryPosition {
+    slot: Arc<Partition>,
+    offset: Offset,
+}
+
+/// Returns the position of each record that was neither sent nor cancelled, by its topic and its id.
+pub(crate) fn read_unsent_entries(
+    layout: &DirectoryLayout,
+) -> Result<HashMap<String, Vec<(ScheduledId, EntryPosition)>>> {
+    let mut by_topic = HashMap::<String, Vec<_>>::new();
+    for_each_unsent(layout, Unsent::All, |scheduled, entry, slot| {
+        let position = EntryPosition { slot: Arc::clone(slot), offset: entry.offset() };
+        by_topic.entry(scheduled.topic.to_owned()).or_default().push((scheduled.id, position));
+    })?;
+    Ok(by_topic)
+}
+
+/// Visits the record at `position`, unless it has been deleted.
+pub(crate) fn read_entry_at(position: &EntryPosition, visit: impl FnOnce(StoredEntry<'_>)) -> Result<()> {
+    let entries = match position.slot.fetch(position.offset, &single_batch_fetch_options()) {
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(()),
+        fetched => fetched?.decode(true)?,
+    };
+    let entry = entries.iter().next().filter(|entry| entry.offset() == position.offset);
+    if let Some(entry) = entry.and_then(|entry| StoredEntry::decode(&entry, position.slot.name().partition(), false)) {
+        visit(entry);
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unsent {
+    Overdue,
+    All,
+}
+
+fn for_each_unsent(
+    layout: &DirectoryLayout,
+    selection: Unsent,
+    mut visit: impl FnMut(&ScheduledEntry<'_>, &Record<'_>, &Arc<Partition>),
+) -> Result<()> {
     match layout.describe(SCHEDULE_TOPIC) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(()),
         described => drop(described?),
@@ -69,7 +113,11 @@ fn for_each_overdue(layout: &DirectoryLayout, mut visit: impl FnMut(&ScheduledEn
     let progress = progress
         .max_by_key(|progress| progress.hour)
         .unwrap_or(WheelProgress::at_start_of_hour(initial_wheel_hour(hour_of(now))));
-    for number in slots_that_may_have_due_entries(progress.hour, hour_of(now)) {
+    let slots: Vec<_> = match selection {
+        Unsent::Overdue => slots_that_may_have_due_entries(progress.hour, hour_of(now)).collect(),
+        Unsent::All => (0..SCHEDULE_PARTITIONS).collect(),
+    };
+    for number in slots {
         let slot = layout.open_read_only(&slot_topic_partition(number))?;
         let done = commits()
             .find(|(name, commit)| *name == slot.name() && commit.metadata() == PROCESSED_SLOT_COMMIT_METADATA);
@@ -79,13 +127,13 @@ fn for_each_overdue(layout: &DirectoryLayout, mut visit: impl FnMut(&ScheduledEn
         for_each_entry(&slot, offsets, |entry| {
             let is_sent = number == wheel_slot_of_hour(progress.hour)
                 && progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
-            if entry.timestamp() <= now
+            if (entry.timestamp() <= now || selection == Unsent::All)
                 && !is_sent
                 && let Some(scheduled) = ScheduledEntry::decode(entry, number)
                 && !cancellations.contains(&scheduled.id)
                 && !deletions.is_entry_for_deleted_topic(scheduled.topic, number, entry.offset())
             {
-                visit(&scheduled, entry);
+                visit(&scheduled, entry, &slot);
             }
         })?;
     }

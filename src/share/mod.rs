@@ -48,7 +48,7 @@ pub use description::{
     ShareGroupDescription, ShareMemberDescription, SharePartitionDescription, ShareRecordDescription, ShareRecordState,
 };
 pub(crate) use groups::ShareGroups;
-pub(crate) use in_flight::{DeliveryRange, RecordProgress};
+pub(crate) use in_flight::{DeliveryRange, DeliveryStage, RecordProgress, UnfinishedOffsets};
 pub(crate) use member::ShareMember;
 pub(crate) use partition::{
     AckAction, AcquireRequest, AcquiredRecords, BatchedStateWrite, DeliveryStanding, SharePartition, StagedAcquisition,
@@ -58,7 +58,7 @@ pub(crate) use queue::{
     Admission, DeadJob, DeathRecord, JOB_HEADER_PREFIX, JobLocation, QueueControls, QueueEvent, QueueObserver,
     has_job_headers,
 };
-pub(crate) use read_only::{UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
+pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_stored_groups, describe_stored_group};
 #[cfg(feature = "cron")]
 pub(crate) use retention::RetainedRecord;
 pub(crate) use settings::queue::read_dead_letter_topic;

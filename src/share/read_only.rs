@@ -8,14 +8,14 @@ use super::description::{
     ShareGroupDescription, SharePartitionDescription, ShareRecordDescription, describe_in_flight_records,
     describe_state, oldest_record_timestamp,
 };
-use super::in_flight::{ClockReading, InFlightRecords};
+use super::in_flight::{ClockReading, InFlightRecords, RecordProgress, UnfinishedOffsets};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
 use crate::topic::{DirectoryLayout, Partition, SHARE_STATE_TOPIC, partition_for_group};
-use crate::types::{Offset, TopicPartition};
+use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Describes a share group from its stored state. A record whose delivery has no recorded end counts as acquired.
 ///
@@ -88,16 +88,26 @@ impl UnfinishedRecords {
         let is_for_partition = |key: &StateKey| {
             names.get(&key.topic_id).is_some_and(|topic| **topic == *name.topic()) && key.partition == name.partition()
         };
-        let log_start = partition.log_start()?;
         let stored = states.take(group).into_iter().find(|(key, _)| is_for_partition(key));
-        let Some((_, stored)) = stored else { return Ok(UnfinishedRecords::all_from(log_start)) };
-        let mut in_flight = stored.to_in_flight_records(
-            partition,
-            Offset::MAX,
-            ClockReading { monotonic: 0, wall: layout.clock.now() },
-        );
+        UnfinishedRecords::from_stored(layout, partition, stored.as_ref().map(|(_, stored)| stored))
+    }
+
+    fn from_stored(layout: &DirectoryLayout, partition: &Partition, stored: Option<&StoredState>) -> Result<Self> {
+        let log_start = partition.log_start()?;
+        let Some(stored) = stored else { return Ok(UnfinishedRecords::all_from(log_start)) };
+        let now = ClockReading { monotonic: 0, wall: layout.clock.now() };
+        let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         in_flight.advance_start(log_start);
         Ok(UnfinishedRecords(in_flight))
+    }
+
+    pub(crate) fn unfinished_offsets(&self, log_end: Offset) -> UnfinishedOffsets {
+        self.0.unfinished_offsets(log_end)
+    }
+
+    /// Returns the state of the record at `offset`, given the time at which the group's state was read.
+    pub(crate) fn progress_of(&self, offset: Offset, read_at: Timestamp) -> RecordProgress {
+        self.0.progress_of(offset, ClockReading { monotonic: 0, wall: read_at })
     }
 
     pub(crate) fn describe(&self) -> Vec<ShareRecordDescription> {
@@ -107,6 +117,40 @@ impl UnfinishedRecords {
     /// Returns the first unfinished offset at or after `from`.
     pub(crate) fn next_unfinished_offset(&self, from: Offset) -> Offset {
         self.0.first_unfinished_range_from(from).map_or(self.0.end().max(from), |(first, _)| first)
+    }
+}
+
+/// The stored state of all share groups.
+pub(crate) struct StoredShareGroups<'a> {
+    recorded: GroupsSnapshot<'a>,
+    states: StoredStates,
+}
+
+impl<'a> StoredShareGroups<'a> {
+    pub(crate) fn read(layout: &'a DirectoryLayout) -> Result<Self> {
+        Ok(StoredShareGroups {
+            recorded: GroupsSnapshot::read_all(layout)?,
+            states: StoredStates::read(layout, |_| true)?,
+        })
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.recorded.share_groups()
+    }
+
+    /// Returns the unfinished records of a partition of the topic `topic_id`. A group that does not exist has finished none.
+    pub(crate) fn unfinished_records(
+        &self,
+        layout: &DirectoryLayout,
+        group: &str,
+        topic_id: Uuid,
+        partition: &Partition,
+    ) -> Result<UnfinishedRecords> {
+        self.states.check_state_not_lost(group, self.recorded.topics_with_share_state(group).unwrap_or_default())?;
+        let is_for_partition =
+            |key: &StateKey| key.topic_id == topic_id && key.partition == partition.name().partition();
+        let stored = self.states.by_group.get(group).into_iter().flatten().find(|(key, _)| is_for_partition(key));
+        UnfinishedRecords::from_stored(layout, partition, stored.map(|(_, stored)| stored))
     }
 }
 

@@ -66,6 +66,7 @@ calls! {
     80 Idempotent Compact {} -> Compacted = |broker: &Broker| broker.compact_now();
     81 AtMostOnce Checkpoint { target: PathBuf } -> CheckpointReport = |broker: &Broker| broker.checkpoint(target);
     82 Idempotent GetMetrics {} -> String = |broker: &Broker| broker.engine().check_open().map(|()| broker.metrics_text());
+    86 Idempotent GetRecoveryReport {} -> String = |broker: &Broker| Ok(broker.recovery().to_string());
 }
 
 wire_struct! { Compacted { bytes_read, bytes_written, bytes_removed, records_removed } }

@@ -16,7 +16,7 @@ use crate::ipc::{Client, Properties, Run, to_owned_properties};
 use crate::producer::Producer;
 use crate::producer::calls::DescribeTopic;
 use crate::queue::calls::DescribeShareGroup;
-use crate::queue::{Queue, QueueConfig};
+use crate::queue::{JobBrowser, Queue, QueueConfig};
 use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
@@ -128,6 +128,14 @@ impl Connection {
         match &self.0 {
             Owner::ThisProcess(broker) => broker.queue_with(name, config),
             Owner::OtherProcess(client) => Queue::for_client(client, name, Some(config)),
+        }
+    }
+
+    /// See [`Broker::browse_jobs`].
+    pub fn browse_jobs(&self) -> JobBrowser {
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.browse_jobs(),
+            Owner::OtherProcess(client) => JobBrowser::for_client(client),
         }
     }
 
@@ -284,6 +292,11 @@ impl Connection {
     /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.
     pub fn metrics(&self) -> Result<String> {
         self.administer(GetMetrics {})
+    }
+
+    /// Returns the owner's [recovery report](Broker::recovery) as text: a summary, and then one line for each finding.
+    pub fn recovery_report(&self) -> Result<String> {
+        self.administer(GetRecoveryReport {})
     }
 
     /// Waits for the results of all sends and acknowledgements, and disconnects. Jobs that are still running are released

@@ -6,7 +6,7 @@ use super::connection::Connection;
 use crate::broker::Broker;
 use crate::error::{Error, Result};
 use crate::ipc::{calls, wire_struct};
-use crate::queue::{DeadLetter, Redriven};
+use crate::queue::{DeadLetter, JobPosition, Redriven};
 use crate::types::{ConsumedRecord, Offset, Timestamp};
 
 /// The size at which the owner ends a page, and how many letters it reads at a time until then.
@@ -31,6 +31,12 @@ impl LetterPosition {
     fn of(dead: &DeadLetter) -> Self {
         let ConsumedRecord { partition, offset, timestamp, .. } = &dead.letter;
         LetterPosition { partition: partition.partition(), offset: *offset, timestamp: *timestamp }
+    }
+}
+
+impl From<&JobPosition> for LetterPosition {
+    fn from(position: &JobPosition) -> Self {
+        LetterPosition { partition: position.source, offset: position.offset, timestamp: position.timestamp }
     }
 }
 
@@ -92,8 +98,24 @@ impl Connection {
         if let Some(broker) = self.broker() {
             return broker.redrive(group, filter, to);
         }
+        self.redrive_in_parts(group, self.select_dead_letters(group, filter)?, to)
+    }
+
+    /// Redrives the dead letters at the [given positions](crate::queue::BrowsedJob::dead_letter) to their queue. Unlike
+    /// [`redrive`](Connection::redrive), it does not transfer the other letters to this process.
+    pub fn redrive_at(&self, group: &str, letters: &[JobPosition]) -> Result<Redriven> {
+        self.redrive_in_parts(group, self.split_into_requests(letters.iter().map(LetterPosition::from).collect()), None)
+    }
+
+    /// Discards the dead letters at the given positions, and returns their number. See [`redrive_at`](Connection::redrive_at).
+    pub fn discard_at(&self, group: &str, letters: &[JobPosition]) -> Result<usize> {
+        let discard = |letters| self.administer(DiscardDeadLetters { group: group.to_owned(), letters });
+        self.split_into_requests(letters.iter().map(LetterPosition::from).collect()).into_iter().map(discard).sum()
+    }
+
+    fn redrive_in_parts(&self, group: &str, parts: Vec<Vec<LetterPosition>>, to: Option<&str>) -> Result<Redriven> {
         let (mut total, mut first_error) = (Redriven::default(), None::<Error>);
-        for letters in self.select_dead_letters(group, filter)? {
+        for letters in parts {
             match self.administer(RedriveDeadLetters { group: group.to_owned(), letters, to: to.map(str::to_owned) }) {
                 Ok(Redriven { sent, missing, conflicts }) => {
                     total = Redriven {
@@ -128,10 +150,14 @@ impl Connection {
         self.visit_dead_letters(group, None, usize::MAX, |dead| {
             selected.extend(filter(&dead).then(|| LetterPosition::of(&dead)))
         })?;
+        Ok(self.split_into_requests(selected))
+    }
+
+    fn split_into_requests(&self, selected: Vec<LetterPosition>) -> Vec<Vec<LetterPosition>> {
         // The owner scans all letters for each request.
         let fitting = self.request_bytes_max() / size_of::<LetterPosition>();
         let per_request = fitting.clamp(POSITIONS_PER_REQUEST, crate::ipc::Decoder::REQUEST_ITEMS_MAX);
-        Ok(selected.chunks(per_request).map(<[_]>::to_vec).collect())
+        selected.chunks(per_request).map(<[_]>::to_vec).collect()
     }
 
     fn visit_dead_letters(

@@ -110,6 +110,11 @@ requests! { |call, session, engine|
     CountJobs => respond(call.run(engine)),
     DescribeShareGroup => blocking(call),
     CompleteReplacements => blocking(call),
+    SummarizeQueues => blocking(call),
+    SummarizeQueue => blocking(call),
+    BrowsePage => blocking(call),
+    BrowseJob => blocking(call),
+    BrowseDeadLetter => blocking(call),
     #[cfg(feature = "cron")]
     DeclareRecurring => blocking(call),
     #[cfg(feature = "cron")]
@@ -157,6 +162,7 @@ requests! { |call, session, engine|
         }))),
     },
     GetMetrics => administer(call),
+    GetRecoveryReport => administer(call),
     ListDeadLetters => administer(call),
     RedriveDeadLetters => administer(call),
     DiscardDeadLetters => administer(call),

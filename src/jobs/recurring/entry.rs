@@ -131,7 +131,7 @@ impl EntryRecord {
         Ok(bytes)
     }
 
-    fn decode(queue: Uuid, bytes: &[u8]) -> Result<Self, Malformed> {
+    pub(super) fn decode(queue: Uuid, bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let (expression, interval) = (reader.nullable_string()?, reader.i64()?);
         let recurrence = Recurrence {

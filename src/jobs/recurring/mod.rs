@@ -110,14 +110,7 @@ impl Tracker {
     }
 
     pub(crate) fn list_recurring(&self) -> Vec<RecurringJob> {
-        let describe = |(name, entry): (&String, &Entry)| RecurringJob {
-            name: name.clone(),
-            recurrence: entry.record.recurrence.clone(),
-            is_paused: entry.record.is_paused,
-            next_run: next_run(entry),
-            last_job: entry.record.last_job,
-        };
-        self.lock_recurring().iter().map(describe).collect()
+        self.lock_recurring().iter().map(|(name, entry)| describe(name, entry)).collect()
     }
 
     /// Removes an entry durably. Returns whether it existed.
@@ -320,6 +313,23 @@ impl Tracker {
         }
         Ok(())
     }
+}
+
+fn describe(name: &str, entry: &Entry) -> RecurringJob {
+    RecurringJob {
+        name: name.to_owned(),
+        recurrence: entry.record.recurrence.clone(),
+        is_paused: entry.record.is_paused,
+        next_run: next_run(entry),
+        last_job: entry.record.last_job,
+    }
+}
+
+/// Describes an encoded entry of the queue with this topic id, unless it is malformed.
+pub(super) fn describe_stored(queue: uuid::Uuid, name: &str, bytes: &[u8]) -> Option<RecurringJob> {
+    let record = EntryRecord::decode(queue, bytes).ok()?;
+    let calendar = record.recurrence.calendar().ok();
+    Some(describe(name, &Entry::new(record, calendar)))
 }
 
 fn next_run(entry: &Entry) -> Option<Timestamp> {

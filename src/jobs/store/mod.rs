@@ -202,15 +202,26 @@ impl JobStore {
         entry: OutcomeEntry,
         convert: impl FnOnce(Outcome<'_>) -> T,
     ) -> Result<T> {
-        let (partition, offset) = (self.partition()?, entry.store_offset);
-        let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?.decode(true)?;
-        let value = records.iter().next().filter(|record| record.offset() == offset).and_then(|record| record.value());
-        match value.map(|value| StoredValue::decode(queue, StoredKey::Outcome(id), value)) {
-            Some(Ok(StoredValue::Outcome(outcome))) => Ok(convert(outcome)),
-            _ => {
-                let reason = format!("the outcome of job {id} is missing");
-                Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name()))
-            }
+        read_outcome(self.partition()?, queue, id, entry, convert)
+    }
+}
+
+/// Reads an outcome from the log `partition`, and passes it to `convert`.
+pub(super) fn read_outcome<T>(
+    partition: &Partition,
+    queue: Uuid,
+    id: JobId,
+    entry: OutcomeEntry,
+    convert: impl FnOnce(Outcome<'_>) -> T,
+) -> Result<T> {
+    let offset = entry.store_offset;
+    let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1))?.decode(true)?;
+    let value = records.iter().next().filter(|record| record.offset() == offset).and_then(|record| record.value());
+    match value.map(|value| StoredValue::decode(queue, StoredKey::Outcome(id), value)) {
+        Some(Ok(StoredValue::Outcome(outcome))) => Ok(convert(outcome)),
+        _ => {
+            let reason = format!("the outcome of job {id} is missing");
+            Err(Error::new(ErrorKind::CorruptRecord { offset, reason }).in_partition(partition.name()))
         }
     }
 }

@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use crate::jobs::id::{JobId, QueueTag};
 use crate::jobs::keys::{Holder, KeyHash};
+use crate::jobs::status::JobStatus;
 use crate::primitive::{Encoding, Malformed, Reader, Writer};
 use crate::types::Timestamp;
 
@@ -73,6 +74,19 @@ pub(in crate::jobs) enum OutcomeKind {
     Cancelled = 2,
     /// Cancelled by a newer job with the same key. A running handler is not asked to stop.
     Replaced = 3,
+}
+
+impl Outcome<'_> {
+    pub(in crate::jobs) fn to_status(self) -> JobStatus {
+        match self.kind {
+            OutcomeKind::Done => JobStatus::Done { result: self.detail.map(<[u8]>::to_vec) },
+            OutcomeKind::Dead => {
+                let last_failure = String::from_utf8_lossy(self.detail.unwrap_or_default()).into_owned();
+                JobStatus::Dead { attempts: self.attempts, last_failure }
+            }
+            OutcomeKind::Cancelled | OutcomeKind::Replaced => JobStatus::Cancelled,
+        }
+    }
 }
 
 impl OutcomeKind {

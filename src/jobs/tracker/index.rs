@@ -4,6 +4,7 @@
 //! broker rebuilds it when it opens.
 
 use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound;
 use std::time::Duration;
 
 use super::lookup::Whereabouts;
@@ -61,9 +62,10 @@ impl JobIndex {
         self.already_sent.remove(&id)
     }
 
-    /// Returns the jobs that are in the schedule, earliest first.
-    pub(super) fn scheduled(&self) -> impl Iterator<Item = JobId> + '_ {
-        self.moved.iter().filter(|(id, location)| location.is_none() && id.scheduled_id().is_some()).map(|(id, _)| *id)
+    /// Returns the jobs after `after` that are in the schedule, earliest first.
+    pub(super) fn scheduled_after(&self, after: Option<JobId>) -> impl Iterator<Item = JobId> + '_ {
+        let following = self.moved.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        following.filter(|(id, location)| location.is_none() && id.scheduled_id().is_some()).map(|(id, _)| *id)
     }
 
     pub(super) fn oldest_timestamp(&self) -> Option<Timestamp> {

@@ -7,8 +7,9 @@ use crate::error::Result;
 use crate::jobs::headers::application_headers;
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
+use crate::jobs::view::QueueView;
 use crate::record::Headers;
-use crate::schedule::{StoredEntry, read_skipping_corruption};
+use crate::schedule::read_skipping_corruption;
 use crate::share::{JobLocation, Priority};
 
 /// A job in a listing. It borrows from the log.
@@ -25,39 +26,19 @@ pub(crate) struct ListedJob<'a> {
 impl Tracker {
     /// Converts the first `max` scheduled jobs, earliest first. No lock is held while `convert` runs.
     pub(crate) fn list_scheduled<T>(&self, max: usize, convert: impl Fn(ListedJob<'_>) -> Result<T>) -> Result<Vec<T>> {
-        self.topic()?;
-        let schedule = &self.context.schedule;
-        if !schedule.has_topic()? {
-            return Ok(Vec::new());
-        }
-        self.ensure_index_if(true)?;
-        let ids: Vec<_> = {
-            let locked = self.lock();
-            let is_wanted =
-                |id: &JobId| !locked.state.outcomes.contains_key(id) && !locked.state.keys.is_being_replaced(*id);
-            let ids = locked.state.index.iter().flat_map(|index| index.scheduled()).filter(is_wanted);
-            ids.filter_map(JobId::scheduled_id).take(max).collect()
-        };
-        let convert = |entry: StoredEntry<'_>| {
-            convert(ListedJob {
+        let mut found = BTreeMap::new();
+        self.read_scheduled(&self.scheduled_ids(None, max)?, &mut |entry| {
+            let job = ListedJob {
                 id: JobId::scheduled(self.tag(), entry.id),
                 status: JobStatus::Scheduled { due_at: entry.id.at() },
                 priority: Priority::split_topic(entry.topic).1,
                 key: entry.key,
                 value: entry.value.unwrap_or_default(),
                 headers: application_headers(entry.headers),
-            })
-        };
-        let found = ids.into_iter().map(|id| Ok((id, schedule.read_unmoved(id, convert)?)));
-        let mut found: BTreeMap<_, _> = found.collect::<Result<_>>()?;
-        if found.values().any(Option::is_none) {
-            schedule.scan(|entry| {
-                if let Some(job @ None) = found.get_mut(&entry.id) {
-                    *job = Some(convert(entry));
-                }
-            })?;
-        }
-        found.into_values().flatten().collect()
+            };
+            found.insert(entry.id, convert(job));
+        })?;
+        found.into_values().collect()
     }
 
     /// Converts the first `max` jobs that are waiting, running or retrying, by priority and then in the order of arrival.

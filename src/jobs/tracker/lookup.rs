@@ -7,7 +7,7 @@ use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::OutcomeEntry;
-use crate::jobs::store::record::{Outcome, OutcomeKind};
+use crate::jobs::store::record::OutcomeKind;
 use crate::record::Record;
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
@@ -276,16 +276,13 @@ impl Locked<'_> {
     }
 
     fn status_from_outcome(&self, id: JobId, entry: OutcomeEntry) -> Result<JobStatus> {
-        let convert = |outcome: Outcome<'_>| match outcome.kind {
-            OutcomeKind::Dead => {
-                let last_failure = String::from_utf8_lossy(outcome.detail.unwrap_or_default()).into_owned();
-                JobStatus::Dead { attempts: outcome.attempts, last_failure }
-            }
-            _ => JobStatus::Done { result: outcome.detail.map(<[u8]>::to_vec) },
-        };
         match entry.kind {
             OutcomeKind::Cancelled | OutcomeKind::Replaced => Ok(JobStatus::Cancelled),
-            _ => self.tracker.context.store.read_outcome(self.tracker.topic_id(), id, entry, convert),
+            _ => self
+                .tracker
+                .context
+                .store
+                .read_outcome(self.tracker.topic_id(), id, entry, |outcome| outcome.to_status()),
         }
     }
 }

@@ -18,6 +18,7 @@ mod lookup;
 mod maintenance;
 mod push;
 mod relocation;
+mod view;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;

@@ -23,7 +23,9 @@ mod transport;
 pub(super) use delivery::ClusterDelivery;
 pub(super) use job::{job_id_of, unsupported};
 pub(super) use pool::ClusterPool;
-pub(super) use settings::{BACKOFF_KEY, JOB_TIMEOUT_KEY, producer_config};
+#[cfg(feature = "kafka")]
+pub(super) use settings::producer_config;
+pub(super) use settings::{BACKOFF_KEY, JOB_TIMEOUT_KEY};
 #[cfg_attr(not(feature = "kafka"), allow(unused_imports, reason = "only a cluster implements the transport"))]
 pub(crate) use {
     settings::{ClusterQueueSettings, LOCK_RESERVE},

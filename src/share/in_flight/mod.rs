@@ -13,6 +13,7 @@ mod plan;
 mod ranges;
 mod ready;
 mod runs;
+mod summary;
 mod withdrawn;
 
 use std::cmp::Reverse;
@@ -30,6 +31,7 @@ use super::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use super::settings::rules::GroupRules;
 use super::state::annotations::AnnotationMap;
 use crate::types::{Offset, Timestamp};
+pub(crate) use summary::{DeliveryStage, UnfinishedOffsets};
 
 /// Microseconds since the broker was opened.
 pub(super) type Micros = u64;

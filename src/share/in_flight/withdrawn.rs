@@ -180,6 +180,10 @@ impl InFlightRecords {
         }
     }
 
+    pub(super) fn is_deferred(&self, offset: Offset) -> bool {
+        self.marks.deferred.contains(&offset)
+    }
+
     /// Drops the mark that says that the record at `offset` was deferred, because it is being delivered.
     pub(super) fn clear_deferral(&mut self, offset: Offset) {
         if !self.marks.deferred.is_empty() {

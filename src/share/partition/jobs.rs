@@ -2,6 +2,7 @@
 
 use super::{BatchedStateWrite, SharePartition, SharePartitionState};
 use crate::error::Result;
+use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::in_flight::{DeliveryRange, RecordProgress, StateAfterDelivery, StateChange};
 use crate::share::queue::{JobLocation, QueueControls, QueueEvent};
 use crate::share::wakeups::DeferredWakeups;
@@ -49,6 +50,12 @@ impl SharePartition {
         let mut state = self.lock_state_if_open()?;
         self.advance_to_log_start(&mut state)?;
         Ok(state.in_flight.progress_of(offset, self.group.context.read_clocks()))
+    }
+
+    pub(in crate::share) fn unfinished_offsets(&self) -> Result<UnfinishedOffsets> {
+        let mut state = self.lock_state_if_open()?;
+        self.advance_to_log_start(&mut state)?;
+        Ok(state.in_flight.unfinished_offsets(self.partition.high_watermark()?))
     }
 
     /// Returns the first unfinished offset at or after `from`, which may be beyond the end of the log.

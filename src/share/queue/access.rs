@@ -3,6 +3,7 @@
 use super::{QueueControls, QueueObserver};
 use crate::error::Result;
 use crate::share::groups::ShareGroups;
+use crate::share::in_flight::UnfinishedOffsets;
 use crate::share::partition::SharePartition;
 use crate::share::settings::queue::decode;
 use crate::share::settings::rules::JobLimits;
@@ -39,6 +40,15 @@ impl ShareGroups {
         match self.find(group).and_then(|group| group.find(partition)) {
             None => self.check_state_not_lost(group, partition).map(|()| None),
             found => Ok(found),
+        }
+    }
+
+    /// Returns the offsets of `partition` that `group` has not finished. A group that does not exist has finished none.
+    pub(crate) fn unfinished_offsets(&self, group: &str, partition: &Partition) -> Result<UnfinishedOffsets> {
+        let share = if self.is_share_group(group) { self.share_partition(group, partition)? } else { None };
+        match share {
+            Some(share) => share.unfinished_offsets(),
+            None => Ok(UnfinishedOffsets::all(partition.log_start()?, partition.high_watermark()?)),
         }
     }
 

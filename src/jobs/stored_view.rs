@@ -1,0 +1,238 @@
+//! The view of a queue that is read from the files of a directory, without a broker.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+
+use uuid::Uuid;
+
+use super::id::{JobId, QueueTag};
+#[cfg(feature = "cron")]
+use super::recurring::{RecurringJob, describe_stored};
+use super::status::JobStatus;
+use super::store::record::OutcomeKind;
+use super::store::{Loaded, StoredQueue, read_outcome};
+use super::view::QueueView;
+use crate::error::{Error, ErrorKind, Result};
+use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
+use crate::share::{
+    JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
+    read_dead_letter_topic, redrive_tracking_group_id,
+};
+use crate::sync::Arc;
+use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, TopicDescription, replay};
+use crate::types::{Offset, Timestamp, TopicPartition};
+
+/// The state of a queue at the time of reading.
+#[derive(Debug)]
+pub(crate) struct StoredQueueView {
+    topic_id: Uuid,
+    read_at: Timestamp,
+    state: StoredQueue,
+    /// The partition of `__thalweg_jobs`, if it exists.
+    store: Option<Arc<Partition>>,
+    partitions: Vec<(JobLocation, StoredPartition)>,
+    dead_letters: Vec<StoredPartition>,
+    /// The unfinished jobs that are not where their ids say.
+    moved: HashMap<JobId, JobLocation>,
+    scheduled: BTreeMap<JobId, EntryPosition>,
+}
+
+#[derive(Debug)]
+struct StoredPartition {
+    log: Arc<Partition>,
+    /// The end of the log when its state was read.
+    end: Offset,
+    state: UnfinishedRecords,
+}
+
+impl StoredPartition {
+    fn unfinished(&self) -> UnfinishedOffsets {
+        self.state.unfinished_offsets(self.end)
+    }
+}
+
+fn if_exists<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Reads all queues of a directory, with one pass over each internal topic. One queue's error does not hide the others.
+pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<String, Result<StoredQueueView>>> {
+    let groups = StoredShareGroups::read(layout)?;
+    let (store, mut loaded) =
+        (if_exists(layout.open_read_only(&TopicPartition::new(JOBS_TOPIC, 0)))?, Loaded::default());
+    store.iter().try_for_each(|store| replay(store, &mut 0, &mut loaded))?;
+    let mut schedule = read_unsent_entries(layout)?;
+    let open_topic = |group: &str, name: &str| -> Result<Vec<StoredPartition>> {
+        let Some(topic) = if_exists(layout.describe(name))? else { return Ok(Vec::new()) };
+        let open = |number| {
+            let log = layout.open_read_only(&TopicPartition::new(name, number))?;
+            let state = groups.unfinished_records(layout, group, Uuid::from_bytes(topic.id()), &log)?;
+            Ok(StoredPartition { end: log.high_watermark()?, log, state })
+        };
+        (0..topic.partitions()).map(open).collect()
+    };
+    let mut read_queue = |name: &str, topic: &TopicDescription| {
+        let topic_id = Uuid::from_bytes(topic.id());
+        let letters = read_dead_letter_topic(layout, name)?.unwrap_or_else(|| format!("dlq.{name}"));
+        let mut view = StoredQueueView {
+            topic_id,
+            read_at: layout.clock.now(),
+            state: loaded.queues.remove(&topic_id).unwrap_or_default(),
+            store: store.clone(),
+            partitions: Vec::new(),
+            dead_letters: open_topic(&redrive_tracking_group_id(&letters), &letters)?,
+            moved: HashMap::new(),
+            scheduled: BTreeMap::new(),
+        };
+        for priority in Priority::ALL {
+            let topic = priority.topic_of(name);
+            let locate = |stored: StoredPartition| {
+                (JobLocation { priority, partition: stored.log.name().partition(), offset: 0 }, stored)
+            };
+            view.partitions.extend(open_topic(name, &topic)?.into_iter().map(locate));
+            let entries = schedule.remove(&*topic).into_iter().flatten();
+            view.scheduled
+                .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
+        }
+        view.find_moved_jobs()?;
+        view.scheduled.retain(|id, _| !view.state.outcomes.contains_key(id) && !view.moved.contains_key(id));
+        Ok(view)
+    };
+    let mut queues = BTreeMap::new();
+    for name in groups.names() {
+        match if_exists(layout.describe(&name)).transpose() {
+            Some(Ok(topic)) if !topic.config().get_retention_share_hold() => {}
+            Some(topic) => _ = queues.insert(name.clone(), topic.and_then(|topic| read_queue(&name, &topic))),
+            None => {}
+        }
+    }
+    Ok(queues)
+}
+
+impl StoredQueueView {
+    /// Reads the unfinished jobs of a queue that has an index, as a broker does when it opens.
+    fn find_moved_jobs(&mut self) -> Result<()> {
+        if self.state.record.is_none_or(|record| record.indexed_since.is_none()) {
+            return Ok(());
+        }
+        for (first, stored) in &self.partitions {
+            let mut offset = stored.state.next_unfinished_offset(0);
+            while offset < stored.end {
+                let records = read_skipping_corruption(&stored.log, offset)?;
+                for record in &records {
+                    let location = JobLocation { offset: record.offset(), ..*first };
+                    let id = JobId::of_record(self.topic_id, location, &record);
+                    let is_unfinished = || stored.state.next_unfinished_offset(location.offset) == location.offset;
+                    if id.first_location() != Some(location) && is_unfinished() {
+                        self.moved.insert(id, location);
+                    }
+                }
+                offset = stored.state.next_unfinished_offset(records.next_offset().max(offset + 1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the location and the state of a job's record, if the queue has ever had that offset.
+    fn find(&self, id: JobId) -> Option<(JobLocation, RecordProgress)> {
+        let location = self.moved.get(&id).copied().or(id.first_location())?;
+        let (_, stored) = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location })?;
+        (location.offset < stored.end).then(|| (location, stored.state.progress_of(location.offset, self.read_at)))
+    }
+}
+
+impl QueueView for StoredQueueView {
+    fn topic_id(&self) -> Uuid {
+        self.topic_id
+    }
+
+    fn is_paused(&self) -> bool {
+        self.state.record.is_some_and(|record| record.is_paused)
+    }
+
+    fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
+        Ok(self.partitions.iter().map(|(first, stored)| (*first, Arc::clone(&stored.log))).collect())
+    }
+
+    fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets> {
+        let Some((first, stored)) = self.partitions.iter().find(|(_, stored)| stored.log.name() == partition.name())
+        else {
+            return Ok(UnfinishedOffsets::default());
+        };
+        // The delivery state does not show that a job was cancelled until a worker has passed it.
+        let is_cancelled_here = |id: JobId| {
+            let found = self.find(id).filter(|(location, _)| JobLocation { offset: 0, ..*location } == *first);
+            found.is_some_and(|(_, progress)| progress == RecordProgress::Waiting)
+        };
+        let cancelled =
+            self.state.outcomes.iter().filter(|(id, outcome)| outcome.kind.is_final() && is_cancelled_here(**id));
+        Ok(stored.unfinished().with_fewer_waiting(cancelled.count() as u64))
+    }
+
+    fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
+        Ok(self.dead_letters.iter().map(|stored| (Arc::clone(&stored.log), stored.unfinished())).collect())
+    }
+
+    fn status(&self, id: JobId) -> Result<JobStatus> {
+        if id.queue() != QueueTag::of(self.topic_id) {
+            return Err(Error::illegal_argument(format!(
+                "job {id} is of another queue, or of a deleted one with this name"
+            )));
+        }
+        let (outcome, progress) = (self.state.outcomes.get(&id), self.find(id).map(|(_, progress)| progress));
+        let is_finished = progress.as_ref().is_none_or(|progress| *progress == RecordProgress::Finished);
+        if let Some((outcome, store)) =
+            outcome.zip(self.store.as_ref()).filter(|(outcome, _)| outcome.kind.is_final() || is_finished)
+        {
+            return match outcome.kind {
+                OutcomeKind::Cancelled | OutcomeKind::Replaced => Ok(JobStatus::Cancelled),
+                _ => read_outcome(store, self.topic_id, id, *outcome, |outcome| outcome.to_status()),
+            };
+        }
+        let record = self.state.record.unwrap_or_default();
+        let was_tracked = record.indexed_since.is_some_and(|since| (since..=self.read_at).contains(&id.timestamp()));
+        let has_succeeded = record.remembered_since <= id.timestamp()
+            && if id.scheduled_id().is_some() { was_tracked } else { progress.is_some() };
+        Ok(match progress {
+            _ if self.scheduled.contains_key(&id) => JobStatus::Scheduled { due_at: id.timestamp() },
+            Some(RecordProgress::Retrying { attempts, due_at, reason }) => {
+                JobStatus::Retrying { attempts, next_attempt_at: due_at, last_failure: reason }
+            }
+            Some(RecordProgress::Archiving { attempts, reason }) => {
+                JobStatus::Dead { attempts, last_failure: reason.unwrap_or_default() }
+            }
+            Some(RecordProgress::Waiting | RecordProgress::Acquired { .. }) => JobStatus::Waiting,
+            Some(RecordProgress::Finished) | None if has_succeeded => JobStatus::Done { result: None },
+            Some(RecordProgress::Finished) | None => JobStatus::Unknown,
+        })
+    }
+
+    fn locate(&self, id: JobId) -> Result<Option<JobLocation>> {
+        Ok(self.find(id).filter(|(_, progress)| *progress != RecordProgress::Finished).map(|(location, _)| location))
+    }
+
+    fn ended_at(&self, id: JobId) -> Option<Timestamp> {
+        self.state.outcomes.get(&id).map(|outcome| outcome.ended_at)
+    }
+
+    fn scheduled_count(&self) -> Result<Option<u64>> {
+        Ok(Some(self.scheduled.len() as u64))
+    }
+
+    fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
+        let following = self.scheduled.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        Ok(following.map(|(id, _)| *id).take(max).collect())
+    }
+
+    fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
+        ids.iter().filter_map(|id| self.scheduled.get(id)).try_for_each(|position| read_entry_at(position, &mut *visit))
+    }
+
+    #[cfg(feature = "cron")]
+    fn recurring_jobs(&self) -> Vec<RecurringJob> {
+        self.state.recurring.iter().filter_map(|(name, entry)| describe_stored(self.topic_id, name, entry)).collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! The view of a queue that a running broker has open.
+
+use std::collections::HashSet;
+
+use uuid::Uuid;
+
+use super::lookup::Whereabouts;
+use super::{Locked, Tracker, is_missing};
+use crate::error::Result;
+use crate::jobs::id::JobId;
+#[cfg(feature = "cron")]
+use crate::jobs::recurring::RecurringJob;
+use crate::jobs::status::JobStatus;
+use crate::jobs::view::{QueueView, SCHEDULED_COUNT_MAX};
+use crate::schedule::StoredEntry;
+use crate::share::{JobLocation, UnfinishedOffsets, redrive_tracking_group_id};
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::Timestamp;
+
+impl Locked<'_> {
+    /// Returns the scheduled jobs after `after` that were not cancelled, or `None` if the queue has no index.
+    fn pending_scheduled(&self, after: Option<JobId>) -> Option<impl Iterator<Item = JobId>> {
+        let is_pending = |id: &JobId| !self.state.outcomes.contains_key(id) && !self.state.keys.is_being_replaced(*id);
+        Some(self.state.index.as_ref()?.scheduled_after(after).filter(is_pending))
+    }
+}
+
+impl QueueView for Tracker {
+    fn topic_id(&self) -> Uuid {
+        self.topic_id()
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_paused()
+    }
+
+    fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
+        self.partitions()
+    }
+
+    fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets> {
+        self.context.shares.unfinished_offsets(self.name(), partition)
+    }
+
+    fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
+        let name =
+            self.context.shares.dead_letter_topic(self.name())?.unwrap_or_else(|| format!("dlq.{}", self.name()));
+        let topic = match self.context.topics.get(&name) {
+            Err(error) if is_missing(&error) => return Ok(Vec::new()),
+            topic => topic?,
+        };
+        let group = redrive_tracking_group_id(&name);
+        let unhandled = |partition: &Arc<Partition>| {
+            Ok((Arc::clone(partition), self.context.shares.unfinished_offsets(&group, partition)?))
+        };
+        topic.partitions().iter().map(unhandled).collect()
+    }
+
+    fn status(&self, id: JobId) -> Result<JobStatus> {
+        self.status(id)
+    }
+
+    fn locate(&self, id: JobId) -> Result<Option<JobLocation>> {
+        Ok(if let Whereabouts::InQueue(job) = self.lock().whereabouts(id)? { Some(job.location) } else { None })
+    }
+
+    fn ended_at(&self, id: JobId) -> Option<Timestamp> {
+        self.lock().state.outcomes.get(&id).map(|outcome| outcome.ended_at)
+    }
+
+    fn scheduled_count(&self) -> Result<Option<u64>> {
+        if !self.context.schedule.has_topic()? {
+            return Ok(Some(0));
+        }
+        Ok(self.lock().pending_scheduled(None).map(|ids| ids.take(SCHEDULED_COUNT_MAX).count() as u64))
+    }
+
+    fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
+        self.topic()?;
+        self.ensure_index_if(self.context.schedule.has_topic()?)?;
+        Ok(self.lock().pending_scheduled(after).into_iter().flatten().take(max).collect())
+    }
+
+    fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
+        let (schedule, mut moved) = (&self.context.schedule, HashSet::new());
+        for id in ids.iter().filter_map(|id| id.scheduled_id()) {
+            if schedule.read_unmoved(id, &mut *visit)?.is_none() {
+                moved.insert(id);
+            }
+        }
+        if !moved.is_empty() {
+            schedule.scan(|entry| {
+                if moved.remove(&entry.id) {
+                    visit(entry);
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    #[cfg(feature = "cron")]
+    fn recurring_jobs(&self) -> Vec<RecurringJob> {
+        self.list_recurring()
+    }
+}

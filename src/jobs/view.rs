@@ -1,0 +1,51 @@
+//! The state of a queue as a listing needs it, whether it comes from a running broker or from the files.
+
+use uuid::Uuid;
+
+use super::id::JobId;
+#[cfg(feature = "cron")]
+use super::recurring::RecurringJob;
+use super::status::JobStatus;
+use crate::error::Result;
+use crate::schedule::StoredEntry;
+use crate::share::{JobLocation, UnfinishedOffsets};
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::Timestamp;
+
+/// The largest number of scheduled jobs that a running broker counts, because it holds the queue's lock meanwhile.
+pub(crate) const SCHEDULED_COUNT_MAX: usize = 100_000;
+
+pub(crate) trait QueueView {
+    fn topic_id(&self) -> Uuid;
+
+    fn is_paused(&self) -> bool;
+
+    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0.
+    fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>>;
+
+    fn unfinished(&self, partition: &Partition) -> Result<UnfinishedOffsets>;
+
+    /// Returns the partitions of the dead-letter topic, each with the letters that were neither redriven nor discarded.
+    fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>>;
+
+    fn status(&self, id: JobId) -> Result<JobStatus>;
+
+    /// Returns where an unfinished job is in the queue's topics.
+    fn locate(&self, id: JobId) -> Result<Option<JobLocation>>;
+
+    /// Returns when a job has ended, if that is stored.
+    fn ended_at(&self, id: JobId) -> Option<Timestamp>;
+
+    /// Returns the number of scheduled jobs, unless that is unknown without indexing the queue.
+    fn scheduled_count(&self) -> Result<Option<u64>>;
+
+    /// Returns up to `max` scheduled jobs that follow `after`, earliest first.
+    fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>>;
+
+    /// Visits the records of those scheduled jobs that are still in the schedule, in any order.
+    fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()>;
+
+    #[cfg(feature = "cron")]
+    fn recurring_jobs(&self) -> Vec<RecurringJob>;
+}

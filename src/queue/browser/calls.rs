@@ -1,0 +1,54 @@
+//! The calls of a [`JobBrowser`](super::JobBrowser) on a running broker.
+
+use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
+use super::{paging, unknown_queue_error};
+use crate::broker::Engine;
+use crate::error::{ErrorKind, Result};
+use crate::ipc::calls;
+use crate::jobs::{JobId, QueueView, Tracker};
+use crate::sync::Arc;
+
+calls! {
+    90 Idempotent SummarizeQueues {} -> Vec<QueueSummary> = |engine: &Engine| {
+        engine.check_open()?;
+        let summarize = |name: &str| match view(engine, name).and_then(|view| summarize(engine, &view)) {
+            Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => None,
+            summary => Some(summary.unwrap_or_else(|error| QueueSummary::unreadable(name, &error))),
+        };
+        Ok(engine.groups().iter().filter_map(|listing| summarize(&listing.group)).collect())
+    };
+    91 Idempotent SummarizeQueue { queue: Arc<str> } -> QueueSummary = |engine: &Engine| {
+        let view = view(engine, &queue)?;
+        Ok(QueueSummary { scheduled: view.scheduled_count()?, ..summarize(engine, &view)? })
+    };
+    92 Idempotent BrowsePage { queue: Arc<str>, state: JobState, after: Option<JobPosition>, max: usize } -> JobPage = |engine: &Engine| {
+        paging::page(&*view(engine, &queue)?, state, after, max)
+    };
+    93 Idempotent BrowseJob { queue: Arc<str>, id: JobId } -> BrowsedJob = |engine: &Engine| paging::job(&*view(engine, &queue)?, id);
+    94 Idempotent BrowseDeadLetter { queue: Arc<str>, position: JobPosition } -> Option<BrowsedJob> = |engine: &Engine| {
+        paging::dead_letter(&*view(engine, &queue)?, position)
+    };
+}
+
+/// Returns the tracker of `queue`, if that is a queue and not just a topic or a group.
+fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
+    engine.check_open()?;
+    if !engine.share_groups.is_share_group(queue) {
+        return Err(unknown_queue_error(queue));
+    }
+    match engine.topics.get(queue) {
+        Ok(topic) if topic.config().get_retention_share_hold() => engine.jobs.tracker(queue),
+        Err(error) if !matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Err(error),
+        _ => Err(unknown_queue_error(queue)),
+    }
+}
+
+fn summarize(engine: &Engine, view: &Tracker) -> Result<QueueSummary> {
+    let partitions = engine.share_groups.describe(view.name())?.partitions;
+    let error = partitions.iter().find_map(|partition| partition.dead_letter_error.as_ref());
+    Ok(QueueSummary {
+        done: Some(partitions.iter().map(|partition| partition.accepted).sum()),
+        error: error.map(|error| format!("dead letters cannot be written: {error}")),
+        ..paging::summarize(view.name(), view)?
+    })
+}

@@ -1,0 +1,175 @@
+//! Counting and paging through the jobs of all queues, for dashboards.
+
+pub(crate) mod calls;
+mod paging;
+mod types;
+
+use std::collections::BTreeMap;
+
+use self::calls::{BrowseDeadLetter, BrowseJob, BrowsePage, SummarizeQueue, SummarizeQueues};
+pub use self::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
+#[cfg(feature = "cron")]
+use super::calls::ListRecurring;
+use crate::broker::{Broker, Engine, ReadOnlyBroker};
+use crate::error::{Error, ErrorKind, Result};
+use crate::ipc::{Client, Run};
+#[cfg(feature = "cron")]
+use crate::jobs::RecurringJob;
+use crate::jobs::{JobId, QueueView, StoredQueueView, read_stored_queues};
+use crate::sync::Arc;
+
+/// Read access to the jobs of a directory's queues, in pages. It never creates a queue or joins its workers.
+///
+/// A browser of a [`Broker`] or a [`Connection`](crate::Connection) shows the current state. That of a [`ReadOnlyBroker`] shows the
+/// stored state at the time of its creation, in which no job is running.
+///
+/// The time of a call does not depend on the number of waiting jobs or dead letters.
+///
+/// ```
+/// use thalweg::queue::JobState;
+///
+/// # fn main() -> thalweg::Result<()> {
+/// # let dir = tempfile::tempdir().unwrap();
+/// let broker = thalweg::Broker::open(dir.path())?;
+/// broker.queue("mails")?.push("to: ann")?.wait()?;
+///
+/// let browser = broker.browse_jobs();
+/// assert_eq!(browser.queue("mails")?.waiting, 1);
+/// let page = browser.page("mails", JobState::Waiting, None, 50)?;
+/// assert_eq!(page.jobs[0].value_len, 7);
+/// # broker.close()
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// A call that names a queue fails with [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if there is no such queue. All calls can
+/// fail with an error from reading the directory.
+#[derive(Clone, Debug)]
+pub struct JobBrowser(Origin);
+
+#[derive(Clone, Debug)]
+enum Origin {
+    Local(Arc<Engine>),
+    Remote(Arc<Client>),
+    Stored(Arc<BTreeMap<String, Result<StoredQueueView>>>),
+}
+
+impl Broker {
+    /// Returns a browser for the jobs of all queues.
+    pub fn browse_jobs(&self) -> JobBrowser {
+        JobBrowser(Origin::Local(Arc::clone(self.engine())))
+    }
+}
+
+impl ReadOnlyBroker {
+    /// Reads the stored state of all queues, and returns a browser for it. The call takes about as long as opening a broker.
+    ///
+    /// # Errors
+    ///
+    /// An error from reading the internal topics.
+    pub fn browse_jobs(&self) -> Result<JobBrowser> {
+        Ok(JobBrowser(Origin::Stored(Arc::new(read_stored_queues(self.layout())?))))
+    }
+}
+
+fn unknown_queue_error(queue: &str) -> Error {
+    Error::new(ErrorKind::GroupIdNotFound { group: queue.to_owned() })
+}
+
+impl JobBrowser {
+    pub(crate) fn for_client(client: &Arc<Client>) -> Self {
+        JobBrowser(Origin::Remote(Arc::clone(client)))
+    }
+
+    /// Runs `call` in the process that has the directory open, or `read` on the stored state of `queue`.
+    fn ask<C: Run<Engine>>(
+        &self,
+        queue: &str,
+        call: C,
+        read: impl FnOnce(&dyn QueueView) -> Result<C::Response>,
+    ) -> Result<C::Response> {
+        match &self.0 {
+            Origin::Local(engine) => call.run(engine),
+            Origin::Remote(client) => client.call(&call),
+            Origin::Stored(queues) => {
+                read(queues.get(queue).ok_or_else(|| unknown_queue_error(queue))?.as_ref().map_err(Error::clone)?)
+            }
+        }
+    }
+
+    /// Summarizes all queues, sorted by name. It does not count [scheduled](QueueSummary::scheduled) jobs, and reports a queue
+    /// that cannot be read in [`error`](QueueSummary::error).
+    ///
+    /// # Errors
+    ///
+    /// [`Closed`](ErrorKind::Closed), and the errors of a connection.
+    pub fn queues(&self) -> Result<Vec<QueueSummary>> {
+        match &self.0 {
+            Origin::Local(engine) => SummarizeQueues {}.run(engine),
+            Origin::Remote(client) => client.call(&SummarizeQueues {}),
+            Origin::Stored(queues) => {
+                let summarize = |(name, view): (&String, &Result<StoredQueueView>)| {
+                    let summary = view.as_ref().map_err(Error::clone).and_then(|view| paging::summarize(name, view));
+                    summary.unwrap_or_else(|error| QueueSummary::unreadable(name, &error))
+                };
+                Ok(queues.iter().map(summarize).collect())
+            }
+        }
+    }
+
+    /// Summarizes one queue.
+    ///
+    /// # Errors
+    ///
+    /// See [`JobBrowser`].
+    pub fn queue(&self, queue: &str) -> Result<QueueSummary> {
+        self.ask(queue, SummarizeQueue { queue: queue.into() }, |view| {
+            Ok(QueueSummary { scheduled: view.scheduled_count()?, ..paging::summarize(queue, view)? })
+        })
+    }
+
+    /// Returns up to `max` jobs in a state, continuing `after` the [end](JobPage::next) of the previous page. `max` is 1 to 1000.
+    ///
+    /// Scheduled jobs are sorted by due time, dead ones newest first, and the others by priority and arrival. The records have no
+    /// headers, and at most the first 256 bytes of their keys and values.
+    ///
+    /// The first listing of a running queue's scheduled jobs indexes that queue, like [`Queue::status`](super::Queue::status).
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if `max` is out of range. See also [`JobBrowser`].
+    pub fn page(&self, queue: &str, state: JobState, after: Option<JobPosition>, max: usize) -> Result<JobPage> {
+        self.ask(queue, BrowsePage { queue: queue.into(), state, after, max }, |view| {
+            paging::page(view, state, after, max)
+        })
+    }
+
+    /// Returns a job with its whole record. A job that is done or cancelled has only its status.
+    ///
+    /// # Errors
+    ///
+    /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the id is of another queue. See also [`JobBrowser`].
+    pub fn job(&self, queue: &str, id: JobId) -> Result<BrowsedJob> {
+        self.ask(queue, BrowseJob { queue: queue.into(), id }, |view| paging::job(view, id))
+    }
+
+    /// Returns the dead job at a position from a [page](JobBrowser::page), or `None` if it was redriven or discarded.
+    ///
+    /// # Errors
+    ///
+    /// See [`JobBrowser`].
+    pub fn dead_letter(&self, queue: &str, position: JobPosition) -> Result<Option<BrowsedJob>> {
+        self.ask(queue, BrowseDeadLetter { queue: queue.into(), position }, |view| paging::dead_letter(view, position))
+    }
+
+    /// Returns the recurring jobs of a queue, like [`Queue::recurring_jobs`](super::Queue::recurring_jobs).
+    ///
+    /// # Errors
+    ///
+    /// See [`JobBrowser`].
+    #[cfg(feature = "cron")]
+    pub fn recurring_jobs(&self, queue: &str) -> Result<Vec<RecurringJob>> {
+        self.ask(queue, ListRecurring { queue: queue.into() }, |view| Ok(view.recurring_jobs()))
+    }
+}
