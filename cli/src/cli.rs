@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
-use crate::commands::{bench, consume, groups, log, produce, queue, serve, stats, top, topics, users};
+use crate::commands::{bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users};
 use crate::output::Output;
 #[cfg(unix)]
 use crate::ownership::ForeignDirectory;
@@ -22,6 +22,7 @@ Examples:
   thalweg topics                          list the topics of ./thalweg-data
   thalweg -d /var/lib/app consume orders  print every record of a topic
   journalctl -o cat | thalweg produce journal
+  thalweg ui                              show queues, topics and groups in a browser
   thalweg serve                           accept Kafka clients
   thalweg verify                          check for corruption
 
@@ -77,6 +78,7 @@ pub(crate) enum Command {
     Users(users::Users),
     Stats(stats::Stats),
     Top(top::Top),
+    Ui(ui::Ui),
     Bench(bench::Bench),
     /// Print a shell completion script
     Completions {

@@ -16,6 +16,7 @@ mod stop;
 mod table;
 mod text;
 mod top_view;
+mod ui;
 mod units;
 
 use std::process::ExitCode;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use thalweg::admin::GroupDescription;
 use thalweg::queue::ShareGroupDescription;
-use thalweg::{Broker, ConnectionConfig, ReadOnlyBroker, TopicPartition};
+use thalweg::{Broker, Connection, ConnectionConfig, ReadOnlyBroker, TopicPartition};
 
 use crate::cli::GlobalOptions;
 use crate::failure::Result;
@@ -64,11 +64,14 @@ impl MetricsSnapshot {
     }
 
     fn from_application(common: &GlobalOptions) -> Option<Self> {
-        let connection =
-            Broker::connect_with(&common.dir, ConnectionConfig::new().reconnect_timeout(Duration::ZERO)).ok()?;
+        let connection = Broker::connect_with(&common.dir, ConnectionConfig::new().reconnect_timeout(Duration::ZERO));
+        connection.and_then(|connection| MetricsSnapshot::from_connection(&connection)).ok()
+    }
+
+    pub(crate) fn from_connection(connection: &Connection) -> thalweg::Result<Self> {
         let (application, samples) =
-            (connection.owner_process_id(), connection.metrics().ok()?.lines().filter_map(parse_sample).collect());
-        Some(MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: true, application, samples })
+            (connection.owner_process_id(), connection.metrics()?.lines().filter_map(parse_sample).collect());
+        Ok(MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: true, application, samples })
     }
 
     fn from_metrics_file(common: &GlobalOptions) -> Option<Self> {

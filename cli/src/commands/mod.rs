@@ -12,6 +12,7 @@ pub(crate) mod serve;
 pub(crate) mod stats;
 pub(crate) mod top;
 pub(crate) mod topics;
+pub(crate) mod ui;
 pub(crate) mod users;
 
 use std::io::{self, Write};
@@ -37,6 +38,7 @@ pub(crate) fn run(cli: &Cli) -> Result<()> {
         Command::Serve(serve) => serve.run(&cli.common),
         Command::Users(users) => users.run(&cli.common),
         Command::Top(top) => top.run(&cli.common),
+        Command::Ui(ui) => ui.run(&cli.common),
         Command::Bench(bench) => bench.run(&cli.common),
         Command::Completions { shell } => {
             let mut script = Vec::new();

@@ -1,0 +1,186 @@
+//! Access to the data directory, through the application's socket while it runs, and through the files otherwise.
+//!
+//! Figures that take time in proportion to the directory come from a [`Snapshot`], which a background thread renews.
+
+mod history;
+mod snapshot;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use thalweg::admin::TopicDescription;
+use thalweg::{Broker, Connection, ConnectionConfig, ErrorKind, Partition, ReadOnlyBroker, TopicPartition};
+
+use self::history::History;
+pub(super) use self::history::{Series, Subject};
+pub(super) use self::snapshot::{GroupSummary, Snapshot, TopicSummary};
+use super::http::{Refusal, Result};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reading a snapshot takes at most one part in this many of the time.
+const SAMPLING_DUTY_DIVISOR: u32 = 20;
+
+/// How long the application may take for a snapshot before pages stop waiting for it.
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many partitions are kept open between requests, and for how long. An open partition can pin deleted segments.
+const OPEN_PARTITIONS_MAX: usize = 128;
+const OPEN_PARTITION_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The topic's id and the partition's number, so that a recreated topic is opened again.
+type PartitionKey = ([u8; 16], i32);
+
+pub(super) struct Directory {
+    path: PathBuf,
+    snapshot: Mutex<Arc<Snapshot>>,
+    /// Held while a snapshot is read, so that an older one never replaces a newer one.
+    refreshing: Mutex<()>,
+    /// When the request to the application that is in progress was sent.
+    asking_since: Mutex<Option<Instant>>,
+    history: Mutex<History>,
+    /// The open partitions, each with the time of its last use.
+    partitions: Mutex<HashMap<PartitionKey, (Arc<Partition>, Instant)>>,
+    /// Held during an action, because only one can have the lock of a closed directory.
+    changing: Mutex<()>,
+}
+
+impl Directory {
+    pub(super) fn open(path: &Path) -> std::io::Result<Self> {
+        let directory = Directory {
+            path: std::path::absolute(path)?,
+            snapshot: Mutex::new(Arc::new(Snapshot::empty())),
+            refreshing: Mutex::default(),
+            asking_since: Mutex::default(),
+            history: Mutex::default(),
+            partitions: Mutex::default(),
+            changing: Mutex::default(),
+        };
+        let snapshot = directory.refresh();
+        directory.history.lock().record(&snapshot);
+        Ok(directory)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshot.lock())
+    }
+
+    pub(super) fn series(&self, subject: Subject, name: &str) -> Series {
+        self.history.lock().series(subject, name)
+    }
+
+    pub(super) fn is_application_stuck(&self) -> bool {
+        self.asking_since.lock().is_some_and(|since| APPLICATION_TIMEOUT < since.elapsed())
+    }
+
+    pub(super) fn sample_forever(&self) {
+        loop {
+            std::thread::sleep(SAMPLE_INTERVAL);
+            let mut snapshot = self.snapshot();
+            let is_due = snapshot.cost * SAMPLING_DUTY_DIVISOR < snapshot.finished_at.elapsed();
+            if is_due || !snapshot.is_current(&self.path) || snapshot.application.is_none() && self.connect().is_ok() {
+                snapshot = self.refresh();
+            }
+            self.history.lock().record(&snapshot);
+            self.partitions.lock().retain(|_, (_, used_at)| used_at.elapsed() < OPEN_PARTITION_LIFETIME);
+        }
+    }
+
+    /// Reads a new snapshot, and publishes it.
+    pub(super) fn refresh(&self) -> Arc<Snapshot> {
+        let _refreshing = self.refreshing.lock();
+        let previous = self.snapshot();
+        *self.asking_since.lock() = Some(Instant::now());
+        let live = previous
+            .application
+            .clone()
+            .and_then(|application| Snapshot::from_application(&self.path, application).ok());
+        let live = live.or_else(|| Snapshot::from_connection(&self.path, self.connect().ok()?).ok());
+        *self.asking_since.lock() = None;
+        let snapshot = Arc::new(live.unwrap_or_else(|| Snapshot::from_files(&self.path)));
+        *self.snapshot.lock() = Arc::clone(&snapshot);
+        if previous.application.is_some() != snapshot.application.is_some() {
+            self.partitions.lock().clear(); // recovery may have changed their files
+        }
+        snapshot
+    }
+
+    fn connect(&self) -> thalweg::Result<Connection> {
+        Broker::connect_with(&self.path, ConnectionConfig::new().reconnect_timeout(Duration::ZERO))
+    }
+
+    /// Returns a partition for reading. Opening one reads the end of its log, so recent ones are kept.
+    pub(super) fn partition(
+        &self,
+        reader: &ReadOnlyBroker,
+        topic: &TopicDescription,
+        number: i32,
+    ) -> Result<Arc<Partition>> {
+        let key = (topic.id(), number);
+        if let Some((partition, used_at)) = self.partitions.lock().get_mut(&key) {
+            *used_at = Instant::now();
+            return Ok(Arc::clone(partition));
+        }
+        let partition = reader.partition(&TopicPartition::new(topic.name(), number))?;
+        // An internal topic's partition that has no directory yet would stay empty.
+        if 0 < partition.high_watermark()? {
+            let mut open = self.partitions.lock();
+            let oldest = open.iter().min_by_key(|(_, (_, used_at))| *used_at).map(|(key, _)| *key);
+            if let Some(oldest) = oldest.filter(|_| OPEN_PARTITIONS_MAX <= open.len()) {
+                open.remove(&oldest);
+            }
+            open.insert(key, (Arc::clone(&partition), Instant::now()));
+        }
+        Ok(partition)
+    }
+
+    /// Runs `change` in the application, or else opens the directory for it. An application that starts meanwhile waits.
+    pub(super) fn change<T>(&self, change: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+        let _changing = self.changing.lock();
+        let changed = match self.connect() {
+            Ok(application) => change(&application),
+            Err(cause) => self.change_closed(&change, &cause),
+        };
+        self.refresh();
+        changed
+    }
+
+    fn change_closed<T>(
+        &self,
+        change: &impl Fn(&Connection) -> Result<T>,
+        connect_error: &thalweg::Error,
+    ) -> Result<T> {
+        // An empty directory, such as an unmounted volume, must not become a data directory.
+        ReadOnlyBroker::open(&self.path)?;
+        #[cfg(unix)]
+        let foreign = crate::ownership::ForeignDirectory::open(&self.path);
+        let hand_over_new_files = || {
+            #[cfg(unix)]
+            if let Some(Err(error)) = foreign.as_ref().map(|directory| directory.hand_over_new_files()) {
+                return Err(Refusal::failed(format!(
+                    "Cannot give the new files to the directory's owner: {error}. Run chown -R on it."
+                )));
+            }
+            Ok(())
+        };
+        let changed = Broker::borrow(&self.path, |broker| {
+            let changed = change(broker);
+            hand_over_new_files().and(changed)
+        });
+        hand_over_new_files()?;
+        match changed {
+            Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
+                Ok(application) => change(&application),
+                Err(_) => Err(Refusal::from(error).because(connect_error)),
+            },
+            changed => changed?,
+        }
+    }
+}

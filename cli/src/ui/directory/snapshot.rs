@@ -1,0 +1,255 @@
+//! The figures of a whole directory at one time.
+
+use std::collections::{BTreeMap, HashSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use thalweg::admin::{GroupDescription, TopicDescription};
+use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
+use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
+
+use crate::numbers::MetricsSnapshot;
+use crate::ui::http::{Refusal, Result};
+
+/// The largest number of problems that a snapshot keeps.
+const PROBLEMS_MAX: usize = 50;
+
+/// The process that has the directory open.
+pub(in crate::ui) struct Application {
+    connection: Connection,
+    pub(in crate::ui) process_id: u32,
+    /// The summary of its recovery, followed by the findings.
+    pub(in crate::ui) recovery: Vec<String>,
+}
+
+pub(in crate::ui) struct Snapshot {
+    pub(in crate::ui) application: Option<Arc<Application>>,
+    pub(in crate::ui) queues: Vec<QueueSummary>,
+    pub(in crate::ui) groups: BTreeMap<String, GroupSummary>,
+    pub(in crate::ui) topics: BTreeMap<String, TopicSummary>,
+    pub(in crate::ui) store_bytes: u64,
+    pub(in crate::ui) store_max_bytes: Option<u64>,
+    /// The parts of the directory that cannot be read or written.
+    pub(in crate::ui) problems: Vec<String>,
+    reader: Result<ReadOnlyBroker, String>,
+    jobs: Result<JobBrowser, String>,
+    stored_groups: BTreeMap<String, GroupDescription>,
+    stored_share_groups: BTreeMap<String, ShareGroupDescription>,
+    /// When the directory's entries last changed, which every open and close of a broker does.
+    directory_changed_at: Option<SystemTime>,
+    pub(super) finished_at: Instant,
+    /// How long reading it took.
+    pub(super) cost: Duration,
+}
+
+#[derive(Default)]
+pub(in crate::ui) struct GroupSummary {
+    /// `None` for a share group.
+    pub(in crate::ui) members: Option<u64>,
+    pub(in crate::ui) lag: u64,
+    pub(in crate::ui) topics: Vec<String>,
+}
+
+#[derive(Default)]
+pub(in crate::ui) struct TopicSummary {
+    /// The number of records that were ever appended.
+    pub(in crate::ui) appended: u64,
+    pub(in crate::ui) bytes: u64,
+}
+
+fn modification_time(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|metadata| metadata.modified()).ok()
+}
+
+impl Snapshot {
+    pub(super) fn empty() -> Self {
+        let unread = || "The directory has not been read.".to_owned();
+        Snapshot {
+            application: None,
+            queues: Vec::new(),
+            groups: BTreeMap::new(),
+            topics: BTreeMap::new(),
+            store_bytes: 0,
+            store_max_bytes: None,
+            problems: Vec::new(),
+            reader: Err(unread()),
+            jobs: Err(unread()),
+            stored_groups: BTreeMap::new(),
+            stored_share_groups: BTreeMap::new(),
+            directory_changed_at: None,
+            finished_at: Instant::now(),
+            cost: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn from_connection(path: &Path, connection: Connection) -> thalweg::Result<Self> {
+        let recovery =
+            connection.recovery_report()?.lines().take(PROBLEMS_MAX).map(|line| line.trim().to_owned()).collect();
+        let process_id = connection.owner_process_id().unwrap_or(0);
+        Snapshot::from_application(path, Arc::new(Application { connection, process_id, recovery }))
+    }
+
+    pub(super) fn from_application(path: &Path, application: Arc<Application>) -> thalweg::Result<Self> {
+        let (started, jobs) = (Instant::now(), application.connection.browse_jobs());
+        let metrics = MetricsSnapshot::from_connection(&application.connection)?;
+        let mut snapshot = Snapshot {
+            queues: jobs.queues()?,
+            store_bytes: metrics.sum("thalweg_store_bytes").unwrap_or(0.0) as u64,
+            store_max_bytes: metrics.sum("thalweg_store_max_bytes").map(|bytes| bytes as u64),
+            reader: ReadOnlyBroker::open(path).map_err(|error| error.to_string()),
+            jobs: Ok(jobs),
+            application: Some(application),
+            ..Snapshot::empty()
+        };
+        for sample in &metrics.samples {
+            let (value, topic) = (sample.value as u64, sample.label("topic"));
+            match sample.name.as_str() {
+                "kafka_server_brokertopicmetrics_messagesin_total" => snapshot.topic_mut(topic).appended = value,
+                "kafka_log_log_size" => snapshot.topic_mut(topic).bytes = value,
+                "kafka_consumergroup_members" => {
+                    snapshot.group_mut(sample.label("consumergroup")).members = Some(value)
+                }
+                "kafka_consumergroup_lag" => snapshot.add_lag(sample.label("consumergroup"), topic, value),
+                "thalweg_queue_backlog" => snapshot.add_lag(sample.label("group"), topic, value),
+                "kafka_server_replicamanager_offlinereplicacount" if 0 < value => {
+                    snapshot.problems.push(format!("Partitions that reject new records: {value}."));
+                }
+                _ => {}
+            }
+        }
+        Ok(snapshot.finish(started))
+    }
+
+    /// Reads as much as it can, and lists the rest as problems.
+    pub(super) fn from_files(path: &Path) -> Self {
+        let (started, mut snapshot) =
+            (Instant::now(), Snapshot { directory_changed_at: modification_time(path), ..Snapshot::empty() });
+        let reader = ReadOnlyBroker::open(path);
+        snapshot.jobs = snapshot.check(reader.as_ref().map_err(Clone::clone).and_then(ReadOnlyBroker::browse_jobs));
+        if let Ok(reader) = &reader {
+            let queues = snapshot.jobs.as_ref().map_or(Ok(Vec::new()), JobBrowser::queues);
+            snapshot.queues = snapshot.check(queues).unwrap_or_default();
+            for name in snapshot.check(reader.topic_names()).unwrap_or_default() {
+                let summary = reader.topic(&name).and_then(|topic| measure_topic(reader, &topic));
+                *snapshot.topic_mut(&name) = snapshot.check(summary).unwrap_or_default();
+            }
+            snapshot.store_bytes = snapshot.topics.values().map(|topic| topic.bytes).sum();
+            snapshot.read_stored_groups(reader);
+        }
+        snapshot.reader = reader.map_err(|error| error.to_string());
+        snapshot.finish(started)
+    }
+
+    fn read_stored_groups(&mut self, reader: &ReadOnlyBroker) {
+        let unsigned = |count: Option<i64>| count.unwrap_or(0).max(0).unsigned_abs();
+        for group in self.check(reader.describe_groups()).unwrap_or_default() {
+            let name = group.listing.group.clone();
+            self.group_mut(&name).members = Some(0); // stored members have ended with their process
+            group
+                .offsets
+                .iter()
+                .for_each(|offset| self.add_lag(&name, offset.partition.topic(), unsigned(offset.lag())));
+            self.stored_groups.insert(name, group);
+        }
+        for group in self.check(reader.describe_share_groups()).unwrap_or_default() {
+            let name = group.listing.group.clone();
+            group
+                .partitions
+                .iter()
+                .for_each(|share| self.add_lag(&name, share.partition.topic(), unsigned(share.backlog)));
+            self.stored_share_groups.insert(name, group);
+        }
+    }
+
+    fn finish(mut self, started: Instant) -> Self {
+        let queues: HashSet<_> = self.queues.iter().map(|queue| queue.name.as_str()).collect();
+        let is_internal = |name: &str, group: &GroupSummary| match group.members {
+            Some(_) => name.starts_with("__"),
+            None => name.starts_with("redrive.") || queues.contains(name),
+        };
+        self.groups.retain(|name, group| !is_internal(name, group));
+        (self.finished_at, self.cost) = (Instant::now(), started.elapsed());
+        self
+    }
+
+    /// Lists an error as a problem.
+    fn check<T>(&mut self, result: thalweg::Result<T>) -> Result<T, String> {
+        result.map_err(|error| error.to_string()).inspect_err(|problem| {
+            if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(problem) {
+                self.problems.push(problem.clone());
+            }
+        })
+    }
+
+    fn topic_mut(&mut self, name: &str) -> &mut TopicSummary {
+        self.topics.entry(name.to_owned()).or_default()
+    }
+
+    fn group_mut(&mut self, name: &str) -> &mut GroupSummary {
+        self.groups.entry(name.to_owned()).or_default()
+    }
+
+    fn add_lag(&mut self, group: &str, topic: &str, lag: u64) {
+        let group = self.group_mut(group);
+        group.lag += lag;
+        if group.topics.last().is_none_or(|last| last != topic) {
+            group.topics.push(topic.to_owned());
+        }
+    }
+
+    /// Returns false if the application has ended, or if another process has used the closed directory.
+    pub(super) fn is_current(&self, path: &Path) -> bool {
+        match &self.application {
+            Some(application) => application.connection.owner_process_id() == Some(application.process_id),
+            None => self.directory_changed_at == modification_time(path),
+        }
+    }
+
+    pub(in crate::ui) fn reader(&self) -> Result<&ReadOnlyBroker> {
+        self.reader.as_ref().map_err(Refusal::failed)
+    }
+
+    pub(in crate::ui) fn jobs(&self) -> Result<&JobBrowser> {
+        self.jobs.as_ref().map_err(Refusal::failed)
+    }
+
+    pub(in crate::ui) fn connection(&self) -> Option<&Connection> {
+        self.application.as_ref().map(|application| &application.connection)
+    }
+
+    /// Describes a consumer group, or returns `None` if there is none with this name.
+    pub(in crate::ui) fn consumer_group(&self, name: &str) -> Result<Option<GroupDescription>> {
+        let Some(connection) = self.connection() else {
+            let mut group = self.stored_groups.get(name).cloned();
+            group.iter_mut().for_each(|group| group.members.clear());
+            return Ok(group);
+        };
+        Ok(if_group_exists(connection.group(name))?.filter(|group| group.listing.protocol_type != "share"))
+    }
+
+    pub(in crate::ui) fn share_group(&self, name: &str) -> Result<Option<ShareGroupDescription>> {
+        self.connection().map_or_else(
+            || Ok(self.stored_share_groups.get(name).cloned()),
+            |connection| if_group_exists(connection.share_group(name)),
+        )
+    }
+}
+
+fn if_group_exists<T>(result: thalweg::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+fn measure_topic(reader: &ReadOnlyBroker, topic: &TopicDescription) -> thalweg::Result<TopicSummary> {
+    let mut summary = TopicSummary::default();
+    for number in 0..topic.partitions() {
+        let partition = reader.partition(&TopicPartition::new(topic.name(), number))?;
+        partition.check_end()?;
+        summary.appended += partition.high_watermark()?.unsigned_abs();
+        summary.bytes += partition.size()?;
+    }
+    Ok(summary)
+}

@@ -1,0 +1,109 @@
+//! The web pages of `thalweg ui`.
+//!
+//! - [`guard`] admits a request, and [`http`] passes it to a page or an action on a blocking thread.
+//! - [`directory`] reads the data directory. It takes the directory's lock only for an action while no application runs.
+//! - [`pages`] render HTML from the parts in [`view`]. The templates escape all text.
+//!
+//! Every page works without JavaScript. The script only reloads a page in place, and helps with selections and keys.
+
+mod actions;
+mod directory;
+mod guard;
+mod http;
+mod pages;
+mod recent;
+mod urls;
+mod view;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::routing::get;
+use axum::{Router, middleware};
+use maud::Markup;
+
+use self::directory::Directory;
+use self::guard::AccessToken;
+use self::http::{action, asset, page};
+use self::pages::{group, job, overview, queue, record, reset, topic};
+use self::recent::Recent;
+use crate::failure::Result;
+use crate::stop::StopSignal;
+
+/// The number of requests that are handled at a time. It bounds the memory for pages.
+const REQUEST_THREADS: usize = 8;
+
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state that all requests share.
+pub(crate) struct Dashboard {
+    directory: Arc<Directory>,
+    token: AccessToken,
+    is_read_only: bool,
+    /// The reports of actions. A URL names a report instead of containing it, so that a link cannot forge one.
+    reports: Recent<Markup>,
+    /// The offsets that previews have shown. A reset applies exactly those.
+    reset_plans: Recent<reset::Plan>,
+}
+
+impl Dashboard {
+    /// Reads the directory for the first time.
+    pub(crate) fn open(path: &Path, is_read_only: bool) -> Result<Self> {
+        Ok(Dashboard {
+            directory: Arc::new(Directory::open(path)?),
+            token: AccessToken::generate()?,
+            is_read_only,
+            reports: Recent::new(64),
+            reset_plans: Recent::new(16),
+        })
+    }
+
+    pub(crate) fn url(&self, address: SocketAddr) -> String {
+        format!("http://{address}/?token={}", self.token.as_str())
+    }
+
+    /// Serves the pages until `stop` is requested, and then waits for the actions in progress.
+    pub(crate) fn serve(self, listener: TcpListener, stop: &StopSignal) -> io::Result<()> {
+        let directory = Arc::clone(&self.directory);
+        std::thread::Builder::new().name("sampler".to_owned()).spawn(move || directory.sample_forever())?;
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(REQUEST_THREADS).build()?;
+        listener.set_nonblocking(true)?;
+        runtime.block_on(async {
+            let server = axum::serve(tokio::net::TcpListener::from_std(listener)?, self.into_router());
+            let server = tokio::spawn(server.into_future());
+            while !stop.is_requested() && !server.is_finished() {
+                tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+            }
+            Ok(())
+        })
+    }
+
+    fn into_router(self) -> Router {
+        let dashboard = Arc::new(self);
+        Router::new()
+            .route("/", page(overview::show))
+            .route("/queues", page(overview::list_queues))
+            .route("/queues/{queue}", page(queue::show).merge(action(actions::change_queue)))
+            .route("/queues/{queue}/jobs/{job}", page(job::show))
+            .route("/queues/{queue}/dead/{letter}", page(job::show_dead_letter))
+            .route("/topics", page(overview::list_topics))
+            .route("/topics/{topic}", page(topic::show))
+            .route("/topics/{topic}/{partition}/{offset}", page(record::show))
+            .route("/groups", page(overview::list_groups))
+            .route("/groups/{group}", page(group::show))
+            .route("/groups/{group}/reset", page(reset::preview).merge(action(reset::apply)))
+            .route("/assets/app.css", get(async || asset("text/css; charset=utf-8", include_str!("assets/app.css"))))
+            .route(
+                "/assets/app.js",
+                get(async || asset("text/javascript; charset=utf-8", include_str!("assets/app.js"))),
+            )
+            .route("/assets/icon.svg", get(async || asset("image/svg+xml", include_str!("assets/icon.svg"))))
+            .fallback(page(http::not_found))
+            .layer(middleware::from_fn_with_state(Arc::clone(&dashboard), guard::admit))
+            .with_state(dashboard)
+    }
+}

@@ -1,0 +1,59 @@
+//! Headings, tiles, pagers and empty states.
+
+use std::ops::Range;
+
+use maud::{Markup, Render, html};
+
+use super::text::{name, number};
+use crate::ui::http::{Request, Result};
+use crate::ui::urls::Url;
+
+/// The number of rows in one page of a table.
+pub(in crate::ui) const ROWS_PER_PAGE: usize = 50;
+
+/// Shows the links to the parent pages, the title, and `extras` such as badges and buttons.
+pub(in crate::ui) fn heading(parents: &[(&str, Url)], title: &str, extras: Markup) -> Markup {
+    html! {
+        .heading {
+            @if !parents.is_empty() {
+                nav.crumbs aria-label="Parent pages" { @for (label, url) in parents { a href=(url) { (name(label)) } } }
+            }
+            .title { h1 { (name(title)) } (extras) }
+        }
+    }
+}
+
+pub(in crate::ui) fn tile(label: &str, value: impl Render, detail: impl Render) -> Markup {
+    html! { .card.tile { span.label { (label) } strong { (value) } span.muted { (detail) } } }
+}
+
+pub(in crate::ui) fn empty(title: &str, advice: Markup) -> Markup {
+    html! { .empty { strong { (title) } p.muted { (advice) } } }
+}
+
+/// Shows a count, dimmed if it is zero.
+pub(in crate::ui) fn count(count: u64) -> Markup {
+    html! { span.zero[count == 0] { (number(count)) } }
+}
+
+pub(in crate::ui) fn tab(url: Url, is_current: bool, label: Markup) -> Markup {
+    html! { a href=(url) aria-current=[is_current.then_some("page")] { (label) } }
+}
+
+/// Returns the rows of the requested page among `total` rows, and the links to its neighbours.
+pub(in crate::ui) fn paginate(request: &Request, total: usize) -> Result<(Range<usize>, Markup)> {
+    let pages = total.div_ceil(ROWS_PER_PAGE).max(1);
+    let page = request.parsed_field::<usize>("page")?.unwrap_or(1).clamp(1, pages);
+    let rows = (page - 1) * ROWS_PER_PAGE..total.min(page * ROWS_PER_PAGE);
+    let url = |page: usize| request.url_without(&["page"]).with("page", page);
+    let pager = html! {
+        @if 1 < pages {
+            nav.card-foot.pager aria-label="Pages" {
+                span.muted { (number(rows.start as u64 + 1)) "–" (number(rows.end as u64)) " of " (number(total as u64)) }
+                @if 1 < page { a.button href=(url(1)) { "First" } a.button href=(url(page - 1)) rel="prev" { "Previous" } }
+                @if page < pages { a.button href=(url(page + 1)) rel="next" { "Next" } a.button href=(url(pages)) { "Last" } }
+            }
+        }
+    };
+    Ok((rows, pager))
+}
