@@ -110,12 +110,17 @@ impl TopicGrowthGuard<'_> {
         if 0 < growth.partitions && config.get_max_partitions() < totals.partitions {
             return Err(client.limit_error("max.partitions", config.get_max_partitions(), "delete unused topics"));
         }
-        match client.server_context.store_limit {
-            Some(store) if !store.allows_topic_growth(client.engine(), growth) => {
-                Err(client.limit_error("store.max.bytes", store.limit_bytes(), "delete records or unused topics"))
+        if let Some(store) = &client.server_context.store_limit {
+            if !store.allows_topic_growth(client.engine(), growth) {
+                return Err(client.limit_error(
+                    "store.max.bytes",
+                    store.limit_bytes(),
+                    "delete records or unused topics",
+                ));
             }
-            _ => Ok(()),
+            store.record_topic_growth(growth);
         }
+        Ok(())
     }
 }
 
@@ -173,12 +178,12 @@ impl Client {
             if limit < total {
                 return Err(self.limit_error("max.producer.ids", limit, "lower producer.id.expiration.ms"));
             }
-            if let Some(store) = self.server_context.store_limit.filter(|store| !store.allows_producer_states(total)) {
-                return Err(self.limit_error(
-                    "store.max.bytes",
-                    store.limit_bytes(),
-                    "lower producer.id.expiration.ms",
-                ));
+            if let Some(store) = &self.server_context.store_limit {
+                if !store.allows_producer_states(total) {
+                    let remedy = "lower producer.id.expiration.ms";
+                    return Err(self.limit_error("store.max.bytes", store.limit_bytes(), remedy));
+                }
+                store.record_producer_states(count);
             }
             *pending += count;
         }

@@ -3,15 +3,18 @@
 //! The broker counts record batches and the journal. A client could take hundreds of times more with empty partitions or
 //! tiny segments, so the server adds an estimate of all other files, the *overhead*. The estimate takes constant time.
 //!
-//! Two rules keep the overhead from deleting records unexpectedly under `drop-oldest`:
+//! Three rules keep the overhead from deleting records unexpectedly under `drop-oldest`:
 //!
 //! - Eviction cannot free the files of topics or the snapshots of producers. Each counts only up to a share of the limit,
 //!   and clients cannot create more than that share.
 //! - If the overhead puts a directory above the limit when the server starts, the excess does not count.
+//! - After that, the counted overhead grows by no more than the requests of clients may have added. The embedded API counts
+//!   only batches, so the application's own overhead can be many times the limit.
 
 use crate::broker::Engine;
 use crate::config::StoreFullPolicy;
 use crate::error::{Error, ErrorKind, Result};
+use crate::sync::{AtomicU64, Ordering};
 use crate::topic::TopicTotals;
 
 /// The assumed allocation unit of the file system.
@@ -33,11 +36,14 @@ const PRODUCER_STATE_BYTES: u64 = 4 * 175;
 const BATCH_BYTES_PER_INDEX_BYTE: u64 = 200;
 
 /// The size limit of the directory that a server serves.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct StoreLimit {
     limit_bytes: u64,
     /// The overhead that exceeded the limit when the server started.
     exempt_bytes: u64,
+    /// The most overhead that counts: what counted when the server started, plus all that clients may have added since.
+    /// Request handlers increase it. A stale value at worst admits one more batch.
+    max_overhead: AtomicU64,
 }
 
 impl StoreLimit {
@@ -45,7 +51,8 @@ impl StoreLimit {
     pub(super) fn new(engine: &Engine) -> Option<Self> {
         let usage = engine.topics.disk_usage();
         let limit_bytes = usage.limit_bytes()?;
-        let overhead = StoreLimit { limit_bytes, exempt_bytes: 0 }.overhead(engine);
+        let overhead =
+            StoreLimit { limit_bytes, exempt_bytes: 0, max_overhead: AtomicU64::new(u64::MAX) }.overhead(engine);
         let exempt_bytes = (usage.bytes_with_journal() + overhead).saturating_sub(limit_bytes).min(overhead);
         if 0 < exempt_bytes {
             tracing::warn!(
@@ -53,60 +60,80 @@ impl StoreLimit {
                  bytes; it may keep that size"
             );
         }
-        Some(StoreLimit { limit_bytes, exempt_bytes })
+        Some(StoreLimit { limit_bytes, exempt_bytes, max_overhead: AtomicU64::new(overhead - exempt_bytes) })
     }
 
-    pub(super) fn limit_bytes(self) -> u64 {
+    pub(super) fn limit_bytes(&self) -> u64 {
         self.limit_bytes
     }
 
-    fn max_topic_bytes(self) -> u64 {
+    fn max_topic_bytes(&self) -> u64 {
         self.limit_bytes / 2
     }
 
-    fn max_snapshot_bytes(self) -> u64 {
+    fn max_snapshot_bytes(&self) -> u64 {
         self.limit_bytes / 4
     }
 
     /// Returns the overhead that eviction cannot free.
-    fn permanent_overhead(self, engine: &Engine) -> u64 {
+    fn permanent_overhead(&self, engine: &Engine) -> u64 {
         let snapshots = engine.topics.disk_usage().producer_states() as u64 * PRODUCER_STATE_BYTES;
         topic_bytes(engine.topics.totals()).min(self.max_topic_bytes()) + snapshots.min(self.max_snapshot_bytes())
     }
 
-    fn overhead(self, engine: &Engine) -> u64 {
+    fn overhead(&self, engine: &Engine) -> u64 {
         let usage = engine.topics.disk_usage();
         let segments = usage.rolled_segments() as u64 * SEGMENT_BYTES + usage.bytes() / BATCH_BYTES_PER_INDEX_BYTE;
-        (self.permanent_overhead(engine) + segments).saturating_sub(self.exempt_bytes)
+        self.counted_part(self.permanent_overhead(engine) + segments)
+    }
+
+    fn counted_part(&self, overhead: u64) -> u64 {
+        overhead.saturating_sub(self.exempt_bytes).min(self.max_overhead.load(Ordering::Relaxed))
+    }
+
+    /// Records that a client may add the files for `growth`.
+    pub(super) fn record_topic_growth(&self, growth: TopicTotals) {
+        self.max_overhead.fetch_add(topic_bytes(growth), Ordering::Relaxed);
+    }
+
+    /// Records that a client may add `count` producer states.
+    pub(super) fn record_producer_states(&self, count: usize) {
+        self.max_overhead.fetch_add(count as u64 * PRODUCER_STATE_BYTES, Ordering::Relaxed);
+    }
+
+    /// Records that a client adds `len` bytes of batches, which may start up to `segments` segments.
+    pub(super) fn record_batches(&self, len: u64, segments: usize) {
+        let bytes = segments as u64 * SEGMENT_BYTES + len.div_ceil(BATCH_BYTES_PER_INDEX_BYTE);
+        self.max_overhead.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Returns whether the files for `growth` fit. Under `drop-oldest`, later appends evict records to make room for them.
-    pub(super) fn allows_topic_growth(self, engine: &Engine, growth: TopicTotals) -> bool {
+    pub(super) fn allows_topic_growth(&self, engine: &Engine, growth: TopicTotals) -> bool {
         let has_space = engine.topics.disk_usage().has_space(self.overhead(engine) + topic_bytes(growth));
         topic_bytes(engine.topics.totals().plus(growth)) <= self.max_topic_bytes()
             && (has_space || drops_oldest(engine))
     }
 
     /// Returns whether the snapshots of `count` producer states fit.
-    pub(super) fn allows_producer_states(self, count: usize) -> bool {
+    pub(super) fn allows_producer_states(&self, count: usize) -> bool {
         count as u64 * PRODUCER_STATE_BYTES <= self.max_snapshot_bytes()
     }
 
     /// Fails with `StoreFull` unless `len` more bytes of batches fit.
-    pub(super) fn check_space(self, engine: &Engine, len: u64) -> Result<()> {
+    pub(super) fn check_space(&self, engine: &Engine, len: u64) -> Result<()> {
         let (usage, overhead) = (engine.topics.disk_usage(), self.overhead(engine));
         if usage.has_space(overhead + len) { Ok(()) } else { Err(usage.reject_as_full_with(overhead)) }
     }
 
     /// Like [`check_space`](Self::check_space), but under `drop-oldest` first evicts segments if necessary, which blocks.
     /// Evicts nothing and fails with `RecordTooLarge` if `len` bytes would not fit into an empty store either.
-    pub(super) fn make_space(self, engine: &Engine, len: u64) -> Result<()> {
+    pub(super) fn make_space(&self, engine: &Engine, len: u64) -> Result<()> {
         if !drops_oldest(engine) {
             return self.check_space(engine, len);
         }
         let usage = engine.topics.disk_usage();
         let journal = usage.bytes_with_journal().saturating_sub(usage.bytes());
-        let permanent = self.permanent_overhead(engine).saturating_sub(self.exempt_bytes) + journal;
+        let permanent = self.counted_part(self.permanent_overhead(engine)) + journal;
         let capacity = self.limit_bytes.saturating_sub(permanent);
         if capacity < len {
             let [size, limit] = [len, capacity].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));

@@ -161,3 +161,29 @@ fn batch_that_can_never_fit_evicts_nothing() {
         assert_eq!(log_start(broker), 0);
     });
 }
+
+#[test]
+fn overhead_that_the_application_adds_while_serving_does_not_evict_or_reject_records() {
+    let batch = batch(&[1; 10_000]);
+    for policy in [StoreFullPolicy::DropOldest, StoreFullPolicy::Refuse] {
+        let dir = tempfile::tempdir().unwrap();
+        serve_limited(dir.path(), policy, |broker, wire| {
+            broker.create_topic("t", 25, without_fsync().segment_age(std::time::Duration::from_secs(5))).unwrap();
+            let partition = broker.partition(&TopicPartition::new("t", 0)).unwrap();
+            for number in 1..=150 {
+                partition.append_batch(&in_own_segment(&batch, number), Acks::All).unwrap();
+            }
+            assert_eq!((send(wire, &batch), log_start(broker)), (Code::None, 0));
+        });
+    }
+}
+
+#[test]
+fn tiny_segments_of_clients_count_in_a_topic_of_the_application() {
+    let (dir, batch) = (tempfile::tempdir().unwrap(), batch(b"a"));
+    serve_limited(dir.path(), StoreFullPolicy::Refuse, |broker, wire| {
+        broker.create_topic("t", 1, without_fsync().segment_age(std::time::Duration::from_secs(5))).unwrap();
+        let accepted = (1..400).take_while(|number| send(wire, &in_own_segment(&batch, *number)) == Code::None).count();
+        assert!((100..130).contains(&accepted), "{accepted}");
+    });
+}

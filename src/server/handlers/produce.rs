@@ -199,7 +199,7 @@ async fn append_partition_batch(
     // If the append failed because `store.max.bytes` is reached and the policy is `DropOldest`, delete the oldest
     // segments and append again. Under other policies the client gets a retriable error, and retries until there is
     // space.
-    if let Some(store) = client.server_context.store_limit.filter(|_| drops_oldest(engine))
+    if let Some(store) = client.server_context.store_limit.as_ref().filter(|_| drops_oldest(engine))
         && appended.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::StoreFull { .. }))
     {
         let evict_and_append =
@@ -234,13 +234,20 @@ fn append(
     let max_decompressed_bytes = Some(client.server_context.config.get_queued_max_request_bytes());
     let id = request.transactional_id.as_deref();
     partition.validate_and_append(batch, id.is_some(), max_decompressed_bytes, |checked| {
-        if let Some(store) = client.server_context.store_limit {
-            store.check_space(client.engine(), checked.len() as u64)?;
+        let (store, len) = (client.server_context.store_limit.as_ref(), checked.len() as u64);
+        if let Some(store) = store {
+            store.check_space(client.engine(), len)?;
         }
-        match id {
+        let appended = match id {
             Some(id) => transactions::append(client.engine(), id, partition, checked),
             None => partition.append(checked, Durability::Os, false),
+        }?;
+        if let Some(store) = store.filter(|_| !appended.is_duplicate) {
+            let may_start_segment =
+                partition.log().is_ok_and(|log| appended.base_offset <= log.active_segment_base_offset());
+            store.record_batches(len, usize::from(may_start_segment));
         }
+        Ok(appended)
     })
 }
 
