@@ -12,6 +12,10 @@ use crate::broker::Engine;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{Partition, TopicTotals};
 
+/// An id that is `n` times this long can only be created while fewer than `1/n` of the allowed ids exist. All ids together
+/// are then less than six times as long as the allowed number of short ids, and their lengths need not be summed.
+const SHORT_ID_BYTES: usize = 256;
+
 /// The creations that are in progress.
 #[derive(Debug, Default)]
 pub(super) struct ResourceLimits {
@@ -37,6 +41,13 @@ impl ResourceLimits {
 /// broker's locks.
 #[derive(Debug, Default)]
 struct PendingIds(Mutex<HashMap<String, usize>>);
+
+/// The number of existing ids at which a new one is rejected, and the setting that determines it.
+struct IdLimit {
+    count: usize,
+    key: &'static str,
+    value: u64,
+}
 
 /// Permission to create a group or a transactional id. It is empty if the id exists.
 #[must_use]
@@ -137,27 +148,41 @@ impl Client {
 
     /// Like [`admit_group`](Self::admit_group), with `uncounted` further groups that the coordinator does not know.
     pub(super) fn admit_group_besides(&self, group: &str, uncounted: usize) -> Result<IdPermit<'_>, ApiError> {
-        let (coordinator, limit) = (&self.engine().coordinator, self.server_context.config.get_max_groups());
+        let coordinator = &self.engine().coordinator;
+        let limit = self.id_limit(group, "max.groups", self.server_context.config.get_max_groups());
         let permit = self.server_context.resource_limits.groups.admit(
             group,
-            limit.saturating_sub(uncounted),
+            limit.count.saturating_sub(uncounted),
             |group| coordinator.has_group(group),
             |count| coordinator.has_fewer_groups_than(count),
         );
-        permit.ok_or_else(|| self.limit_error("max.groups", limit, "delete unused groups"))
+        permit.ok_or_else(|| self.id_limit_error(group, &limit, "delete unused groups"))
     }
 
     /// Fails if `id` is unknown and `max.transactional.ids` is reached.
     pub(super) fn admit_transactional_id(&self, id: &str) -> Result<IdPermit<'_>, ApiError> {
-        let (coordinator, limit) =
-            (&self.engine().transactions, self.server_context.config.get_max_transactional_ids());
+        let coordinator = &self.engine().transactions;
+        let limit = self.id_limit(id, "max.transactional.ids", self.server_context.config.get_max_transactional_ids());
         let permit = self.server_context.resource_limits.transactional_ids.admit(
             id,
-            limit,
+            limit.count,
             |id| coordinator.has_id(id),
             |count| coordinator.id_count() < count,
         );
-        permit.ok_or_else(|| self.limit_error("max.transactional.ids", limit, "lower transactional.id.expiration.ms"))
+        permit.ok_or_else(|| self.id_limit_error(id, &limit, "lower transactional.id.expiration.ms"))
+    }
+
+    /// Returns the limit for creating `id`. It follows from the setting `key` or from `store.max.bytes`, whichever allows less.
+    fn id_limit(&self, id: &str, key: &'static str, configured: usize) -> IdLimit {
+        let (count, key, value) = match &self.server_context.store_limit {
+            Some(store) if store.max_ids() < configured => (store.max_ids(), "store.max.bytes", store.limit_bytes()),
+            _ => (configured, key, configured as u64),
+        };
+        IdLimit { count: count / id.len().div_ceil(SHORT_ID_BYTES).max(1), key, value }
+    }
+
+    fn id_limit_error(&self, id: &str, limit: &IdLimit, remedy: &str) -> ApiError {
+        self.limit_error(limit.key, limit.value, if SHORT_ID_BYTES < id.len() { "use a shorter id" } else { remedy })
     }
 
     /// Fails if adding the producer to those of `partitions` that do not know it would exceed `max.producer.ids`.

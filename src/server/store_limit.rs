@@ -32,6 +32,9 @@ const PARTITION_BYTES: u64 = 8 * BLOCK_BYTES + SEGMENT_BYTES;
 /// The entries of one producer in the up to four snapshots of a partition.
 const PRODUCER_STATE_BYTES: u64 = 4 * 175;
 
+/// The records of a group or a transactional id with a short name.
+const ID_BYTES: u64 = 256;
+
 /// The indexes have 20 bytes for every 4096 bytes of batches.
 const BATCH_BYTES_PER_INDEX_BYTE: u64 = 200;
 
@@ -73,6 +76,11 @@ impl StoreLimit {
 
     fn max_snapshot_bytes(&self) -> u64 {
         self.limit_bytes / 4
+    }
+
+    /// Returns how many groups fit into an eighth of the limit. As many transactional ids fit into another.
+    pub(super) fn max_ids(&self) -> usize {
+        usize::try_from(self.limit_bytes / 8 / ID_BYTES).unwrap_or(usize::MAX)
     }
 
     /// Returns the overhead that eviction cannot free.

@@ -220,3 +220,27 @@ fn concurrent_requests_do_not_exceed_the_limits_together() {
     let producers = count_successes(&server, |wire, number| produce_as(wire, "t", &batch, number, 0).error_code);
     assert_eq!([topics, groups, ids, producers], [5; 4]);
 }
+
+#[test]
+fn long_ids_reach_the_limits_sooner() {
+    let server = serve(ServerConfig::new().max_groups(256).max_transactional_ids(256));
+    let wire = &mut WireClient::to(&server);
+    let long = ["a", "b", "c"].map(|letter| letter.repeat(32_600));
+    for request in [commit_offset, init_transactional_id] {
+        assert_eq!(long.each_ref().map(|id| request(wire, id)), [Code::None, Code::None, REJECTED]);
+        assert_eq!([request(wire, &long[0]), request(wire, "short")], [Code::None; 2]);
+    }
+}
+
+#[test]
+fn store_limit_bounds_the_number_of_groups_and_transactional_ids() {
+    let (dir, config) = (tempfile::tempdir().unwrap(), BrokerConfig::new().store_max_bytes(Some(2 << 20)));
+    with_server(dir.path(), config, ServerConfig::new(), |broker, wire| {
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let long = |number: i32| format!("{number:32600}");
+        assert_eq!((0..20).take_while(|number| init_transactional_id(wire, &long(*number)) == Code::None).count(), 8);
+        assert_eq!((0..20).take_while(|number| join_share_group(wire, &long(*number)).error_code == 0).count(), 8);
+        let response = join_share_group(wire, &long(8));
+        assert_names_setting(response.error_code, response.error_message.as_ref(), "store.max.bytes");
+    });
+}
