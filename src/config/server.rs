@@ -151,6 +151,13 @@ settings! {
         max_producer_ids: usize = 1_000_000;
         fn max_producer_ids(count: usize) = count, get_max_producer_ids;
 
+        /// `max.committed.offset.bytes` (not a Kafka key): the size of the committed offsets of all groups at which clients
+        /// can add no more. They can still replace offsets. An offset counts with its group id, its topic name, its
+        /// metadata (at least 64 bytes) and 64 more bytes. Default 1073741824 (1 GiB), range 1 to 2147483647.
+        "max.committed.offset.bytes" in "1 to 2147483647" if is_count;
+        max_committed_offset_bytes: usize = 1 << 30;
+        fn max_committed_offset_bytes(bytes: usize) = bytes, get_max_committed_offset_bytes;
+
         /// `socket.transfer.timeout.ms` (not a Kafka key): how long a client may take to send the rest of a request, or
         /// to read a response, before its connection is closed. Default 60000, range 1 to 2147483647.
         "socket.transfer.timeout.ms" in "1 to 2147483647 milliseconds" if is_positive_int_millis;

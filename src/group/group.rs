@@ -111,9 +111,12 @@ impl Group {
         }
     }
 
-    /// Stores a committed offset, or deletes it if `committed` is `None`. Returns whether the partition had an offset
-    /// before.
-    pub(super) fn apply_commit(&mut self, partition: TopicPartition, committed: Option<CommittedOffset>) -> bool {
+    /// Stores a committed offset, or deletes it if `committed` is `None`. Returns the partition's previous offset.
+    pub(super) fn apply_commit(
+        &mut self,
+        partition: TopicPartition,
+        committed: Option<CommittedOffset>,
+    ) -> Option<CommittedOffset> {
         match committed {
             Some(committed) => {
                 self.discard_share_group();
@@ -124,7 +127,6 @@ impl Group {
                 self.offsets.remove(&partition)
             }
         }
-        .is_some()
     }
 
     /// Counts how many deleted records the group never consumed, adds that number to `records_deleted_before_consumed`,

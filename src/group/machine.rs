@@ -34,6 +34,14 @@ use crate::sync::Arc;
 use crate::topic::DeletedUnreadRanges;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
+/// Returns the size with which a committed offset counts toward the server's limit. All short metadata counts the same, so
+/// that its length can vary between commits at the limit.
+pub(super) fn counted_offset_bytes(group: &str, topic: &str, metadata: &str) -> usize {
+    const FIXED_BYTES: usize = 64;
+    const MIN_METADATA_BYTES: usize = 64;
+    FIXED_BYTES + group.len() + topic.len() + metadata.len().max(MIN_METADATA_BYTES)
+}
+
 /// The state of all groups in a data directory.
 #[derive(Debug)]
 pub(crate) struct GroupStateMachine {
@@ -44,6 +52,8 @@ pub(crate) struct GroupStateMachine {
     groups: HashMap<String, Group>,
     /// For each topic, the groups that have committed offsets in it.
     groups_by_committed_topic: GroupsByTopic,
+    /// The sum of [`counted_offset_bytes`] over the offsets of all groups.
+    offset_bytes: usize,
     /// For each topic name or pattern, the groups that subscribe to it.
     groups_by_subscribed_topic: GroupsByTopic,
     /// The next timer deadline of each group that has one, earliest first.
@@ -81,6 +91,7 @@ impl GroupStateMachine {
             consumer_protocol_config,
             groups,
             groups_by_committed_topic,
+            offset_bytes: 0,
             groups_by_subscribed_topic,
             deadlines,
             replayed_classic_groups,
@@ -102,9 +113,11 @@ impl GroupStateMachine {
             CoordinatorRecord::OffsetCommit { group, topic, partition, committed } => {
                 let is_committed = committed.is_some();
                 let partition = TopicPartition::new(topic.as_str(), partition);
-                let was_committed =
-                    self.update_or_create_group(&group, |group| group.apply_commit(partition, committed));
-                match (was_committed, is_committed) {
+                let bytes = |offset: &CommittedOffset| counted_offset_bytes(&group, &topic, &offset.metadata);
+                self.offset_bytes += committed.as_ref().map_or(0, bytes);
+                let previous = self.update_or_create_group(&group, |group| group.apply_commit(partition, committed));
+                self.offset_bytes -= previous.as_ref().map_or(0, bytes);
+                match (previous.is_some(), is_committed) {
                     (false, true) => self.groups_by_committed_topic.add(&topic, &group),
                     (true, false) => self.groups_by_committed_topic.remove(&topic, &group),
                     _ => {}
@@ -439,6 +452,11 @@ impl GroupStateMachine {
     #[cfg(feature = "server")]
     pub(super) fn group_count(&self) -> usize {
         self.groups.len()
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn offset_bytes(&self) -> usize {
+        self.offset_bytes
     }
 
     /// Returns each group that had not read some of the `deleted` offsets of `partition`, with the number of such

@@ -71,6 +71,18 @@ impl PendingTxnOffsets {
         self.0.iter().flat_map(|(group, partitions)| partitions.keys().map(|partition| (group.as_str(), partition)))
     }
 
+    /// Returns the size with which the pending offsets count toward the server's limit. Visits each of them.
+    #[cfg(feature = "server")]
+    pub(super) fn offset_bytes(&self) -> usize {
+        let bytes = |(_, record): &(_, CoordinatorRecord)| match record {
+            CoordinatorRecord::OffsetCommit { group, topic, committed: Some(committed), .. } => {
+                super::machine::counted_offset_bytes(group, topic, &committed.metadata)
+            }
+            _ => 0,
+        };
+        self.records().map(bytes).sum()
+    }
+
     /// Returns each group that has a pending offset.
     #[cfg(feature = "server")]
     pub(super) fn groups(&self) -> impl ExactSizeIterator<Item = &str> {

@@ -1,4 +1,4 @@
-//! The limits on how many topics, partitions, groups, transactional ids and producers clients may create.
+//! The limits on how many topics, partitions, groups, transactional ids, producers and offsets clients may create.
 //!
 //! The broker keeps the counts, so they survive a restart and include what the embedding application creates. Only the
 //! requests of clients are rejected. A handler takes a permit before it may create something, and keeps the permit until the
@@ -9,8 +9,10 @@ use std::collections::HashMap;
 use super::client::Client;
 use super::protocol::{ApiError, ErrorCode};
 use crate::broker::Engine;
+use crate::client::OffsetAndMetadata;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{Partition, TopicTotals};
+use crate::types::TopicPartition;
 
 /// An id that is `n` times this long can only be created while fewer than `1/n` of the allowed ids exist. All ids together
 /// are then less than six times as long as the allowed number of short ids, and their lengths need not be summed.
@@ -24,6 +26,8 @@ pub(super) struct ResourceLimits {
     transactional_ids: PendingIds,
     /// The number of producer states that requests in progress may add.
     producer_states: Mutex<usize>,
+    /// The bytes of committed offsets that requests in progress may add. The lock is taken before the coordinator's.
+    offset_bytes: Mutex<usize>,
 }
 
 impl ResourceLimits {
@@ -89,14 +93,14 @@ impl Drop for IdPermit<'_> {
     }
 }
 
-/// Permission to add producer states to partitions.
+/// Permission to add `count` producer states, or `count` bytes of committed offsets.
 #[must_use]
-pub(super) struct ProducerPermit<'a> {
+pub(super) struct GrowthPermit<'a> {
     pending: &'a Mutex<usize>,
     count: usize,
 }
 
-impl Drop for ProducerPermit<'_> {
+impl Drop for GrowthPermit<'_> {
     fn drop(&mut self) {
         if 0 < self.count {
             *self.pending.lock() -= self.count;
@@ -190,7 +194,7 @@ impl Client {
         &self,
         producer_id: i64,
         partitions: impl IntoIterator<Item = &'p Partition>,
-    ) -> Result<ProducerPermit<'_>, ApiError> {
+    ) -> Result<GrowthPermit<'_>, ApiError> {
         // A log that cannot be read accepts no batch either, and the append reports why.
         let is_new = |partition: &&Partition| {
             matches!(partition.log().and_then(|log| log.has_producer(producer_id, partition.clock().now())), Ok(false))
@@ -212,7 +216,52 @@ impl Client {
             }
             *pending += count;
         }
-        Ok(ProducerPermit { pending, count })
+        Ok(GrowthPermit { pending, count })
+    }
+
+    /// Removes those of `offsets` that would exceed `max.committed.offset.bytes`. `error_codes` are those of the request's
+    /// partitions, with a 0 for each of `offsets`. The codes of the removed offsets are set.
+    pub(super) fn admit_offsets<'e>(
+        &self,
+        group: &str,
+        offsets: &mut Vec<(TopicPartition, OffsetAndMetadata)>,
+        error_codes: impl Iterator<Item = &'e mut i16>,
+    ) -> GrowthPermit<'_> {
+        let (coordinator, pending) = (&self.engine().coordinator, &self.server_context.resource_limits.offset_bytes);
+        let growth = coordinator.offset_growth(group, offsets);
+        if growth.iter().all(|bytes| *bytes == 0) {
+            return GrowthPermit { pending, count: 0 };
+        }
+        let configured = self.server_context.config.get_max_committed_offset_bytes();
+        let (limit, key, value) = match &self.server_context.store_limit {
+            Some(store) if store.max_offset_bytes() < configured => {
+                (store.max_offset_bytes(), "store.max.bytes", store.limit_bytes())
+            }
+            _ => (configured, "max.committed.offset.bytes", configured as u64),
+        };
+        let mut pending_bytes = pending.lock();
+        let available = limit.saturating_sub(coordinator.offset_bytes() + *pending_bytes);
+        let (mut count, mut rejected_codes) = (0, Vec::new());
+        let mut candidates = growth.into_iter().zip(error_codes.filter(|code| **code == 0));
+        offsets.retain(|_| {
+            let Some((bytes, code)) = candidates.next() else { return false };
+            let fits = count + bytes <= available;
+            if fits {
+                count += bytes;
+            } else {
+                rejected_codes.push(code);
+            }
+            fits
+        });
+        *pending_bytes += count;
+        drop(pending_bytes);
+        if !rejected_codes.is_empty() {
+            let error_code = self.limit_error(key, value, "delete unused groups").error_code;
+            for code in rejected_codes {
+                *code = error_code;
+            }
+        }
+        GrowthPermit { pending, count }
     }
 
     /// Logs and returns the error for a request that would exceed a setting. Clients do not retry `POLICY_VIOLATION`, but

@@ -83,6 +83,11 @@ impl StoreLimit {
         usize::try_from(self.limit_bytes / 8 / ID_BYTES).unwrap_or(usize::MAX)
     }
 
+    /// Returns the share of the limit for committed offsets.
+    pub(super) fn max_offset_bytes(&self) -> usize {
+        usize::try_from(self.limit_bytes / 8).unwrap_or(usize::MAX)
+    }
+
     /// Returns the overhead that eviction cannot free.
     fn permanent_overhead(&self, engine: &Engine) -> u64 {
         let snapshots = engine.topics.disk_usage().producer_states() as u64 * PRODUCER_STATE_BYTES;

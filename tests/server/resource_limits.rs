@@ -1,5 +1,6 @@
 //! The limits on the number of topics, partitions, groups, transactional ids and producers.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Barrier;
 
@@ -242,5 +243,49 @@ fn store_limit_bounds_the_number_of_groups_and_transactional_ids() {
         assert_eq!((0..20).take_while(|number| join_share_group(wire, &long(*number)).error_code == 0).count(), 8);
         let response = join_share_group(wire, &long(8));
         assert_names_setting(response.error_code, response.error_message.as_ref(), "store.max.bytes");
+    });
+}
+
+/// Commits an offset with `metadata_bytes` of metadata for each of these partitions of `t`.
+fn commit_partitions(wire: &mut WireClient, group: &str, numbers: Range<i32>, metadata_bytes: usize) -> Vec<Code> {
+    let (mut request, metadata) = (commit(group, "t", 0), "m".repeat(metadata_bytes));
+    let partition =
+        |partition_index| m!(OffsetCommitRequestPartition { partition_index, committed_metadata: Some(s(&metadata)) });
+    request.topics[0].partitions = numbers.map(partition).collect();
+    wire.round_trip(9, &request).topics[0].partitions.iter().map(|partition| partition.error_code.into()).collect()
+}
+
+#[test]
+fn committed_offsets_are_bounded_but_existing_ones_can_advance() {
+    let (dir, group) = (tempfile::tempdir().unwrap(), "g".repeat(30_000));
+    let config = || BrokerConfig::new().store_max_bytes(Some(2 << 20));
+    with_server(dir.path(), config(), ServerConfig::new(), |broker, wire| {
+        broker.create_topic("t", 10, TopicConfig::new()).unwrap();
+        assert_eq!(commit_partitions(wire, &group, 1..10, 0), [&[Code::None; 8][..], &[REJECTED]].concat());
+    });
+    with_server(dir.path(), config(), ServerConfig::new(), |broker, wire| {
+        assert_eq!(commit_partitions(wire, &group, 0..2, 50), [REJECTED, Code::None]);
+        assert_eq!(commit_partitions(wire, &group, 1..9, 4000), [&[Code::None; 5][..], &[REJECTED; 3]].concat());
+
+        let mut producer = TransactionalClient::new(WireClient(wire.0.try_clone().unwrap()));
+        assert_eq!([producer.add_group(&group), producer.commit(&group, 1)], [Code::None, REJECTED]);
+        broker.delete_group(&group).unwrap();
+        assert_eq!(producer.commit(&group, 1), Code::None);
+        assert_eq!(commit_partitions(wire, &group, 1..9, 0), [&[Code::None; 7][..], &[REJECTED]].concat());
+        assert_eq!(producer.end(false), Code::None);
+        assert_eq!(commit_partitions(wire, &group, 8..10, 0), [Code::None, REJECTED]);
+    });
+}
+
+#[test]
+fn groups_can_commit_on_a_full_store() {
+    let (dir, config) = (tempfile::tempdir().unwrap(), BrokerConfig::new().store_max_bytes(Some(2 << 20)));
+    with_server(dir.path(), config, ServerConfig::new(), |broker, wire| {
+        broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+        assert_eq!(commit_offset(wire, "old"), Code::None);
+        for batch in [100_000, 5000, 200, 1].map(|len| batch(&vec![1; len])) {
+            while produced(wire.round_trip(9, &produce("t", &batch))).error_code == 0 {}
+        }
+        assert_eq!(["old", "new"].map(|group| commit_partitions(wire, group, 0..2, 10)), [[Code::None; 2]; 2]);
     });
 }

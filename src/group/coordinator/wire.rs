@@ -9,6 +9,7 @@ pub(crate) use crate::group::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, JoinGroup, LeavingMember, MemberIdentity, SyncGroup,
 };
 use crate::group::group::{GroupKind, offset_record};
+use crate::group::machine::counted_offset_bytes;
 use crate::group::member::PendingResponse;
 pub(crate) use crate::group::member_memory::MemberMemoryBudget;
 use crate::group::modern::BrokerTopics;
@@ -178,6 +179,25 @@ impl GroupCoordinator {
         let (room, pending) =
             (count.saturating_sub(state.machine.group_count()), state.pending_commits.transactional.groups());
         pending.len() < room || pending.filter(|group| state.machine.group(group).is_none()).take(room).count() < room
+    }
+
+    /// Returns the size of all committed offsets, including those of open transactions, which it visits.
+    pub(crate) fn offset_bytes(&self) -> usize {
+        let state = self.state();
+        state.machine.offset_bytes() + state.pending_commits.transactional.offset_bytes()
+    }
+
+    /// Returns for each of `offsets` how much committing it would add to [`offset_bytes`](Self::offset_bytes).
+    pub(crate) fn offset_growth(&self, group: &str, offsets: &[(TopicPartition, OffsetAndMetadata)]) -> Vec<usize> {
+        let state = self.state();
+        let existing = state.machine.group(group);
+        let growth = |(partition, offset): &(TopicPartition, OffsetAndMetadata)| {
+            let bytes = |metadata: &str| counted_offset_bytes(group, partition.topic(), metadata);
+            let previous = existing.and_then(|group| group.offsets.get(partition));
+            let previous_bytes = previous.map_or(0, |previous| bytes(&previous.metadata));
+            if offset.offset() < 0 { 0 } else { bytes(offset.metadata()).saturating_sub(previous_bytes) }
+        };
+        offsets.iter().map(growth).collect()
     }
 
     /// Returns Kafka's name for the type of a group, or `None` if the group does not exist.

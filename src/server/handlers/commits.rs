@@ -65,6 +65,12 @@ pub(super) fn offset_commit(
         }
     });
     let mut topics: Vec<_> = topics.collect();
+    let error_codes =
+        topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|partition| &mut partition.error_code);
+    let group = request.group_id.as_str();
+    // An oversized commit is rejected as a whole, and must not take the space of other commits meanwhile.
+    let _permit =
+        check_commit_size(group, offsets.len()).map(|()| client.admit_offsets(group, &mut offsets, error_codes));
     if !offsets.is_empty() {
         let error_code = ApiError::from_result(commit(client, header, &request, &offsets)).error_code;
         let passed =
