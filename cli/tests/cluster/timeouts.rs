@@ -150,3 +150,16 @@ fn close_on_time(consumer: Consumer) -> thalweg::Result<()> {
         std::thread::sleep(Duration::from_millis(20));
     }
 }
+
+#[test]
+#[ignore = "waits for two minutes"]
+fn record_fails_after_the_default_delivery_timeout() {
+    let (mock, cluster) = cluster();
+    let producer = cluster.producer(ProducerConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
+    mock.broker_down(1).unwrap();
+    let began = Instant::now();
+    let error = producer.send(ProducerRecord::new("t", "b")).unwrap().wait().unwrap_err();
+    assert!(error.to_string().contains("delivery.timeout.ms"), "{error}");
+    assert!((119..180).contains(&began.elapsed().as_secs()), "the record failed after {:?}", began.elapsed());
+}

@@ -42,9 +42,6 @@ const FORWARDED_SETTINGS: &[ForwardedSetting] = &[
     ForwardedSetting::unchanged("transactional.id"),
 ];
 
-/// librdkafka's default for `delivery.timeout.ms`.
-const LIBRDKAFKA_DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// Estimated memory use of a small record in bytes. It converts `buffer.memory` into a limit on the number of queued
 /// records.
 const ESTIMATED_RECORD_BYTES: u64 = 256;
@@ -164,8 +161,8 @@ impl KafkaWriter {
             client
                 .set("delivery.timeout.ms", config.get_delivery_timeout().min(timeout).as_millis().max(1).to_string());
         }
-        if client.get("delivery.timeout.ms").is_none() && LIBRDKAFKA_DELIVERY_TIMEOUT < config.get_delivery_timeout() {
-            // The default grows with `linger.ms` and `request.timeout.ms`, but librdkafka's does not.
+        if client.get("delivery.timeout.ms").or(client.get("message.timeout.ms")).is_none() {
+            // librdkafka's default is 5 minutes, whatever `linger.ms` and `request.timeout.ms` are. It has two names for the setting.
             client.set(
                 "delivery.timeout.ms",
                 config.get_delivery_timeout().as_millis().min(i32::MAX as u128).to_string(),
