@@ -46,6 +46,10 @@ const FORWARDED_SETTINGS: &[ForwardedSetting] = &[
 /// records.
 const ESTIMATED_RECORD_BYTES: u64 = 256;
 
+/// The cause of a `RecordTooLarge` error from the cluster, whose response does not include the topic's limit.
+const TOPIC_LIMIT_EXCEEDED: &str =
+    "that limit is the producer's; the cluster rejected the batch because it exceeds the topic's max.message.bytes";
+
 /// Timeout of each librdkafka flush call, after which the producer checks whether all records are delivered.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -132,7 +136,13 @@ impl ProducerContext for DeliveryContext {
             Err((error, message)) => {
                 let partition = TopicPartition::new(message.topic(), message.partition());
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
-                Err(self.on_record_failed(&partition, size, error))
+                let failure = self.on_record_failed(&partition, size, error);
+                // librdkafka checks the producer's limit when it enqueues a record, so this one has exceeded the topic's.
+                Err(if error.rdkafka_error_code() == Some(RDKafkaErrorCode::MessageSizeTooLarge) {
+                    failure.caused_by_boxed(TOPIC_LIMIT_EXCEEDED.into())
+                } else {
+                    failure
+                })
             }
         });
         generation.fetch_sub(1, Ordering::AcqRel);

@@ -90,6 +90,8 @@ fn batch_of_another_producer_is_shared_with_other_handles(cluster: &Cluster, nam
 
 fn job_too_large_for_a_retry_is_dead_lettered(cluster: &Cluster, name: &str) {
     let queue = cluster.queue_with(name, config().topic(TopicConfig::new().max_message_bytes(2000))).unwrap();
+    let error = queue.push([b'x'; 3000]).unwrap().wait().unwrap_err();
+    assert!(error.to_string().contains("exceeds the topic's max.message.bytes"), "{error}");
     let payload = vec![b'x'; 1920];
     queue.push(&payload).unwrap().wait().unwrap();
     take(&queue).postpone(Duration::ZERO).wait().unwrap(); // a job that has not failed stays in the queue
