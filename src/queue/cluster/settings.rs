@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::{ProducerConfig, ShareConsumerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::queue::QueueConfig;
-use crate::topic::check_topic_name;
+use crate::topic::{check_topic_name, is_internal};
 
 /// How long a fetched job waits for a worker of this process, before it goes back to the queue.
 pub(super) const PREFETCH_TIME: Duration = Duration::from_secs(2);
@@ -43,9 +43,14 @@ pub(crate) struct ClusterQueueSettings {
 impl ClusterQueueSettings {
     /// # Errors
     ///
-    /// `InvalidConfig` for a setting that is invalid, or that Kafka cannot provide.
+    /// `InvalidTopic` for an invalid or reserved name, and `InvalidConfig` for a setting that is invalid, or that Kafka cannot provide.
     pub(crate) fn new(queue: &str, config: &QueueConfig) -> Result<Self> {
         check_topic_name(queue)?;
+        if is_internal(queue) {
+            // Kafka lets a client create an internal topic that it has not used yet, and then keeps the client's settings.
+            let reason = "it is an internal topic, which only the broker can create, change or write to";
+            return Err(Error::new(ErrorKind::InvalidTopic { topic: queue.to_owned(), reason }));
+        }
         let group = config.group_settings().clone().group_id(queue);
         group.check()?;
         let defaults = ShareConsumerConfig::new().to_properties();

@@ -19,6 +19,7 @@ pub(super) const CHECKS: &[Check<dyn Store>] = &[
     ("work", workers_run_concurrently_and_retry_errors_and_panics),
     ("async", async_workers_run_each_job),
     ("typed", typed_queue_rejects_jobs_of_another_type),
+    ("__share_group_state", internal_topic_cannot_be_a_queue),
 ];
 
 fn job_pushed_before_the_first_worker_arrives_intact_and_once(store: &dyn Store, name: &str) {
@@ -160,4 +161,9 @@ fn typed_queue_rejects_jobs_of_another_type(store: &dyn Store, name: &str) {
     assert_eq!(*job.value(), ("ann".to_owned(), 7));
     job.accept().wait().unwrap();
     assert!(header(&dead_letter(store, name), "__dlq.errors.message").contains("cannot be read"));
+}
+
+fn internal_topic_cannot_be_a_queue(store: &dyn Store, name: &str) {
+    let error = store.queue(name).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::InvalidTopic { .. }), "{error}");
 }
