@@ -24,6 +24,10 @@ const MEMBERS_MAX: usize = 64;
 const IDLE_TIME: Duration = Duration::from_secs(10);
 const IDLE_TIME_OF_FIRST_MEMBER: Duration = Duration::from_secs(60);
 
+/// The shortest wait of a `take` while jobs arrive too late for their workers. Without it, a worker that polls with a zero timeout
+/// less often than every [`PREFETCH_TIME`] would never get a job.
+const WAIT_AFTER_UNCLAIMED_JOB: Duration = Duration::from_secs(1);
+
 /// How long closing and dropping the pool wait for the members to store their outcomes and leave.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DROP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,6 +65,8 @@ struct PoolState {
     takers: HashMap<usize, Arc<Waiter>>,
     /// An error for the next worker.
     error: Option<Error>,
+    /// Whether a job has gone back to the queue unclaimed, and no `take` has timed out since.
+    has_unclaimed_job: bool,
     last_number: u64,
     is_released: bool,
     closers: Vec<Closer>,
@@ -178,6 +184,7 @@ impl PoolState {
         while self.ready.front().is_some_and(|held| held.deadline <= now)
             && let Some(held) = self.ready.pop_front()
         {
+            self.has_unclaimed_job = true;
             self.end(held, Outcome::Returned, None);
         }
     }
@@ -212,17 +219,23 @@ impl ClusterPool {
         })))
     }
 
-    /// Waits up to `timeout` for a job.
+    /// Waits up to `timeout` for a job, or up to [`WAIT_AFTER_UNCLAIMED_JOB`] if an earlier call has missed one.
     pub(in crate::queue) fn take(self: &Arc<Self>, timeout: Duration) -> Result<Option<ClusterDelivery>> {
+        let has_unclaimed_job = self.0.state.lock().has_unclaimed_job;
+        let timeout = if has_unclaimed_job { timeout.max(WAIT_AFTER_UNCLAIMED_JOB) } else { timeout };
         let (taker, deadline) =
             (Taker { pool: self, waiter: Arc::default() }, self.clock().instant().checked_add(timeout));
         loop {
             match taker.attempt()? {
                 TakeAttempt::Job(job) => return Ok(Some(job)),
                 TakeAttempt::Waiting if taker.waiter.wait_until(deadline) => {}
-                TakeAttempt::Waiting | TakeAttempt::Closed => return Ok(None),
+                TakeAttempt::Waiting | TakeAttempt::Closed => break,
             }
         }
+        if has_unclaimed_job {
+            self.0.state.lock().has_unclaimed_job = false;
+        }
+        Ok(None)
     }
 
     /// Waits for a job until the pool is closed.

@@ -1,19 +1,20 @@
 //! Behaviour that only queues on a cluster have.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use thalweg::kafka::Cluster;
 use thalweg::queue::{Priority, QueueConfig};
 use thalweg::{CleanupPolicy, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::{Check, assert_drained, config, dead_letter, header, take};
+use super::{Check, TIMEOUT, assert_drained, config, dead_letter, header, take};
 
 pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("unsupported", features_that_kafka_lacks_are_refused),
     ("unclaimed", job_that_no_worker_claims_uses_no_attempt),
     ("batch", batch_of_another_producer_is_shared_with_other_handles),
     ("large", job_too_large_for_a_retry_is_dead_lettered),
+    ("rare", rare_take_without_a_timeout_gets_every_job),
 ];
 
 fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
@@ -101,4 +102,22 @@ fn job_too_large_for_a_retry_is_dead_lettered(cluster: &Cluster, name: &str) {
     let letter = dead_letter(cluster, name);
     assert_eq!(letter.value, Some(payload));
     assert_eq!(header(&letter, "__dlq.errors.message"), "busy (a retry would exceed max.message.bytes)");
+}
+
+fn rare_take_without_a_timeout_gets_every_job(cluster: &Cluster, name: &str) {
+    let queue = cluster.queue(name).unwrap();
+    queue.push_all(["1", "2", "3"]).unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
+    let (mut left, began) = (2, Instant::now());
+    while 0 < left {
+        assert!(began.elapsed() < TIMEOUT, "{left} jobs have not arrived");
+        match queue.take(Duration::ZERO).unwrap() {
+            Some(job) => {
+                assert_eq!(job.delivery_count(), 1);
+                job.accept().wait().unwrap();
+                left -= 1;
+            }
+            None => std::thread::sleep(Duration::from_secs(3)), // longer than a fetched job is kept
+        }
+    }
 }
