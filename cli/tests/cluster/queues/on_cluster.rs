@@ -15,6 +15,7 @@ pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("batch", batch_of_another_producer_is_shared_with_other_handles),
     ("large", job_too_large_for_a_retry_is_dead_lettered),
     ("rare", rare_take_without_a_timeout_gets_every_job),
+    ("partitions", every_job_of_a_topic_with_several_partitions_runs),
 ];
 
 fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
@@ -120,4 +121,25 @@ fn rare_take_without_a_timeout_gets_every_job(cluster: &Cluster, name: &str) {
             None => std::thread::sleep(Duration::from_secs(3)), // longer than a fetched job is kept
         }
     }
+}
+
+fn every_job_of_a_topic_with_several_partitions_runs(cluster: &Cluster, name: &str) {
+    cluster.create_topic(name, 4, TopicConfig::new()).unwrap();
+    let queue = cluster.queue(name).unwrap();
+    let push = || {
+        for partition in 0..4 {
+            queue.producer().send(ProducerRecord::new(name, "job").partition(partition)).unwrap().wait().unwrap();
+        }
+    };
+    let run_job = || {
+        let job = take(&queue);
+        let partition = job.topic_partition().partition();
+        job.accept().wait().unwrap();
+        partition
+    };
+    push();
+    let burst = std::thread::scope(|scope| [(); 4].map(|()| scope.spawn(run_job)).map(|worker| worker.join().unwrap()));
+    assert_eq!(BTreeSet::from(burst), BTreeSet::from([0, 1, 2, 3]));
+    push();
+    assert_eq!(BTreeSet::from([(); 4].map(|()| run_job())), BTreeSet::from([0, 1, 2, 3]));
 }
