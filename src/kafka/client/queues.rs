@@ -8,7 +8,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use super::cluster::Cluster;
 #[cfg(doc)]
 use crate::broker::Broker;
-use crate::config::ProducerConfig;
+use crate::config::{ProducerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::{ClusterAdmin, REQUEST_TIMEOUT};
 use crate::kafka::failure::{ClusterFailure, cluster_error, config_failure, is_connection_rejected, is_transient};
@@ -80,11 +80,7 @@ impl Cluster {
         let lock_duration = prepare_share_group(admin, name, settings.job_timeout)?;
         admin.ensure_topic(name, 1, &settings.topic_config()).map_err(ClusterFailure::into_error)?;
         let topic = admin.topic_config(name).map_err(ClusterFailure::into_error)?;
-        if topic.get_cleanup_policy().compacts() {
-            return Err(Error::illegal_argument(format!(
-                "topic {name} is compacted, so it would lose jobs: choose another name"
-            )));
-        }
+        check_not_compacted(name, &topic)?;
         if topic.get_retention().is_some() || topic.get_retention_bytes().is_some() {
             tracing::warn!(queue = name, "the retention of the queue's topic also deletes unfinished jobs");
         }
@@ -92,10 +88,23 @@ impl Cluster {
         if let Some(dead_letters) = &settings.dead_letter_topic {
             let config = ClusterQueueSettings::dead_letter_topic_config(max_job_bytes);
             admin.ensure_topic(dead_letters, 1, &config).map_err(ClusterFailure::into_error)?;
+            // Without the permission to read its settings, the topic is trusted.
+            if let Ok(Some(config)) = admin.topic_config_or_default(dead_letters) {
+                check_not_compacted(dead_letters, &config)?;
+            }
         }
         let job_timeout = settings.job_timeout.unwrap_or(lock_duration.saturating_sub(LOCK_RESERVE));
         Queue::for_cluster(Box::new(QueueTransport(self.clone())), name, settings, job_timeout, max_job_bytes)
     }
+}
+
+fn check_not_compacted(topic: &str, config: &TopicConfig) -> Result<()> {
+    if config.get_cleanup_policy().compacts() {
+        return Err(Error::illegal_argument(format!(
+            "topic {topic} is compacted, so it would lose jobs: choose another name"
+        )));
+    }
+    Ok(())
 }
 
 /// Makes a share group start at the first record, and lengthens its lock if `job_timeout` needs that. Returns the lock's duration.

@@ -207,7 +207,10 @@ async fn append_partition_batch(
         appended =
             client.server_context.work_queues.run_on_current_thread(WorkQueue::Decompression, evict_and_append).await;
     }
-    let failure = |error| {
+    let failure = |error: Error| {
+        if matches!(error.kind(), ErrorKind::StoreFull { .. }) {
+            client.log_limit_exceeded(&error); // clients retry, and then report only a timeout
+        }
         transactions::translate_coordinator_error(request_header, &error).map_or_else(|| error.into(), BatchError::from)
     };
     Ok(PendingBatch { batch: appended.map_err(failure)?, partition: Arc::clone(partition), producer })

@@ -30,7 +30,10 @@ fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
     }
     assert!(cluster.topic(name).is_err(), "a refused queue must not be created");
     cluster.create_topic("compacted", 1, TopicConfig::new().cleanup_policy(CleanupPolicy::Compact)).unwrap();
-    assert!(cluster.queue("compacted").unwrap_err().to_string().contains("would lose jobs"));
+    cluster.create_topic("dlq.other", 1, TopicConfig::new().cleanup_policy(CleanupPolicy::Compact)).unwrap();
+    for name in ["compacted", "other"] {
+        assert!(cluster.queue(name).unwrap_err().to_string().contains("would lose jobs"));
+    }
 
     let queue = cluster.queue(name).unwrap();
     assert!(cluster.topic(name).unwrap().config().to_properties().contains(&("retention.ms", "-1".to_owned())));
