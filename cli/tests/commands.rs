@@ -8,6 +8,7 @@ mod positions;
 #[cfg(unix)]
 mod processes;
 mod released;
+mod ui;
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -122,6 +122,8 @@ pages! {
     systems,
     /// How to write to several partitions and commit offsets atomically.
     transactions,
+    /// How to watch queues, topics and groups in a browser, and retry jobs there.
+    ui,
     /// What stays compatible in newer versions.
     upgrades,
 }

@@ -3,6 +3,7 @@
 //! "Scenario N" refers to the numbered scenarios of the specification of jobs.
 
 mod async_workers;
+mod browser;
 mod cancel;
 mod damage;
 mod forwarding;

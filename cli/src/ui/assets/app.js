@@ -1,6 +1,5 @@
 // @ts-check
 // Updates the page in place, and adds selection and keys. Every page also works without this script.
-"use strict";
 
 // The cookie has taken over from the token, and a report is shown only once.
 const address = new URL(location.href);

@@ -47,7 +47,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
             (tile(
                 "Dead letters",
                 html! { span.bad[0 < dead] { (number(dead)) } },
-                if dead == 0 { "no job has given up".to_owned() } else { format!("in {}", count_of(failing, "queue")) },
+                if dead == 0 { "nothing to retry".to_owned() } else { format!("in {}", count_of(failing, "queue")) },
             ))
             (tile("Disk use", bytes_text(snapshot.store_bytes), disk_limit(request)))
         }
@@ -60,7 +60,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
             (group_table(request, &groups[..groups.len().min(OVERVIEW_ROWS)]))
         }
         @if let Some(summary) = snapshot.application.as_ref().and_then(|application| application.recovery.first()) {
-            p.muted.small { "The application " (prose(summary)) "." }
+            p.muted.small { "Recovery: " (prose(summary)) "." }
         }
     };
     Ok(Page::new(Section::Overview, "Overview", body).into())

@@ -214,7 +214,7 @@ fn recurring_list(request: &Request, entries: &[RecurringJob]) -> Result<Markup>
                     td.name { (name(&entry.name)) }
                     td {
                         @match (entry.recurrence.get_cron(), entry.recurrence.get_interval()) {
-                            (Some(cron), _) => { code { (name(cron)) } " " span.muted { (name(entry.recurrence.get_time_zone())) } }
+                            (Some(cron), _) => { code { (name(cron)) } ", " span.muted { (name(entry.recurrence.get_time_zone())) } }
                             (None, interval) => { "every " (age_text(interval.unwrap_or_default().as_secs_f64())) }
                         }
                     }

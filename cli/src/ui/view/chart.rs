@@ -18,6 +18,10 @@ fn span_and_peak(points: &[(f64, f64)]) -> (f64, f64) {
     )
 }
 
+fn peak_text(peak: f64) -> String {
+    if peak < 10.0 && peak.fract() != 0.0 { format!("{peak:.1}") } else { number(peak.round() as u64) }
+}
+
 /// Draws points, each an age in seconds and a value, oldest first. The vertical axis starts at zero.
 pub(in crate::ui) fn sparkline(label: &str, points: &[(f64, f64)]) -> Markup {
     let (span, peak) = span_and_peak(points);
@@ -25,8 +29,7 @@ pub(in crate::ui) fn sparkline(label: &str, points: &[(f64, f64)]) -> Markup {
     let y = |value: f64| (HEIGHT - 1.0) - (HEIGHT - 4.0) * value / peak.max(1.0);
     let line: String = points.iter().map(|(age, value)| format!("{:.1},{:.1} ", x(*age), y(*value))).collect();
     let start = points.first().map_or(WIDTH, |(age, _)| x(*age));
-    let description =
-        format!("{label} over the last {}, with a peak of {}", age_text(span), number(peak.round() as u64));
+    let description = format!("{label} over the last {}, with a peak of {}", age_text(span), peak_text(peak));
     html! {
         svg.chart viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(description) {
             path.axis d={ "M0 " (HEIGHT - 1.0) "H" (WIDTH) } {}
@@ -41,7 +44,7 @@ pub(in crate::ui) fn card(label: &str, current: &str, points: &[(f64, f64)]) -> 
     let (span, peak) = span_and_peak(points);
     html! {
         section.card.chart-card {
-            .chart-head { h2 { (label) } strong { (current) } span.muted.push { "peak " (number(peak.round() as u64)) } }
+            .chart-head { h2 { (label) } strong { (current) } span.muted.push { "peak " (peak_text(peak)) } }
             (sparkline(label, points))
             .chart-axis.muted { span { (age_text(span)) " ago" } span { "now" } }
         }

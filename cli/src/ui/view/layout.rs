@@ -66,7 +66,7 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                 title { (name(&page.title)) " · thalweg" }
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/app.css";
-                script src="/assets/app.js" defer {}
+                script type="module" src="/assets/app.js" {}
             }
             body data-update=[page.update_interval_ms] {
                 a.skip href="#main" { "Skip to the content" }
