@@ -116,6 +116,13 @@ impl GlobalOptions {
     }
 }
 
+/// Says that a command shows the stored state because an application that runs has not answered.
+pub(crate) fn report_unanswered(error: &thalweg::Error) {
+    if matches!(error.kind(), ErrorKind::Timeout { .. } | ErrorKind::ConnectionLost { .. }) {
+        notice(format!("showing the stored state, because the application did not answer: {error}"));
+    }
+}
+
 fn is_locked(error: &thalweg::Error) -> bool {
     matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
 }

@@ -26,6 +26,8 @@ pub(crate) struct MetricsSnapshot {
     pub(crate) is_from_running_broker: bool,
     /// The process id of the application, if it has answered through its socket.
     pub(crate) application: Option<u32>,
+    /// Why the metrics are not from the socket.
+    pub(crate) connection_error: Option<thalweg::Error>,
     pub(crate) samples: Vec<Sample>,
 }
 
@@ -49,6 +51,7 @@ impl Default for MetricsSnapshot {
             taken_at: SystemTime::now(),
             is_from_running_broker: false,
             application: None,
+            connection_error: None,
             samples: Vec::new(),
         }
     }
@@ -57,21 +60,22 @@ impl Default for MetricsSnapshot {
 impl MetricsSnapshot {
     pub(crate) fn read(common: &GlobalOptions) -> Result<Self> {
         let broker = common.open_read_only()?;
-        match MetricsSnapshot::from_application(common).or_else(|| MetricsSnapshot::from_metrics_file(common)) {
-            Some(metrics) => Ok(metrics),
-            None => MetricsSnapshot::from_logs(&broker),
-        }
+        MetricsSnapshot::from_application(common).or_else(|error| {
+            let stored =
+                MetricsSnapshot::from_metrics_file(common).map_or_else(|| MetricsSnapshot::from_logs(&broker), Ok)?;
+            Ok(MetricsSnapshot { connection_error: Some(error), ..stored })
+        })
     }
 
-    fn from_application(common: &GlobalOptions) -> Option<Self> {
+    fn from_application(common: &GlobalOptions) -> thalweg::Result<Self> {
         let connection = Broker::connect_with(&common.dir, ConnectionConfig::new().reconnect_timeout(Duration::ZERO));
-        connection.and_then(|connection| MetricsSnapshot::from_connection(&connection)).ok()
+        connection.and_then(|connection| MetricsSnapshot::from_connection(&connection))
     }
 
     pub(crate) fn from_connection(connection: &Connection) -> thalweg::Result<Self> {
         let (application, samples) =
             (connection.owner_process_id(), connection.metrics()?.lines().filter_map(parse_sample).collect());
-        Ok(MetricsSnapshot { taken_at: SystemTime::now(), is_from_running_broker: true, application, samples })
+        Ok(MetricsSnapshot { is_from_running_broker: true, application, samples, ..MetricsSnapshot::default() })
     }
 
     fn from_metrics_file(common: &GlobalOptions) -> Option<Self> {
@@ -82,6 +86,7 @@ impl MetricsSnapshot {
             taken_at,
             is_from_running_broker: true,
             application: None,
+            connection_error: None,
             samples: text.lines().filter_map(parse_sample).collect(),
         };
         let interval = metrics.sum("thalweg_metrics_interval_seconds").unwrap_or(0.0);

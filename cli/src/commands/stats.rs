@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::{Map, json};
 
 use crate::cli::GlobalOptions;
+use crate::directory::report_unanswered;
 use crate::failure::Result;
 use crate::numbers::MetricsSnapshot;
 use crate::table::Table;
@@ -18,7 +19,9 @@ impl Stats {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         let mut out = common.output();
         let mut table = Table::new(&["NAME", "VALUE", "OF"]);
-        for sample in MetricsSnapshot::read(common)?.samples {
+        let metrics = MetricsSnapshot::read(common)?;
+        metrics.connection_error.iter().for_each(report_unanswered);
+        for sample in metrics.samples {
             let (labels, value) = (&sample.labels, sample.value);
             if common.json {
                 let labels: Map<_, _> = labels.iter().map(|(name, value)| (name.clone(), json!(value))).collect();

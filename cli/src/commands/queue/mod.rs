@@ -14,7 +14,7 @@ use thalweg::{Connection, ErrorKind};
 use self::dead_letters::LetterSelection;
 use super::topics::holds_jobs;
 use crate::cli::GlobalOptions;
-use crate::directory::find_or_create_topic;
+use crate::directory::{find_or_create_topic, report_unanswered};
 use crate::failure::{CommandError, Result};
 use crate::output::{Output, notice};
 use crate::record_format::Format;
@@ -246,7 +246,10 @@ fn describe_share_groups(common: &GlobalOptions) -> Result<Vec<(ShareGroupDescri
     };
     match common.connect().and_then(ask) {
         Ok(groups) => Ok(groups),
-        Err(_) => Ok(reader.describe_share_groups()?.into_iter().map(|group| (group, false)).collect()),
+        Err(error) => {
+            report_unanswered(&error);
+            Ok(reader.describe_share_groups()?.into_iter().map(|group| (group, false)).collect())
+        }
     }
 }
 
