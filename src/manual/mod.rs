@@ -33,6 +33,7 @@
 //! | [Other processes](self::processes) | How do scripts, workers and operators use a running application? |
 //! | [Metrics](self::metrics) | What should I monitor? |
 //! | [The `thalweg` command](self::command) | How do I inspect a directory from a shell? |
+//! | [The web pages](self::ui) | How do I watch queues and retry jobs in a browser? |
 //! | [Upgrades](self::upgrades) | What stays compatible? |
 //! | [Systems](self::systems) | What is different on macOS and Windows? |
 //!
