@@ -19,7 +19,7 @@ use crate::share::{
     read_dead_letter_topic, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, TopicDescription, replay};
+use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, TopicDescription, replay};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The state of a queue at the time of reading.
@@ -65,6 +65,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
         (if_exists(layout.open_read_only(&TopicPartition::new(JOBS_TOPIC, 0)))?, Loaded::default());
     store.iter().try_for_each(|store| replay(store, &mut 0, &mut loaded))?;
     let mut schedule = read_unsent_entries(layout)?;
+    let has_schedule = if_exists(layout.describe(SCHEDULE_TOPIC))?.is_some();
     let open_topic = |group: &str, name: &str| -> Result<Vec<StoredPartition>> {
         let Some(topic) = if_exists(layout.describe(name))? else { return Ok(Vec::new()) };
         let open = |number| {
@@ -97,7 +98,10 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
         }
-        view.find_moved_jobs()?;
+        // A record that a producer has scheduled arrives with its id even if the queue has no index.
+        if has_schedule || view.state.record.is_some_and(|record| record.indexed_since.is_some()) {
+            view.find_moved_jobs()?;
+        }
         view.scheduled.retain(|id, _| !view.state.outcomes.contains_key(id) && !view.moved.contains_key(id));
         Ok(view)
     };
@@ -113,11 +117,8 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
 }
 
 impl StoredQueueView {
-    /// Reads the unfinished jobs of a queue that has an index, as a broker does when it opens.
+    /// Reads the unfinished jobs, as a broker does when it builds the index.
     fn find_moved_jobs(&mut self) -> Result<()> {
-        if self.state.record.is_none_or(|record| record.indexed_since.is_none()) {
-            return Ok(());
-        }
         for (first, stored) in &self.partitions {
             let mut offset = stored.state.next_unfinished_offset(0);
             while offset < stored.end {

@@ -63,7 +63,8 @@ impl Broker {
 }
 
 impl ReadOnlyBroker {
-    /// Reads the stored state of all queues, and returns a browser for it. The call takes about as long as opening a broker.
+    /// Reads the stored state of all queues, and returns a browser for it. The call takes about as long as opening a broker. If any
+    /// record was ever scheduled, it also reads all unfinished jobs.
     ///
     /// # Errors
     ///

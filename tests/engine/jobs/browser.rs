@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thalweg::queue::{BrowsedJob, End, JobBrowser, JobId, JobState, JobStatus, Priority, QueueConfig};
-use thalweg::{Broker, Connection, ErrorKind, ReadOnlyBroker, TopicConfig};
+use thalweg::{Broker, Connection, ErrorKind, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -116,6 +116,22 @@ fn page_has_running_jobs_with_their_progress_and_only_the_start_of_a_value() {
     assert_eq!((values(&jobs), jobs[0].value_len), (vec![&*"x".repeat(256)], 5000));
     assert!(matches!(&jobs[0].status, JobStatus::Running { progress: Some(text), .. } if text == "half"));
     assert_eq!(values(&list(&broker.browse_jobs(), JobState::Waiting, 10)), ["y"]);
+}
+
+#[test]
+fn stored_browser_lists_a_due_record_of_a_queue_without_an_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    let queue = broker.queue("mails").unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    producer.schedule(ProducerRecord::new("mails", "due"), 1).unwrap().wait().unwrap();
+    queue.take(HOUR).unwrap().unwrap().fail("busy").wait().unwrap();
+    broker.close().unwrap();
+
+    let browser = ReadOnlyBroker::open(dir.path()).unwrap().browse_jobs().unwrap();
+    let jobs = list(&browser, JobState::Retrying, 10);
+    assert_eq!(values(&jobs), ["due"]);
+    assert_eq!(browser.job("mails", jobs[0].id.unwrap()).unwrap().status.name(), "retrying");
 }
 
 #[test]
