@@ -26,6 +26,8 @@ pub(crate) struct ListedJob<'a> {
 impl Tracker {
     /// Converts the first `max` scheduled jobs, earliest first. No lock is held while `convert` runs.
     pub(crate) fn list_scheduled<T>(&self, max: usize, convert: impl Fn(ListedJob<'_>) -> Result<T>) -> Result<Vec<T>> {
+        self.topic()?;
+        self.ensure_index_if(self.context.schedule.has_topic()?)?;
         let mut found = BTreeMap::new();
         self.read_scheduled(&self.scheduled_ids(None, max)?, &mut |entry| {
             let job = ListedJob {

@@ -26,6 +26,15 @@ impl Locked<'_> {
     }
 }
 
+impl Tracker {
+    /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
+    fn is_target_of_schedule(&self) -> Result<bool> {
+        let mut is_target = false;
+        self.context.schedule.scan(|entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?;
+        Ok(is_target)
+    }
+}
+
 impl QueueView for Tracker {
     fn topic_id(&self) -> Uuid {
         self.topic_id()
@@ -78,7 +87,9 @@ impl QueueView for Tracker {
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
         self.topic()?;
-        self.ensure_index_if(self.context.schedule.has_topic()?)?;
+        // Building an index blocks the queue, now and in each later open, so an empty listing must not cause it.
+        let has_index = self.state.lock().index.is_some();
+        self.ensure_index_if(!has_index && self.is_target_of_schedule()?)?;
         Ok(self.lock().pending_scheduled(after).into_iter().flatten().take(max).collect())
     }
 

@@ -135,7 +135,7 @@ impl JobBrowser {
     /// Scheduled jobs are sorted by due time, dead ones newest first, and the others by priority and arrival. The records have no
     /// headers, and at most the first 256 bytes of their keys and values.
     ///
-    /// The first listing of a running queue's scheduled jobs indexes that queue, like [`Queue::status`](super::Queue::status).
+    /// The first page with a job that was scheduled indexes a running queue, like [`Queue::status`](super::Queue::status).
     ///
     /// # Errors
     ///

@@ -135,6 +135,22 @@ fn stored_browser_lists_a_due_record_of_a_queue_without_an_index() {
 }
 
 #[test]
+fn listing_scheduled_jobs_indexes_only_a_queue_that_has_some() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    broker.queue("mails").unwrap().push("now").unwrap().wait().unwrap();
+    broker.queue("other").unwrap().job("later").delay(HOUR).push().wait().unwrap();
+    let browser = broker.browse_jobs();
+    assert_eq!(list(&browser, JobState::Scheduled, 10), []);
+    assert_eq!(browser.queue("mails").unwrap().scheduled, None, "only an index has the count");
+
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    producer.schedule(ProducerRecord::new("mails", "later"), 4_000_000_000_000).unwrap().wait().unwrap();
+    assert_eq!(values(&list(&browser, JobState::Scheduled, 10)), ["later"]);
+    assert_eq!(browser.queue("mails").unwrap().scheduled, Some(1));
+}
+
+#[test]
 #[cfg(unix)]
 fn open_waits_for_a_borrowed_directory_but_not_for_an_application() {
     let dir = tempfile::tempdir().unwrap();
