@@ -3,6 +3,7 @@
 mod access;
 mod browser;
 mod client;
+mod directory;
 mod pages;
 mod webdriver;
 

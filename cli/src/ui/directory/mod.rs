@@ -85,7 +85,9 @@ impl Directory {
             std::thread::sleep(SAMPLE_INTERVAL);
             let mut snapshot = self.snapshot();
             let is_due = snapshot.cost * SAMPLING_DUTY_DIVISOR < snapshot.finished_at.elapsed();
-            if is_due || !snapshot.is_current(&self.path) || snapshot.application.is_none() && self.connect().is_ok() {
+            let has_started =
+                || snapshot.application.is_none() && !snapshot.has_application_failed && self.connect().is_ok();
+            if is_due || !snapshot.is_current(&self.path) || has_started() {
                 snapshot = self.refresh();
             }
             self.history.lock().record(&snapshot);
@@ -98,15 +100,17 @@ impl Directory {
         let _refreshing = self.refreshing.lock();
         let previous = self.snapshot();
         *self.asking_since.lock() = Some(Instant::now());
-        let live = previous
-            .application
-            .clone()
-            .and_then(|application| Snapshot::from_application(&self.path, application).ok());
-        let live = live.or_else(|| Snapshot::from_connection(&self.path, self.connect().ok()?).ok());
+        let ask = |connection| Snapshot::from_connection(&self.path, connection);
+        let live = previous.application.as_ref().map(|application| ask(Arc::clone(&application.connection)));
+        let live = live.filter(Result::is_ok).or_else(|| self.connect().ok().map(Arc::new).map(ask));
         *self.asking_since.lock() = None;
-        let snapshot = Arc::new(live.unwrap_or_else(|| Snapshot::from_files(&self.path)));
+        let snapshot = Arc::new(match live {
+            Some(Ok(snapshot)) => snapshot,
+            Some(Err(error)) => Snapshot::from_files(&self.path).with_application_error(&error),
+            None => Snapshot::from_files(&self.path),
+        });
         *self.snapshot.lock() = Arc::clone(&snapshot);
-        if previous.application.is_some() != snapshot.application.is_some() {
+        if snapshot.may_have_recovered_since(&previous) {
             self.partitions.lock().clear(); // recovery may have changed their files
         }
         snapshot

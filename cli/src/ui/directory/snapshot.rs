@@ -17,14 +17,14 @@ const PROBLEMS_MAX: usize = 50;
 
 /// The process that has the directory open.
 pub(in crate::ui) struct Application {
-    connection: Connection,
+    pub(super) connection: Arc<Connection>,
     pub(in crate::ui) process_id: u32,
     /// The summary of its recovery, followed by the findings.
     pub(in crate::ui) recovery: Vec<String>,
 }
 
 pub(in crate::ui) struct Snapshot {
-    pub(in crate::ui) application: Option<Arc<Application>>,
+    pub(in crate::ui) application: Option<Application>,
     pub(in crate::ui) queues: Vec<QueueSummary>,
     pub(in crate::ui) groups: BTreeMap<String, GroupSummary>,
     pub(in crate::ui) topics: BTreeMap<String, TopicSummary>,
@@ -32,6 +32,8 @@ pub(in crate::ui) struct Snapshot {
     pub(in crate::ui) store_max_bytes: Option<u64>,
     /// The parts of the directory that cannot be read or written.
     pub(in crate::ui) problems: Vec<String>,
+    /// Whether an application has accepted a connection but failed a request, as one of another release does.
+    pub(super) has_application_failed: bool,
     reader: Result<ReadOnlyBroker, String>,
     jobs: Result<JobBrowser, String>,
     stored_groups: BTreeMap<String, GroupDescription>,
@@ -62,6 +64,19 @@ fn modification_time(path: &Path) -> Option<SystemTime> {
     path.metadata().and_then(|metadata| metadata.modified()).ok()
 }
 
+/// Splits a recovery report into lines. Those about routine work join the summary, because they are no sign of damage.
+fn summary_and_findings(report: &str) -> Vec<String> {
+    let is_routine = |line: &&str| {
+        line.starts_with("removed: ")
+            || line.starts_with("adopted: ")
+            || line.ends_with("bytes restored from the journal")
+    };
+    let mut lines = report.lines().map(str::trim);
+    let summary = Vec::from_iter(lines.next().into_iter().chain(lines.clone().filter(is_routine))).join("; ");
+    let findings = lines.filter(|line| !is_routine(line)).take(PROBLEMS_MAX).map(str::to_owned);
+    std::iter::once(summary).chain(findings).collect()
+}
+
 impl Snapshot {
     pub(super) fn empty() -> Self {
         let unread = || "The directory has not been read.".to_owned();
@@ -73,6 +88,7 @@ impl Snapshot {
             store_bytes: 0,
             store_max_bytes: None,
             problems: Vec::new(),
+            has_application_failed: false,
             reader: Err(unread()),
             jobs: Err(unread()),
             stored_groups: BTreeMap::new(),
@@ -83,15 +99,11 @@ impl Snapshot {
         }
     }
 
-    pub(super) fn from_connection(path: &Path, connection: Connection) -> thalweg::Result<Self> {
-        let recovery =
-            connection.recovery_report()?.lines().take(PROBLEMS_MAX).map(|line| line.trim().to_owned()).collect();
-        let process_id = connection.owner_process_id().unwrap_or(0);
-        Snapshot::from_application(path, Arc::new(Application { connection, process_id, recovery }))
-    }
-
-    pub(super) fn from_application(path: &Path, application: Arc<Application>) -> thalweg::Result<Self> {
-        let (started, jobs) = (Instant::now(), application.connection.browse_jobs());
+    /// Asks for the process and its recovery each time, because a connection moves on to a restarted application.
+    pub(super) fn from_connection(path: &Path, connection: Arc<Connection>) -> thalweg::Result<Self> {
+        let (started, jobs) = (Instant::now(), connection.browse_jobs());
+        let recovery = summary_and_findings(&connection.recovery_report()?);
+        let application = Application { process_id: connection.owner_process_id().unwrap_or(0), connection, recovery };
         let metrics = MetricsSnapshot::from_connection(&application.connection)?;
         let mut snapshot = Snapshot {
             queues: jobs.queues()?,
@@ -139,6 +151,15 @@ impl Snapshot {
         }
         snapshot.reader = reader.map_err(|error| error.to_string());
         snapshot.finish(started)
+    }
+
+    /// Records that the files were read because the application has failed a request.
+    pub(super) fn with_application_error(mut self, error: &thalweg::Error) -> Self {
+        if !matches!(error.kind(), ErrorKind::NotRunning { .. } | ErrorKind::Closed) {
+            let problem = format!("An application has the directory open, but a request to it has failed: {error}");
+            self.problems.insert(0, problem);
+        }
+        Snapshot { has_application_failed: true, ..self }
     }
 
     fn read_stored_groups(&mut self, reader: &ReadOnlyBroker) {
@@ -206,6 +227,15 @@ impl Snapshot {
         }
     }
 
+    /// Returns whether a broker may have recovered the directory between `earlier` and this snapshot.
+    pub(super) fn may_have_recovered_since(&self, earlier: &Snapshot) -> bool {
+        match (&self.application, &earlier.application) {
+            // In a container, each run can have the same process id. The summary of a recovery includes its duration.
+            (Some(now), Some(then)) => now.process_id != then.process_id || now.recovery != then.recovery,
+            _ => self.directory_changed_at != earlier.directory_changed_at,
+        }
+    }
+
     pub(in crate::ui) fn reader(&self) -> Result<&ReadOnlyBroker> {
         self.reader.as_ref().map_err(Refusal::failed)
     }
@@ -215,7 +245,7 @@ impl Snapshot {
     }
 
     pub(in crate::ui) fn connection(&self) -> Option<&Connection> {
-        self.application.as_ref().map(|application| &application.connection)
+        self.application.as_ref().map(|application| &*application.connection)
     }
 
     /// Describes a consumer group, or returns `None` if there is none with this name.
