@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::to_bytes;
 use axum::extract::{FromRequestParts, RawPathParams, State};
@@ -21,10 +22,14 @@ use super::view::layout::{self, Page};
 /// The size limit of a form, in bytes.
 const FORM_BYTES_MAX: usize = 64 << 10;
 
+/// How often a page that is in progress checks whether the application has stopped answering.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 pub(super) type Result<T, E = Refusal> = std::result::Result<T, E>;
 
 type Handler = fn(&Request) -> Result<Reply>;
 
+#[derive(Clone)]
 pub(super) struct Request {
     pub(super) dashboard: Arc<Dashboard>,
     pub(super) snapshot: Arc<Snapshot>,
@@ -59,6 +64,12 @@ impl Refusal {
 
     pub(super) fn not_found(message: impl Display) -> Self {
         Refusal::new(StatusCode::NOT_FOUND, message)
+    }
+
+    fn application_stuck() -> Self {
+        let message =
+            "The application does not answer. It may be suspended or overloaded. This page returns when it answers.";
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
     pub(super) fn because(self, cause: &thalweg::Error) -> Self {
@@ -158,7 +169,18 @@ fn route(method: MethodFilter, handler: Handler) -> MethodRouter<Arc<Dashboard>>
             route: route.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             fields: form_urlencoded::parse(fields).into_owned().collect(),
         };
-        let responded = tokio::task::spawn_blocking(move || respond(request, handler, is_action)).await;
+        let copy = request.clone();
+        let mut task = tokio::task::spawn_blocking(move || respond(copy, handler, is_action));
+        let responded = loop {
+            match tokio::time::timeout(STUCK_CHECK_INTERVAL, &mut task).await {
+                Ok(responded) => break responded,
+                // An action keeps waiting, because it may still take effect.
+                Err(_) if !is_action && request.dashboard.directory.is_application_stuck() => {
+                    return refuse(&request, &Refusal::application_stuck(), is_action);
+                }
+                Err(_) => {}
+            }
+        };
         responded.unwrap_or_else(|_| (StatusCode::INTERNAL_SERVER_ERROR, "This page has a bug.\n").into_response())
     })
 }
@@ -167,9 +189,7 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
     let mut reply = if is_action && !request.may_change() {
         Err(Refusal::new(StatusCode::FORBIDDEN, "These pages were started with --read-only."))
     } else if request.dashboard.directory.is_application_stuck() {
-        let message =
-            "The application does not answer. It may be suspended or overloaded. This page returns when it answers.";
-        Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message))
+        Err(Refusal::application_stuck())
     } else {
         handler(&request)
     };
@@ -185,11 +205,13 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
             ([(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_DISPOSITION, disposition)], bytes)
                 .into_response()
         }
-        Err(Refusal { status, message, .. }) => {
-            let page = layout::failure(status, &message, is_action);
-            (status, Html(layout::render(&request, page).into_string())).into_response()
-        }
+        Err(refusal) => refuse(&request, &refusal, is_action),
     }
+}
+
+fn refuse(request: &Request, refusal: &Refusal, is_action: bool) -> Response {
+    let page = layout::failure(refusal.status, &refusal.message, is_action);
+    (refusal.status, Html(layout::render(request, page).into_string())).into_response()
 }
 
 pub(super) fn asset(content_type: &'static str, text: &'static str) -> Response {

@@ -67,19 +67,23 @@ impl Dashboard {
 
     /// Serves the pages until `stop` is requested, and then waits for the actions in progress.
     pub(crate) fn serve(self, listener: TcpListener, stop: &StopSignal) -> io::Result<()> {
-        let directory = Arc::clone(&self.directory);
-        std::thread::Builder::new().name("sampler".to_owned()).spawn(move || directory.sample_forever())?;
+        let (directory, sampled) = (Arc::clone(&self.directory), Arc::clone(&self.directory));
+        std::thread::Builder::new().name("sampler".to_owned()).spawn(move || sampled.sample_forever())?;
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(REQUEST_THREADS).build()?;
         listener.set_nonblocking(true)?;
-        runtime.block_on(async {
+        let served = runtime.block_on(async {
             let server = axum::serve(tokio::net::TcpListener::from_std(listener)?, self.into_router());
             let server = tokio::spawn(server.into_future());
             while !stop.is_requested() && !server.is_finished() {
                 tokio::time::sleep(STOP_CHECK_INTERVAL).await;
             }
             Ok(())
-        })
+        });
+        if directory.is_application_stuck() {
+            runtime.shutdown_background(); // the requests in progress would not end
+        }
+        served
     }
 
     fn into_router(self) -> Router {
