@@ -116,6 +116,14 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
+// A double click must not send an action twice: the second response would report a failure in place of the first one's success.
+let submittedAt = -Infinity;
+document.addEventListener("submit", (event) => {
+  if (!(event.target instanceof HTMLFormElement) || event.target.method !== "post") return;
+  if (event.timeStamp - submittedAt < 1000) event.preventDefault();
+  else submittedAt = event.timeStamp;
+});
+
 async function updateForever() {
   const interval = Number(document.body.dataset.update);
   while (0 < interval) {
