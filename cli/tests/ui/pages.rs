@@ -235,3 +235,17 @@ fn overview_shows_the_damage_that_recovery_has_reported() {
     let page = Ui::start(dir.path(), &[]).page("/");
     assert!(page.contains("Recovery has found damage") && page.contains("meta.properties"), "{page}");
 }
+
+#[test]
+fn windows_text_and_blank_payloads_are_readable() {
+    let (dir, broker) = application();
+    let queue = broker.queue("mails").unwrap();
+    let text = kill_job(&queue, "one\r\ntwo\rthree", "550 no\r\nsuch user");
+    let json = kill_job(&queue, "\u{feff}{\"a\":1}", "no");
+    kill_job(&queue, " \n", "no");
+    let ui = Ui::start(dir.path(), &[]);
+    let page = ui.page(&format!("/queues/mails/jobs/{text}"));
+    assert!(page.contains("one\ntwo\\u000dthree") && page.contains("550 no\nsuch user"), "{page}");
+    assert!(ui.page(&format!("/queues/mails/jobs/{json}")).contains("json-key"));
+    assert!(ui.page("/queues/mails?state=dead").contains(">white space<"));
+}

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::text::{name, shortened};
+use super::text::{name, shortened, visible};
 use crate::text::escape_for_terminal;
 use crate::ui::urls::Url;
 use crate::units::bytes_text;
@@ -44,6 +44,7 @@ fn inline(bytes: Option<&[u8]>, whole_len: usize, chars: usize) -> Markup {
     };
     html! {
         @match as_text(bytes, whole_len, 4 * chars + 4) {
+            Some(text) if text.len() == whole_len && text.trim().is_empty() => span.muted { "white space" },
             Some(text) => (shortened(text, chars)),
             None => {
                 span.tag { "hex" } " " (hex(bytes.get(..chars / 3).unwrap_or(bytes))) @if chars / 3 < whole_len { " …" }
@@ -62,7 +63,8 @@ pub(in crate::ui) fn card(title: &str, value: Option<&[u8]>, download: &Url) -> 
     let bytes = value.unwrap_or_default();
     let text = as_text(bytes, bytes.len(), TEXT_BYTES_MAX);
     let shown = text.map_or(bytes.len().min(BINARY_BYTES_MAX), str::len);
-    let json = text.filter(|text| shown == bytes.len() && serde_json::from_str::<serde_json::Value>(text).is_ok());
+    let unmarked = text.map(|text| text.strip_prefix('\u{feff}').unwrap_or(text));
+    let json = unmarked.filter(|text| shown == bytes.len() && serde_json::from_str::<serde_json::Value>(text).is_ok());
     let kind = if json.is_some() {
         "JSON"
     } else if text.is_some() {
@@ -85,7 +87,7 @@ pub(in crate::ui) fn card(title: &str, value: Option<&[u8]>, download: &Url) -> 
                 pre #payload tabindex="0" { (format_json(json)) }
             } @else if let Some(text) = text {
                 // A browser drops the first line break of a `pre`.
-                pre #payload tabindex="0" { "\n" (escape_for_terminal(text)) }
+                pre #payload tabindex="0" { "\n" (visible(text)) }
             } @else {
                 pre #payload.hex tabindex="0" { (hex_dump(&bytes[..shown])) }
             }

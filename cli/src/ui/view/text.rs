@@ -8,11 +8,16 @@ use thalweg::Timestamp;
 use crate::text::escape_for_terminal;
 use crate::units::{age_text, time_text};
 
-/// Returns the first `max` characters of `text`, with visible escapes for control characters and bidirectional overrides.
+/// Returns `text` with visible escapes for control characters and bidirectional overrides. CRLF is a line break.
+pub(in crate::ui) fn visible(text: &str) -> String {
+    escape_for_terminal(&text.replace("\r\n", "\n"))
+}
+
+/// Returns the first `max` characters of `text`, made [`visible`].
 pub(in crate::ui) fn shortened(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
-        Some((end, _)) => escape_for_terminal(&text[..end]) + "…",
-        None => escape_for_terminal(text),
+        Some((end, _)) => visible(&text[..end]) + "…",
+        None => visible(text),
     }
 }
 
