@@ -249,3 +249,16 @@ fn windows_text_and_blank_payloads_are_readable() {
     assert!(ui.page(&format!("/queues/mails/jobs/{json}")).contains("json-key"));
     assert!(ui.page("/queues/mails?state=dead").contains(">white space<"));
 }
+
+#[test]
+fn topic_with_only_aborted_records_is_not_shown_as_unused() {
+    let (dir, broker) = application();
+    broker.create_topic("orders", 1, TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new().transactional_id("shop")).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    producer.send(ProducerRecord::new("orders", "pears")).unwrap().wait().unwrap();
+    producer.abort_transaction().unwrap();
+    let page = Ui::start(dir.path(), &[]).page("/topics/orders");
+    assert!(page.contains("no committed records") && !page.contains("pears"), "{page}");
+}

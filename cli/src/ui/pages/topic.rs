@@ -139,6 +139,8 @@ fn results(request: &Request, topic: &TopicDescription, mode: Mode, found: &Foun
             (empty("Waiting for records", html! { "New records appear here as they arrive." }))
         } @else if mode == Mode::Search {
             (empty("No matching records", html! { "The search has reached the end. Text and keys are case-sensitive." }))
+        } @else if request.snapshot.topics.get(topic.name()).is_some_and(|summary| 0 < summary.appended) {
+            (empty("No recent records", html! { "The newest offsets have no committed records. Records may have been deleted, or a transaction is aborted or still open." }))
         } @else {
             (empty("No recent records", html! { "Send one with " code { "echo hello | thalweg produce " (name(topic.name())) } "." }))
         }
@@ -170,7 +172,7 @@ fn partitions(request: &Request, topic: &TopicDescription) -> Result<Markup> {
     };
     Ok(html! {
         .scroll { table {
-            thead { tr { th { "Partition" } th.number.wide { "First offset" } th.number { "End offset" } th.number { "Records" } th.number { "Size" } } }
+            thead { tr { th { "Partition" } th.number.wide { "First offset" } th.number { "End offset" } th.number { "Offsets" } th.number { "Size" } } }
             tbody { @for partition in rows.start as i32..rows.end as i32 {
                 tr data-row=(partition) {
                     td { a href=(urls::topic(topic.name()).with("partition", partition)) { (partition) } }
