@@ -30,9 +30,10 @@ impl Letters {
 
     fn describe(&self, request: &Request) -> Result<String> {
         Ok(match self {
-            Letters::All => {
-                format!("all {}", count_of(request.snapshot.jobs()?.queue(request.name("queue"))?.dead, "dead letter"))
-            }
+            Letters::All => match request.snapshot.jobs()?.queue(request.name("queue"))?.dead {
+                0 | 1 => "all dead letters".to_owned(),
+                dead => format!("all {}", count_of(dead, "dead letter")),
+            },
             Letters::Selected(letters) => count_of(letters.len() as u64, "dead letter"),
         })
     }
