@@ -28,7 +28,10 @@ const SERVE: &str = "serve --temporary --listen 127.0.0.1:0 --log-level warn -X 
 
 fn main() {
     if std::env::args().any(|argument| argument == "partitions") {
-        return [30, 3000, 30_000].into_iter().for_each(mostly_idle_partitions);
+        for durability in ["os", "fsync"] {
+            [30, 3000, 30_000].into_iter().for_each(|partitions| mostly_idle_partitions(partitions, durability));
+        }
+        return;
     }
     let ready = median((0..21).map(|_| {
         timed(|| thalweg::testing::server().inspect(|it| drop(connect_and_handshake(&it.bootstrap_servers()))).unwrap())
@@ -61,7 +64,7 @@ fn idle_connections() {
 
 /// Measures the server's CPU time while Kafka's Java consumer follows all partitions of three topics, of which one
 /// receives 50 records per second with distinct keys.
-fn mostly_idle_partitions(partitions: usize) {
+fn mostly_idle_partitions(partitions: usize, durability: &str) {
     const MEASURED_RECORDS: usize = 500;
     let dir = tempfile::tempdir().unwrap();
     let command = |arguments: &str| {
@@ -70,7 +73,7 @@ fn mostly_idle_partitions(partitions: usize) {
         command
     };
     for topic in 0..3 {
-        let create = format!("topics create t{topic} --partitions {}", partitions / 3);
+        let create = format!("topics create t{topic} --partitions {} -c durability={durability}", partitions / 3);
         assert!(command(&create).output().unwrap().status.success());
     }
     let server = Thalweg::spawn(command("serve --listen 127.0.0.1:0"));
@@ -90,7 +93,7 @@ fn mostly_idle_partitions(partitions: usize) {
     pass_records(0..1);
     // The first record of a partition creates its files. The second round has the same keys, and so creates none.
     let [first, later] = [(); 2].map(|()| pass_records(0..MEASURED_RECORDS));
-    println!("{partitions} partitions: {first:.1} % of a core for first records, {later:.1} % later");
+    println!("{durability}, {partitions} partitions: {first:.1} % of a core for first records, {later:.1} % later");
     drop(input);
     assert!(producer.wait().unwrap().success() && consumer.wait().unwrap().success());
 }
