@@ -44,13 +44,14 @@ impl Ui {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
         common.open_read_only()?;
         let listener = self.bind()?;
+        notice(format!("reading {}", common.dir.display()));
         let dashboard = Dashboard::open(&common.dir, self.read_only)?;
         let (url, stop) = (dashboard.url(listener.local_addr()?), StopSignal::on_signals()?);
         let mut out = common.output();
         out.report(&json!({"url": url}), &url)?;
         out.flush()?;
         drop(out);
-        notice(format!("showing {}; open that URL in a browser, and press Ctrl-C to stop", common.dir.display()));
+        notice("open that URL in a browser, and press Ctrl-C to stop");
         Ok(dashboard.serve(listener, &stop)?)
     }
 

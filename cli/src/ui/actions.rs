@@ -1,23 +1,28 @@
 //! The actions on a queue and its jobs.
 
 use maud::{Markup, html};
-use thalweg::queue::{JobId, JobPosition, JobStatus, Redriven};
+use thalweg::Timestamp;
+use thalweg::queue::{DeadLetter, JobId, JobPosition, JobStatus, Redriven};
 
 use super::http::{Refusal, Reply, Request, Result, parse};
+use super::pages::queue;
 use super::urls::{self, Url};
 use super::view::layout::{Page, Section};
 use super::view::text::{count_of, name};
 
 /// The dead letters that an action applies to.
 enum Letters {
-    All,
+    /// The letters of the queue up to this time, when the confirmation was shown. Later ones were not part of the question.
+    All {
+        until: Timestamp,
+    },
     Selected(Vec<JobPosition>),
 }
 
 impl Letters {
     fn from_form(request: &Request, action: &str) -> Result<Self> {
         if action.ends_with("-all") {
-            return Ok(Letters::All);
+            return Ok(Letters::All { until: request.parsed_field("until")?.unwrap_or(Timestamp::MAX) });
         }
         // The button in a row applies to that row, whatever else is selected.
         let field = if request.field("only").is_some() { "only" } else { "letter" };
@@ -30,13 +35,18 @@ impl Letters {
 
     fn describe(&self, request: &Request) -> Result<String> {
         Ok(match self {
-            Letters::All => match request.snapshot.jobs()?.queue(request.name("queue"))?.dead {
+            Letters::All { .. } => match request.snapshot.jobs()?.queue(request.name("queue"))?.dead {
                 0 | 1 => "all dead letters".to_owned(),
                 dead => format!("all {}", count_of(dead, "dead letter")),
             },
             Letters::Selected(letters) => count_of(letters.len() as u64, "dead letter"),
         })
     }
+}
+
+/// Several queues can share a dead-letter topic.
+fn letters_until(queue: &str, until: Timestamp) -> impl Fn(&DeadLetter) -> bool {
+    move |dead| dead.group == queue && dead.letter.timestamp <= until
 }
 
 pub(super) fn change_queue(request: &Request) -> Result<Reply> {
@@ -47,6 +57,7 @@ pub(super) fn change_queue(request: &Request) -> Result<Reply> {
         (Some(job), _) => urls::job(queue, job),
         (None, _) => urls::queue(queue),
     };
+    queue::summary(request)?;
     if request.field("confirmed").is_none()
         && let Some(page) = confirmation(request, action, &back)?
     {
@@ -62,12 +73,12 @@ pub(super) fn change_queue(request: &Request) -> Result<Reply> {
             ("resume", _) => broker.queue(queue)?.resume().map(|()| html! { "Resumed. Workers start jobs again." })?,
             ("cancel", Some(job)) => cancel_report(&broker.queue(queue)?.cancel(job)?),
             ("retry" | "retry-all", _) => retry_report(match Letters::from_form(request, action)? {
-                Letters::All => broker.redrive(queue, |_| true, None)?,
+                Letters::All { until } => broker.redrive(queue, letters_until(queue, until), None)?,
                 Letters::Selected(letters) => broker.redrive_at(queue, &letters)?,
             }),
             ("discard" | "discard-all", _) => {
                 let count = match Letters::from_form(request, action)? {
-                    Letters::All => broker.discard(queue, |_| true)?,
+                    Letters::All { until } => broker.discard(queue, letters_until(queue, until))?,
                     Letters::Selected(letters) => broker.discard_at(queue, &letters)?,
                 };
                 html! { "Discarded " (count_of(count as u64, "dead letter")) "." }
@@ -100,6 +111,7 @@ fn confirmation(request: &Request, action: &str, back: &Url) -> Result<Option<Pa
             @for field in ["action", "job", "letter"] {
                 @for value in request.fields(field) { input type="hidden" name=(field) value=(value); }
             }
+            input type="hidden" name="until" value=(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
             .buttons {
                 a.button href=(back) autofocus { "Go back" }
                 button.primary[verb == "Retry"].danger[verb != "Retry"] name="confirmed" value="1" { (verb) " " (object) }

@@ -92,6 +92,10 @@ fn check(token: &AccessToken, request: &Request) -> Result<Option<HeaderValue>, 
             "Open the URL that `thalweg ui` has printed. Its token changes with each start.\n",
         ));
     }
+    // A page on another port can make the browser send the cookie without an origin, for example with an image.
+    if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin" && site != "none") {
+        return Err((StatusCode::FORBIDDEN, "Requests from other websites are refused. Enter the address yourself.\n"));
+    }
     if origin.is_none() && !request.method().is_safe() {
         return Err((StatusCode::FORBIDDEN, "A change needs the header Origin, or the token in its URL.\n"));
     }

@@ -18,6 +18,7 @@ use super::Dashboard;
 use super::directory::Snapshot;
 use super::urls::Url;
 use super::view::layout::{self, Page};
+use crate::position::Position;
 
 /// The size limit of a form, in bytes.
 const FORM_BYTES_MAX: usize = 64 << 10;
@@ -64,6 +65,11 @@ impl Refusal {
 
     pub(super) fn not_found(message: impl Display) -> Self {
         Refusal::new(StatusCode::NOT_FOUND, message)
+    }
+
+    fn outdated() -> Self {
+        let message = "The directory has changed, and is being read again. This page returns when that is done.";
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
     fn application_stuck() -> Self {
@@ -114,7 +120,7 @@ impl Request {
     }
 
     pub(super) fn parsed_field<T: FromStr<Err: Display>>(&self, field: &str) -> Result<Option<T>> {
-        self.field(field).map(|text| parse(field, text)).transpose()
+        self.field(field).filter(|text| !text.trim().is_empty()).map(|text| parse(field, text)).transpose()
     }
 
     pub(super) fn parsed_name<T: FromStr<Err: Display>>(&self, parameter: &str) -> Result<T> {
@@ -126,6 +132,21 @@ impl Request {
         let is_kept = |name: &str| !omitted.contains(&name) && !["token", "report"].contains(&name);
         let kept = self.fields.iter().filter(|(name, value)| is_kept(name) && !value.is_empty());
         kept.fold(Url::from_encoded_path(&self.path), |url, (name, value)| url.with(name, value))
+    }
+
+    pub(super) fn with_field(&self, field: &str, value: impl Display) -> Self {
+        let mut request = self.clone();
+        request.fields.retain(|(name, _)| name != field);
+        request.fields.push((field.to_owned(), value.to_string()));
+        request
+    }
+
+    /// Parses a field with an offset or a time. An offset may have separators, because the pages print them.
+    pub(super) fn position_field(&self, field: &str) -> Result<Option<Position>> {
+        let Some(text) = self.field(field).map(str::trim).filter(|text| !text.is_empty()) else { return Ok(None) };
+        let is_grouped = text.split(',').skip(1).all(|group| group.len() == 3);
+        let number = Some(text.replace(',', "")).filter(|number| is_grouped && number.parse::<i64>().is_ok());
+        Position::parse(number.as_deref().unwrap_or(text)).map(Some).map_err(Refusal::bad_input)
     }
 
     pub(super) fn may_change(&self) -> bool {
@@ -190,12 +211,16 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
         Err(Refusal::new(StatusCode::FORBIDDEN, "These pages were started with --read-only."))
     } else if request.dashboard.directory.is_application_stuck() {
         Err(Refusal::application_stuck())
+    } else if request.dashboard.directory.is_outdated() {
+        Err(Refusal::outdated())
     } else {
         handler(&request)
     };
     if !is_action && reply.as_ref().is_err_and(|refusal| refusal.is_application_gone) {
-        request.snapshot = request.dashboard.directory.refresh();
-        reply = handler(&request);
+        let directory = &request.dashboard.directory;
+        directory.replace_snapshot(Some(Arc::clone(&request.snapshot)));
+        request.snapshot = directory.snapshot();
+        reply = if directory.is_outdated() { Err(Refusal::outdated()) } else { handler(&request) };
     }
     match reply {
         Ok(Reply::Page(page)) => Html(layout::render(&request, page).into_string()).into_response(),

@@ -28,6 +28,7 @@ fn requests_need_the_token_a_loopback_host_and_no_foreign_origin() {
         (&format!("GET {with_token}"), &["Host: [::1]:9000"], 200),
         ("GET /", &[&host, &cookie, "Origin: http://site.example"], 403),
         ("GET /queues/mails?action=pause&confirmed=1", &[&host, &cookie], 200),
+        ("GET /", &[&host, &cookie, "Sec-Fetch-Site: same-site"], 403),
         ("POST /queues/mails", &[&host], 401),
         ("POST /queues/mails", &[&host, &cookie], 403),
         ("POST /queues/mails", &[&host, &cookie, "Origin: null"], 403),

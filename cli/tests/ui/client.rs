@@ -74,7 +74,9 @@ impl Ui {
     }
 
     pub(crate) fn get(&self, path: &str) -> Response {
-        request(&self.address, &format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "")
+        let response =
+            request(&self.address, &format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "");
+        if let Some(path) = response.header("location") { self.get(path) } else { response }
     }
 
     pub(crate) fn post(&self, path: &str, form: &str) -> Response {

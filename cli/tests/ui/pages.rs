@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use thalweg::queue::JobStatus;
+use thalweg::queue::{JobStatus, QueueConfig, ShareConsumerConfig};
 use thalweg::{Broker, ConsumerConfig, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition};
 
 use super::client::{Ui, between, next_link};
@@ -46,7 +46,6 @@ fn closed_directory_is_shown_unchanged_and_the_application_can_start_and_stop() 
         ("/topics/orders?tab=settings".to_owned(), "retention.ms"),
         ("/topics/orders/1/2".to_owned(), "customer-5"),
         ("/groups/billing".to_owned(), "Lag per partition"),
-        ("/groups/billing/reset?to=1h+ago".to_owned(), "reads 6 records again"),
     ];
     broker.close().unwrap();
     let before = files(dir.path());
@@ -56,6 +55,7 @@ fn closed_directory_is_shown_unchanged_and_the_application_can_start_and_stop() 
         for (path, text) in &expected {
             assert!(ui.page(path).contains(text), "{state}: {path} lacks {text}");
         }
+        ui.page_with("/groups/billing/reset?to=1h+ago", "reads 6 records again");
     };
     check_pages(">Not running<");
     assert!(files(dir.path()) == before, "viewing has changed the directory");
@@ -63,7 +63,8 @@ fn closed_directory_is_shown_unchanged_and_the_application_can_start_and_stop() 
     let broker = Broker::open(dir.path()).unwrap();
     check_pages("class=\"state done\"");
     broker.close().unwrap();
-    assert!(ui.page("/queues/mails").contains(">Not running<"), "the first page after a stop must not fail");
+    let first = ui.get("/queues/mails").text();
+    assert!(first.contains(">Not running<") || first.contains("being read again"), "{first}");
     check_pages(">Not running<");
 }
 
@@ -137,6 +138,7 @@ fn continued_search_finds_each_match_once() {
     assert_eq!(search("key=customer-3"), Vec::from_iter((3..1400).step_by(7)));
     assert_eq!(search("text=%3A139"), [139, 1390, 1391, 1392, 1393, 1394, 1395, 1396, 1397, 1398, 1399]);
     assert_eq!(search("from=640&partition=1"), Vec::from_iter((1281..1400).step_by(2)));
+    assert_eq!(search("from=+1,000&partition=+"), [0; 0]);
     assert_eq!(search("from=-2"), [1396, 1397, 1398, 1399]);
     assert_eq!(search("from=1h+ago").len(), 1400);
     assert_eq!(search("partition=0"), Vec::from_iter((1300..1400).step_by(2)));
@@ -261,4 +263,49 @@ fn topic_with_only_aborted_records_is_not_shown_as_unused() {
     producer.abort_transaction().unwrap();
     let page = Ui::start(dir.path(), &[]).page("/topics/orders");
     assert!(page.contains("no committed records") && !page.contains("pears"), "{page}");
+}
+
+#[test]
+fn discarding_all_spares_later_letters_and_those_of_another_queue() {
+    let (dir, broker) = application();
+    let shared = || QueueConfig::new().group(ShareConsumerConfig::new().errors_deadletterqueue_topic_name("failed"));
+    broker.create_topic("failed", 1, TopicConfig::new()).unwrap();
+    let [mails, other] = ["mails", "other"].map(|name| broker.queue_with(name, shared()).unwrap());
+    kill_job(&mails, "asked about", "no");
+    kill_job(&other, "of another queue", "no");
+    let ui = Ui::start(dir.path(), &[]);
+    let until =
+        between(&ui.post("/queues/mails", "action=discard-all").text(), "name=\"until\" value=\"", "\"").remove(0);
+    std::thread::sleep(Duration::from_millis(2));
+    kill_job(&mails, "later", "no");
+    assert_eq!(
+        ui.act("/queues/mails", &format!("action=discard-all&until={until}&confirmed=1")),
+        "Discarded 1 dead letter."
+    );
+    let left = Vec::from_iter(broker.dead_letters("mails").unwrap().into_iter().map(|dead| dead.letter.value.unwrap()));
+    assert_eq!(left, [&b"of another queue"[..], b"later"]);
+}
+
+#[test]
+fn later_page_of_a_preview_shows_and_applies_the_same_plan() {
+    let (dir, broker) = application();
+    broker.create_topic("wide", 60, TopicConfig::new()).unwrap();
+    broker
+        .alter_group_offsets(
+            "g",
+            &Vec::from_iter((0..60).map(|number| (TopicPartition::new("wide", number), 0.into()))),
+        )
+        .unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    let next = next_link(&ui.page("/groups/g/reset?to=end")).unwrap();
+    broker
+        .producer(ProducerConfig::new())
+        .unwrap()
+        .send(ProducerRecord::new("wide", "new").partition(0))
+        .unwrap()
+        .wait()
+        .unwrap();
+    let plan = between(&ui.page(&next), "name=\"plan\" value=\"", "\"").remove(0);
+    ui.act("/groups/g/reset", &format!("plan={plan}"));
+    assert_eq!(committed(&broker, "g"), [0; 60]);
 }

@@ -66,7 +66,7 @@ function showConnection(problem) {
 
 async function update() {
   if (document.hidden || isBusy()) return;
-  const response = await fetch(address).catch(() => null);
+  const response = await fetch(address, { signal: AbortSignal.timeout(15000) }).catch(() => null);
   const text = await response?.text().catch(() => undefined);
   if (text === undefined) return showConnection("thalweg ui does not answer, so this page is out of date.");
   if (!response?.headers.get("content-type")?.startsWith("text/html")) return showConnection(text);

@@ -8,9 +8,11 @@ mod snapshot;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use thalweg::admin::TopicDescription;
 use thalweg::{Broker, Connection, ConnectionConfig, ErrorKind, Partition, ReadOnlyBroker, TopicPartition};
 
@@ -27,6 +29,9 @@ const SAMPLING_DUTY_DIVISOR: u32 = 20;
 /// How long the application may take for a snapshot before pages stop waiting for it.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a request waits for a new snapshot. Reading a closed directory takes about a millisecond per partition.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How many partitions are kept open between requests, and for how long. An open partition can pin deleted segments.
 const OPEN_PARTITIONS_MAX: usize = 128;
 const OPEN_PARTITION_LIFETIME: Duration = Duration::from_secs(30);
@@ -39,6 +44,8 @@ pub(super) struct Directory {
     snapshot: Mutex<Arc<Snapshot>>,
     /// Held while a snapshot is read, so that an older one never replaces a newer one.
     refreshing: Mutex<()>,
+    /// The thread of a refresh that a request has stopped waiting for.
+    slow_refresh: Mutex<Option<JoinHandle<()>>>,
     /// When the request to the application that is in progress was sent.
     asking_since: Mutex<Option<Instant>>,
     history: Mutex<History>,
@@ -54,6 +61,7 @@ impl Directory {
             path: std::path::absolute(path)?,
             snapshot: Mutex::new(Arc::new(Snapshot::empty())),
             refreshing: Mutex::default(),
+            slow_refresh: Mutex::default(),
             asking_since: Mutex::default(),
             history: Mutex::default(),
             partitions: Mutex::default(),
@@ -84,7 +92,8 @@ impl Directory {
         loop {
             std::thread::sleep(SAMPLE_INTERVAL);
             let mut snapshot = self.snapshot();
-            let is_due = snapshot.cost * SAMPLING_DUTY_DIVISOR < snapshot.finished_at.elapsed();
+            let is_due =
+                !snapshot.is_closed_cleanly && snapshot.cost * SAMPLING_DUTY_DIVISOR < snapshot.finished_at.elapsed();
             let has_started =
                 || snapshot.application.is_none() && !snapshot.has_application_failed && self.connect().is_ok();
             if is_due || !snapshot.is_current(&self.path) || has_started() {
@@ -96,8 +105,32 @@ impl Directory {
     }
 
     /// Reads a new snapshot, and publishes it.
-    pub(super) fn refresh(&self) -> Arc<Snapshot> {
-        let _refreshing = self.refreshing.lock();
+    fn refresh(&self) -> Arc<Snapshot> {
+        self.refresh_locked(&self.refreshing.lock())
+    }
+
+    /// Reads a new snapshot, unless another thread replaces `outdated` first. If that takes long, the call returns early, and
+    /// the directory [is outdated](Self::is_outdated) until it is done.
+    pub(super) fn replace_snapshot(self: &Arc<Self>, outdated: Option<Arc<Snapshot>>) {
+        let (directory, (done, finished)) = (Arc::clone(self), mpsc::channel::<()>());
+        let refresh = move || {
+            let (_done, refreshing) = (done, directory.refreshing.lock());
+            if outdated.is_none_or(|outdated| Arc::ptr_eq(&outdated, &directory.snapshot())) {
+                directory.refresh_locked(&refreshing);
+            }
+        };
+        // If no thread can start, the sampler reads the snapshot.
+        let thread = std::thread::Builder::new().spawn(refresh).ok();
+        if finished.recv_timeout(REFRESH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            *self.slow_refresh.lock() = thread;
+        }
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.slow_refresh.lock().as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    fn refresh_locked(&self, _refreshing: &MutexGuard<'_, ()>) -> Arc<Snapshot> {
         let previous = self.snapshot();
         *self.asking_since.lock() = Some(Instant::now());
         let ask = |connection| Snapshot::from_connection(&self.path, connection);
@@ -146,13 +179,13 @@ impl Directory {
     }
 
     /// Runs `change` in the application, or else opens the directory for it. An application that starts meanwhile waits.
-    pub(super) fn change<T>(&self, change: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+    pub(super) fn change<T>(self: &Arc<Self>, change: impl Fn(&Connection) -> Result<T>) -> Result<T> {
         let _changing = self.changing.lock();
         let changed = match self.connect() {
             Ok(application) => change(&application),
             Err(cause) => self.change_closed(&change, &cause),
         };
-        self.refresh();
+        self.replace_snapshot(None);
         changed
     }
 

@@ -15,6 +15,9 @@ use crate::ui::http::{Refusal, Result};
 /// The largest number of problems that a snapshot keeps.
 const PROBLEMS_MAX: usize = 50;
 
+/// The file that exists only while the directory is closed.
+const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
+
 /// The process that has the directory open.
 pub(in crate::ui) struct Application {
     pub(super) connection: Arc<Connection>,
@@ -40,6 +43,8 @@ pub(in crate::ui) struct Snapshot {
     stored_share_groups: BTreeMap<String, ShareGroupDescription>,
     /// When the directory's entries last changed, which every open and close of a broker does.
     directory_changed_at: Option<SystemTime>,
+    /// Whether no broker had the directory open. Its content then stays the same until its entries change.
+    pub(super) is_closed_cleanly: bool,
     pub(super) finished_at: Instant,
     /// How long reading it took.
     pub(super) cost: Duration,
@@ -94,6 +99,7 @@ impl Snapshot {
             stored_groups: BTreeMap::new(),
             stored_share_groups: BTreeMap::new(),
             directory_changed_at: None,
+            is_closed_cleanly: false,
             finished_at: Instant::now(),
             cost: Duration::ZERO,
         }
@@ -137,6 +143,10 @@ impl Snapshot {
     pub(super) fn from_files(path: &Path) -> Self {
         let (started, mut snapshot) =
             (Instant::now(), Snapshot { directory_changed_at: modification_time(path), ..Snapshot::empty() });
+        // A change within the same tick of the file system's clock would not show in the modification time.
+        let is_settled = |time: SystemTime| time.elapsed().is_ok_and(|age| Duration::from_secs(2) < age);
+        snapshot.is_closed_cleanly =
+            path.join(CLEAN_SHUTDOWN_FILE).is_file() && snapshot.directory_changed_at.is_some_and(is_settled);
         let reader = ReadOnlyBroker::open(path);
         snapshot.jobs = snapshot.check(reader.as_ref().map_err(Clone::clone).and_then(ReadOnlyBroker::browse_jobs));
         if let Ok(reader) = &reader {

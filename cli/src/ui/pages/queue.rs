@@ -27,7 +27,7 @@ const STATES: [(JobState, &str, &str); 5] = [
 const SCHEDULED_COUNT_MAX: u64 = 100_000;
 
 /// Returns a queue's summary, with a plain message if it does not exist.
-pub(super) fn summary(request: &Request) -> Result<QueueSummary> {
+pub(in crate::ui) fn summary(request: &Request) -> Result<QueueSummary> {
     let queue = request.name("queue");
     request.snapshot.jobs()?.queue(queue).map_err(|error| match error.kind() {
         ErrorKind::GroupIdNotFound { .. } => Refusal::not_found(format!("There is no queue {queue}.")),
@@ -166,7 +166,7 @@ fn job_row(queue: &str, job: &BrowsedJob, has_details: bool, has_actions: bool) 
                 }
             }
             @if has_details {
-                td.clip.detail { (shortened(detail.unwrap_or("–"), 200)) }
+                td.clip.detail { (shortened(detail.filter(|detail| !detail.is_empty()).unwrap_or("–"), 200)) }
                 td.number.wide { (attempts) }
             }
             td.number.when { (relative_time(time)) }

@@ -1,7 +1,7 @@
 //! The page of one record of a topic.
 
 use maud::html;
-use thalweg::{ErrorKind, FetchOptions, Offset};
+use thalweg::{ErrorKind, FetchOptions, IsolationLevel, Offset};
 
 use crate::ui::http::{Refusal, Reply, Request, Result};
 use crate::ui::urls::{self, Url};
@@ -30,6 +30,9 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     }
     let headers: Vec<_> =
         record.headers().map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect();
+    let committed = FetchOptions::new().max_bytes(1).isolation_level(IsolationLevel::ReadCommitted);
+    let is_committed =
+        partition.fetch(offset, &committed)?.decode(true)?.iter().next().is_some_and(|first| first.offset() == offset);
     let title = format!("Record {offset}");
     let browse = urls::topic(name).with("partition", number).with("from", offset);
     let body = html! {
@@ -38,6 +41,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
             &title,
             html! { a.button.push href=(browse) { "Browse from here" } },
         ))
+        @if !is_committed { p.notice.warning { "This record is part of a transaction that is open or was aborted." } }
         section.card {
             dl.facts {
                 dt { "Partition" } dd { (number) }

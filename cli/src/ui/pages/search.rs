@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
             let partition_deadline = Instant::now() + share;
             while oldest < end && rows.len() < ROWS_PER_PAGE && (step == 8 || Instant::now() < partition_deadline) {
                 let (from, mut older) = (oldest.max(end - step), VecDeque::new());
-                self.deadline = Instant::now() + TIME_BUDGET;
+                self.deadline = if step == 8 { Instant::now() + TIME_BUDGET } else { partition_deadline };
                 self.scan(&partition, from..end, |record| {
                     older.truncate(ROWS_PER_PAGE - 1);
                     older.push_front(row(number, record));

@@ -107,7 +107,7 @@ fn find(request: &Request, topic: &TopicDescription, mode: Mode) -> Result<Found
     if mode != Mode::Search {
         return search.newest(partitions.start..partitions.end.min(partitions.start + MERGED_PARTITIONS_MAX));
     }
-    let from = request.field("from").map_or(Ok(Position::Beginning), Position::parse).map_err(Refusal::bad_input)?;
+    let from = request.position_field("from")?.unwrap_or(Position::Beginning);
     let first = request.parsed_field("in")?.unwrap_or(partitions.start).max(partitions.start);
     search.forward(first..partitions.end, from, request.parsed_field("at")?)
 }

@@ -109,6 +109,7 @@ pub(in crate::ui) fn failure(status: StatusCode, message: &str, is_action: bool)
         _ if is_action => "The action has failed",
         StatusCode::NOT_FOUND => "Not found",
         StatusCode::BAD_REQUEST => "Invalid request",
+        StatusCode::SERVICE_UNAVAILABLE => "One moment",
         _ => "This page is not available",
     };
     let body = html! {
