@@ -1,8 +1,8 @@
 //! A job queue that needs no knowledge of Kafka.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
 use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
 use super::cluster::{BACKOFF_KEY, JOB_TIMEOUT_KEY, unsupported};
@@ -69,7 +69,7 @@ pub(super) enum Backend {
 /// # broker.close()
 /// # }
 /// ```
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct QueueConfig {
     group: ShareConsumerConfig,
     topic: TopicConfig,
@@ -221,6 +221,13 @@ impl QueueConfig {
 
     pub(super) fn is_explicit(&self, key: &str) -> bool {
         self.explicit_keys.contains(key)
+    }
+}
+
+/// Prints the values of the settings, so configurations with the same values print the same.
+impl fmt::Debug for QueueConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueConfig").field("group", &self.group).field("topic", &self.topic).finish()
     }
 }
 
