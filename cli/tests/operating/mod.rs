@@ -199,10 +199,12 @@ fn command_can_wait_until_the_directory_is_closed() {
     let broker = Broker::open_with(dir.path().join("data"), config).unwrap();
     assert!(dir.outcome("topics create t --wait 100ms", b"").1.contains("already open"));
     assert!(dir.outcome("log repair --execute", b"").1.contains("stop the application"));
-    let waiting = command(&dir).args(["topics", "create", "t", "--wait", "1m"]).stdout(Stdio::piped()).spawn().unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    let start = |args| command(&dir).args(args).args(["--wait", "1m"]).stdout(Stdio::piped()).spawn().unwrap();
+    let (create, repair) = (start(["topics", "create", "t"]), start(["log", "repair", "--execute"]));
+    std::thread::sleep(Duration::from_secs(7)); // without the flag, a change waits for 5 s
     broker.close().unwrap();
-    assert_eq!(waiting.wait_with_output().unwrap().stdout, b"created t with 1 partition\n");
+    assert_eq!(create.wait_with_output().unwrap().stdout, b"created t with 1 partition\n");
+    assert!(repair.wait_with_output().unwrap().status.success());
 }
 
 #[cfg(unix)]
