@@ -149,7 +149,7 @@ impl Log {
             self.copy_segment(segment, len, target, may_link, &mut copied)
                 .and_then(|()| copy_txn_index(&self.context, segment.base(), end.offset, target))
                 .map_err(|error| {
-                    // The error names the copy, so that nobody frees space in the data directory when the target is full.
+                    // The error names the copy, because it is usually the target's file system that is full.
                     let copy = segment_path(target, segment.base(), SegmentFile::Log);
                     Error::io("copy the segment to", &copy, error).in_partition(self.partition())
                 })?;

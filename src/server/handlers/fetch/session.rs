@@ -19,7 +19,7 @@ const INITIAL_EPOCH: i32 = 0;
 /// The epoch of a full fetch that asks for no session.
 const FINAL_EPOCH: i32 = -1;
 
-/// The length of Kafka's longest topic name. Sessions hash the name for each partition, so they store no longer ones.
+/// The length of Kafka's longest topic name. Sessions hash the name for each partition, so they do not store longer names.
 const MAX_TOPIC_NAME_BYTES: usize = 249;
 
 pub(super) enum SessionChoice {
