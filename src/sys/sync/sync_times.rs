@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::Stopwatch;
-use crate::sync::{AtomicU32, AtomicU64, Ordering};
+use crate::sync::{AtomicU64, Ordering};
 
 /// Number of recent sync durations that are kept: enough for a 99th percentile, and few enough to cover only the last
 /// minutes.
@@ -14,9 +14,9 @@ const RECENT_SAMPLES: usize = 256;
 #[derive(Debug)]
 pub(crate) struct SyncTimes {
     count: AtomicU64,
-    total_micros: AtomicU64,
-    /// Ring buffer of the most recent durations, in microseconds.
-    recent_micros: [AtomicU32; RECENT_SAMPLES],
+    total_nanos: AtomicU64,
+    /// Ring buffer of the most recent durations, in nanoseconds, because a sync on tmpfs takes less than a nanosecond.
+    recent_nanos: [AtomicU64; RECENT_SAMPLES],
 }
 
 /// Statistics on the duration of syncs. Files that are synced together count as one sync.
@@ -44,32 +44,32 @@ impl SyncTimes {
     }
 
     fn record(&self, time: Duration) {
-        let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        self.total_micros.fetch_add(u64::from(micros), Ordering::Relaxed);
-        if let Some(slot) = self.recent_micros.get(number as usize % RECENT_SAMPLES) {
-            slot.store(micros, Ordering::Relaxed);
+        self.total_nanos.fetch_add(nanos, Ordering::Relaxed);
+        if let Some(slot) = self.recent_nanos.get(number as usize % RECENT_SAMPLES) {
+            slot.store(nanos, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn stats(&self) -> SyncStats {
         let count = self.count.load(Ordering::Relaxed);
-        let mut last: Vec<_> = self.recent_micros.iter().map(|micros| micros.load(Ordering::Relaxed)).collect();
+        let mut last: Vec<_> = self.recent_nanos.iter().map(|nanos| nanos.load(Ordering::Relaxed)).collect();
         last.truncate(usize::try_from(count).unwrap_or(usize::MAX));
         last.sort_unstable();
         let percentile = |percent: usize| {
-            let micros = last.get((last.len() * percent / 100).min(last.len().saturating_sub(1))).copied();
-            Duration::from_micros(u64::from(micros.unwrap_or(0)))
+            let nanos = last.get((last.len() * percent / 100).min(last.len().saturating_sub(1))).copied();
+            Duration::from_nanos(nanos.unwrap_or(0))
         };
-        let total = Duration::from_micros(self.total_micros.load(Ordering::Relaxed));
+        let total = Duration::from_nanos(self.total_nanos.load(Ordering::Relaxed));
         SyncStats { count, total, median: percentile(50), p99: percentile(99), max: percentile(100) }
     }
 }
 
 impl Default for SyncTimes {
     fn default() -> Self {
-        let (count, micros) = (AtomicU64::new(0), AtomicU64::new(0));
-        SyncTimes { count, total_micros: micros, recent_micros: std::array::from_fn(|_| AtomicU32::new(0)) }
+        let recent_nanos = std::array::from_fn(|_| AtomicU64::new(0));
+        SyncTimes { count: AtomicU64::new(0), total_nanos: AtomicU64::new(0), recent_nanos }
     }
 }
 
@@ -90,5 +90,15 @@ mod tests {
         let stats = times.stats();
         assert_eq!((stats.count, stats.total), (1002, millis(1107)));
         assert_eq!([stats.median, stats.p99, stats.max], [1, 1, 100].map(millis));
+    }
+
+    #[test]
+    fn syncs_shorter_than_a_microsecond_are_not_rounded_to_zero() {
+        let times = SyncTimes::default();
+        for _ in 0..10 {
+            times.record(Duration::from_nanos(300));
+        }
+        let stats = times.stats();
+        assert_eq!((stats.median, stats.total), (Duration::from_nanos(300), Duration::from_micros(3)));
     }
 }
