@@ -62,6 +62,8 @@ impl TimerTask for Deadlines {
     fn run(&self, now: Instant) -> Option<Instant> {
         loop {
             let mut state = self.state.lock();
+            // Most waits end early. Each of their deadlines would otherwise wake the timer thread.
+            state.queue.discard_earliest_while(|ticket| ticket.strong_count() == 0);
             let Some(ticket) = state.queue.pop_if_due(now) else { return state.queue.next_due_time() };
             drop(state);
             if let Some(ticket) = ticket.upgrade() {
@@ -96,6 +98,15 @@ mod tests {
         assert!(is_woken(&first) && !is_woken(&second));
         assert_eq!(deadlines.run(start + Duration::from_secs(3600)), None);
         assert!(is_woken(&second));
+    }
+
+    #[test]
+    fn timer_is_not_scheduled_for_cancelled_deadlines() {
+        let (start, deadlines, waiter) = (SystemClock.instant(), Deadlines::new(&Arc::default()), Arc::default());
+        let mut tickets: Vec<_> =
+            (1..=10).map(|seconds| deadlines.add(start + Duration::from_secs(seconds), &waiter)).collect();
+        tickets.drain(..9);
+        assert_eq!(deadlines.run(start + Duration::from_secs(1)), Some(start + Duration::from_secs(10)));
     }
 
     #[test]

@@ -38,6 +38,13 @@ impl<T> DueQueue<T> {
         self.0.pop().map(|Reverse(due)| due.item)
     }
 
+    /// Removes the earliest items for as long as `predicate` accepts them.
+    pub(crate) fn discard_earliest_while(&mut self, predicate: impl Fn(&T) -> bool) {
+        while self.0.peek().is_some_and(|Reverse(next)| predicate(&next.item)) {
+            self.0.pop();
+        }
+    }
+
     /// Removes all items, whether or not they are due.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = T> {
