@@ -16,9 +16,6 @@ use crate::output::notice;
 use crate::properties;
 use crate::stop::StopSignal;
 
-/// Interval at which the main thread checks for a stop signal.
-const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-
 /// Connect timeout of `--check` for each address.
 const HEALTH_CHECK_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -99,9 +96,7 @@ impl Serve {
             server.advertised_addrs().iter().try_for_each(|address| check_server_is_reachable(address, common.json))?;
         } else {
             print_listen_addresses(&server, common.json)?;
-            while !stop.is_requested() {
-                std::thread::sleep(SIGNAL_CHECK_INTERVAL);
-            }
+            stop.wait();
         }
         server.close();
         common.close(broker.into())
