@@ -20,6 +20,8 @@ use super::record_lock::{lock_records, unlock_records};
 #[derive(Debug)]
 pub(super) struct DirectoryLock {
     file: File,
+    /// The identity of `file`, which saves a system call in each check.
+    file_id: Option<DeviceAndInode>,
     locked_marker_file: Option<File>,
     /// The process that acquired the lock. A forked child must not release it.
     fork_guard: ForkGuard,
@@ -34,7 +36,12 @@ impl DirectoryLock {
         let file = lock_file(dir, files.lock).inspect_err(|_| {
             let _ = marker.as_ref().map(File::unlock);
         })?;
-        Ok(DirectoryLock { file, locked_marker_file: marker, fork_guard: ForkGuard::current() })
+        Ok(DirectoryLock {
+            file_id: device_and_inode(&file),
+            file,
+            locked_marker_file: marker,
+            fork_guard: ForkGuard::current(),
+        })
     }
 
     /// Locks `meta.properties` (`files.marker`) if `acquire` did not, because the file did not exist yet. This can
@@ -59,14 +66,14 @@ impl DirectoryLock {
         dir: BorrowedFd<'_>,
         files: LockFiles,
     ) -> Result<(), LockFailure> {
-        if is_same_file(&self.file, dir, files.lock) {
+        if is_same_file(&self.file, self.file_id, dir, files.lock) {
             return Ok(());
         }
-        if self.locked_marker_file.as_ref().is_some_and(|marker| !is_same_file(marker, dir, files.marker)) {
+        if self.locked_marker_file.as_ref().is_some_and(|marker| !is_same_file(marker, None, dir, files.marker)) {
             return Err(LockFailure::Io(io::ErrorKind::NotFound.into()));
         }
         match lock_file(dir, files.lock) {
-            Ok(file) => self.file = file,
+            Ok(file) => (self.file_id, self.file) = (device_and_inode(&file), file),
             Err(LockFailure::Held(pid)) => return Err(LockFailure::Held(pid)),
             Err(LockFailure::Io(_)) => {} // for example a full disk; the marker is still locked
         }
@@ -128,11 +135,24 @@ fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
 /// Returns whether `name` still refers to `file`. Errors other than `ENOENT` count as true, because the process may
 /// merely have lost permission by switching users.
 #[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
-fn is_same_file(file: &File, dir: BorrowedFd<'_>, name: &str) -> bool {
-    match (file.metadata(), statat(dir, name, AtFlags::empty())) {
-        (Ok(file), Ok(at_path)) => (file.dev(), file.ino()) == (at_path.st_dev as u64, at_path.st_ino as u64),
-        (_, at_path) => !matches!(at_path, Err(Errno::NOENT)),
+fn is_same_file(file: &File, known: Option<DeviceAndInode>, dir: BorrowedFd<'_>, name: &str) -> bool {
+    match statat(dir, name, AtFlags::empty()) {
+        Ok(found) => !is_other_file(file, known, (found.st_dev as u64, found.st_ino as u64)),
+        Err(error) => error != Errno::NOENT,
     }
+}
+
+/// The device and inode numbers of a file.
+pub(super) type DeviceAndInode = (u64, u64);
+
+pub(super) fn device_and_inode(file: &File) -> Option<DeviceAndInode> {
+    file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+/// Returns whether `found` identifies another file than `file`, whose numbers were once `known`. They are read again if
+/// they differ, because overlayfs and FUSE can change the numbers of an open file.
+pub(super) fn is_other_file(file: &File, known: Option<DeviceAndInode>, found: DeviceAndInode) -> bool {
+    known != Some(found) && device_and_inode(file).is_some_and(|current| current != found)
 }
 
 #[cfg(test)]

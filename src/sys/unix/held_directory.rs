@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
+use std::{fmt, io};
 
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
-use super::directory_lock::DirectoryLock;
+use super::directory_lock::{DeviceAndInode, DirectoryLock, device_and_inode, is_other_file};
 use super::directory_scope::DirectoryScope;
 use super::process::ForkGuard;
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -27,10 +27,11 @@ use crate::sync::{Arc, Mutex, OnceLock};
 /// The protection has two limits. First, a subdirectory can be replaced after this type has verified its identity and
 /// before it is renamed or removed, because no system can rename or remove by descriptor. Second, on file systems
 /// without stable inode numbers (overlayfs, network file systems, FUSE), subdirectories are not protected at all.
-#[derive(Debug)]
 pub(crate) struct PinnedDirectory {
     path: PathBuf,
     dir: File,
+    /// The identity of `dir`, which saves a system call in each check of the ownership.
+    dir_id: Option<DeviceAndInode>,
     files: LockFiles,
     /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
@@ -40,6 +41,13 @@ pub(crate) struct PinnedDirectory {
     /// modifications of the directory are then rejected.
     ownership_lost_reason: OnceLock<String>,
     fork_guard: ForkGuard,
+}
+
+impl fmt::Debug for PinnedDirectory {
+    /// Leaves out the subdirectories, of which there can be thousands.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PinnedDirectory").field("path", &self.path).finish_non_exhaustive()
+    }
 }
 
 /// Distinguishes a directory from one that later replaces it, even if the inode number is reused.
@@ -69,9 +77,11 @@ enum BaseDir<'a> {
 impl PinnedDirectory {
     /// Opens and pins the directory that is currently at `path`, without locking it.
     pub(crate) fn open(path: &Path, files: LockFiles) -> io::Result<Self> {
+        let dir = open_dir(CWD, path)?;
         Ok(PinnedDirectory {
             path: path.to_owned(),
-            dir: open_dir(CWD, path)?,
+            dir_id: device_and_inode(&dir),
+            dir,
             files,
             lock: Mutex::new(None),
             subdirs: Mutex::default(),
@@ -161,8 +171,7 @@ impl PinnedDirectory {
     }
 
     fn is_replaced(&self) -> bool {
-        let (Ok(at_path), Ok(held)) = (fs::metadata(&self.path), self.dir.metadata()) else { return false };
-        (at_path.dev(), at_path.ino()) != (held.dev(), held.ino())
+        fs::metadata(&self.path).is_ok_and(|found| is_other_file(&self.dir, self.dir_id, (found.dev(), found.ino())))
     }
 
     /// Returns the directory's current path, if the system can report it.
