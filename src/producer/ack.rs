@@ -276,7 +276,7 @@ impl Ack {
     }
 
     /// Discards the acknowledgement. The record is still written, but you do not receive its error.
-    #[inline]
+    #[inline(always)]
     pub fn detach(self) {}
 
     /// Returns the batched record whose result must be awaited, or `None` if there is no local batch to wait for. Fails

@@ -49,23 +49,25 @@ pub(crate) struct BatchFields {
 
 impl Default for BatchFields {
     fn default() -> Self {
-        BatchFields {
-            base_offset: 0,
-            leader_epoch: NO_LEADER_EPOCH,
-            timestamp_type: TimestampType::CreateTime,
-            transactional: false,
-            control: false,
-            delete_horizon: None,
-            last_offset_delta: None,
-            max_timestamp: None,
-            producer_id: -1,
-            producer_epoch: -1,
-            base_sequence: -1,
-        }
+        BatchFields::OF_PRODUCER
     }
 }
 
 impl BatchFields {
+    const OF_PRODUCER: Self = BatchFields {
+        base_offset: 0,
+        leader_epoch: NO_LEADER_EPOCH,
+        timestamp_type: TimestampType::CreateTime,
+        transactional: false,
+        control: false,
+        delete_horizon: None,
+        last_offset_delta: None,
+        max_timestamp: None,
+        producer_id: -1,
+        producer_epoch: -1,
+        base_sequence: -1,
+    };
+
     /// Returns the header fields that compaction preserves when it removes records from `batch`.
     pub(crate) fn preserved_by_compaction(batch: Batch<'_>) -> Self {
         let timestamp_type = batch.timestamp_type();
@@ -128,12 +130,12 @@ impl fmt::Debug for BatchBuilder {
 
 impl BatchBuilder {
     /// Creates an empty builder with a producer's default header fields. It does not allocate until the first record.
-    pub(crate) fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         BatchBuilder {
             uncompressed: Vec::new(),
             len: HEADER_LEN,
             compressed: Vec::new(),
-            fields: BatchFields::default(),
+            fields: BatchFields::OF_PRODUCER,
             count: 0,
             base_timestamp: NO_TIMESTAMP,
             max_timestamp: NO_TIMESTAMP,
@@ -306,6 +308,22 @@ impl BatchBuilder {
     /// one of 8 KiB or more.
     #[inline(always)]
     pub(crate) fn push_short_record(
+        &mut self,
+        len_max: usize,
+        timestamp: Timestamp,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&str, Option<&[u8]>)],
+    ) -> Option<usize> {
+        // A bare value needs only one call, the final copy. Its own instance therefore keeps everything in registers.
+        if key.is_none() && headers.is_empty() {
+            return self.encode_short_record(len_max, timestamp, None, value, &[]);
+        }
+        self.encode_short_record(len_max, timestamp, key, value, headers)
+    }
+
+    #[inline(always)]
+    fn encode_short_record(
         &mut self,
         len_max: usize,
         timestamp: Timestamp,

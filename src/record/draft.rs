@@ -8,13 +8,12 @@ use super::varint::zigzag_64;
 /// batch's current state, so they become invalid when the batch changes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PreEncodedRecord<'a> {
-    /// Size in bytes, excluding the length prefix.
-    body_len: usize,
-    timestamp_delta: usize,
-    offset_delta: usize,
-    key: Option<&'a [u8]>,
-    value: Option<&'a [u8]>,
+    /// The record's length, attributes, timestamp delta and offset delta.
+    head: PackedBytes,
+    key: Field<'a>,
+    value: Field<'a>,
     headers: &'a [(&'a str, Option<&'a [u8]>)],
+    size: usize,
 }
 
 /// The smallest numbers whose varints have two, three and four bytes.
@@ -23,9 +22,8 @@ const THREE_BYTES: usize = 1 << 14;
 const FOUR_BYTES: usize = 1 << 21;
 
 impl<'a> PreEncodedRecord<'a> {
-    /// Bytes that the output must have beyond the end of the record, so that one bounds check covers all fields before
-    /// the key.
-    pub(super) const SPARE_CAPACITY_BYTES: usize = 8;
+    /// Bytes that the output must have beyond the end of the record, because varints are stored as whole words.
+    pub(super) const SPARE_CAPACITY_BYTES: usize = size_of::<u64>();
 
     /// Measures a record. Returns `None` if its offset delta needs more than three bytes, its header count more than
     /// one, or another field more than two.
@@ -37,62 +35,118 @@ impl<'a> PreEncodedRecord<'a> {
         value: Option<&'a [u8]>,
         headers: &'a [(&'a str, Option<&'a [u8]>)],
     ) -> Option<Self> {
-        let timestamp_delta = usize::try_from(zigzag_64(timestamp_delta)).ok()?;
-        let offset_delta = (offset_delta as usize).checked_mul(2)?;
-        let deltas_len =
-            varint_len(timestamp_delta) + varint_len(offset_delta) + usize::from(THREE_BYTES <= offset_delta);
-        let mut body_len = 2 + deltas_len + field_len(key) + field_len(value); // 2: attributes, header count
-        if !headers.is_empty() {
-            body_len += headers_len(headers)?;
+        let headers_len = if headers.is_empty() { 0 } else { headers_len(headers)? };
+        let timestamp_delta = usize::try_from(zigzag_64(timestamp_delta)).ok().filter(|delta| *delta < THREE_BYTES)?;
+        let offset_delta = PackedBytes::varint_of_up_to_three_bytes((offset_delta as usize).checked_mul(2)?)?;
+        let deltas = PackedBytes::byte(0).then(PackedBytes::varint(timestamp_delta).then(offset_delta)); // 0: attributes
+        let (key, value) = (Field::new(key), Field::new(value));
+        let body_len = deltas.len + key.len() + value.len() + 1 + headers_len; // 1: header count
+        if THREE_BYTES / 2 <= body_len {
+            return None; // a short body implies short lengths of the key, the value and the headers
         }
-        // A short body implies short lengths of the key, the value and the headers.
-        let is_short = body_len < THREE_BYTES / 2 && timestamp_delta < THREE_BYTES && offset_delta < FOUR_BYTES;
-        is_short.then_some(PreEncodedRecord { body_len, timestamp_delta, offset_delta, key, value, headers })
+        let prefix = PackedBytes::varint(2 * body_len);
+        Some(PreEncodedRecord { head: prefix.then(deltas), key, value, headers, size: prefix.len + body_len })
     }
 
     /// Returns the number of bytes that the record adds to the batch.
     #[inline(always)]
     pub(super) fn size(&self) -> usize {
-        varint_len(2 * self.body_len) + self.body_len
+        self.size
     }
 
     /// Writes the record to the start of `out`. Returns `None` if `out` lacks the record's size and the spare capacity.
     #[inline(always)]
     pub(super) fn write(&self, out: &mut [u8]) -> Option<()> {
-        let head = out.first_chunk_mut::<12>()?;
-        let mut at = write_varint(head, 0, 2 * self.body_len)?;
-        *head.get_mut(at)? = 0; // attributes
-        at = write_varint(head, at + 1, self.timestamp_delta)?;
-        let mut offset_delta = self.offset_delta;
-        if THREE_BYTES <= offset_delta {
-            *head.get_mut(at)? = offset_delta as u8 | 0x80;
-            (at, offset_delta) = (at + 1, offset_delta >> 7);
-        }
-        at = write_varint(head, at, offset_delta)?;
-        at = write_field(out, at, self.key)?;
-        let (value, rest) = write_length(out, at, self.value)?;
+        let out = self.key.write(self.head.write(out)?)?;
+        let (value, rest) = self.value.length.write(out)?.split_at_mut_checked(self.value.bytes.len())?;
         let (count, headers) = rest.split_first_mut()?;
         *count = 2 * self.headers.len() as u8;
         if !self.headers.is_empty() {
             write_headers(headers, self.headers)?;
         }
-        value.copy_from_slice(self.value.unwrap_or_default()); // last, so that no state has to outlive the call
+        value.copy_from_slice(self.value.bytes); // last, so that no state has to outlive the call
         Some(())
     }
 }
 
-/// Returns the length of a varint of one or two bytes.
-#[inline(always)]
-fn varint_len(number: usize) -> usize {
-    1 + usize::from(TWO_BYTES <= number)
+/// Up to eight encoded bytes in a word, the first in its lowest bits. They are written with one store.
+#[derive(Clone, Copy, Debug)]
+struct PackedBytes {
+    word: u64,
+    len: usize,
 }
 
-/// Returns the encoded size of a key or value, if that is below 8 KiB, and otherwise a size of at least 8 KiB.
-#[inline(always)]
-fn field_len(bytes: Option<&[u8]>) -> usize {
-    match bytes {
-        None => 1,
-        Some(bytes) => varint_len(2 * bytes.len()) + bytes.len(),
+impl PackedBytes {
+    #[inline(always)]
+    fn byte(byte: u8) -> Self {
+        PackedBytes { word: byte.into(), len: 1 }
+    }
+
+    /// Encodes a number below `THREE_BYTES`. The result for a larger number is invalid.
+    #[inline(always)]
+    fn varint(number: usize) -> Self {
+        let word = number as u64;
+        if number < TWO_BYTES {
+            return PackedBytes { word, len: 1 };
+        }
+        PackedBytes { word: word.wrapping_add(word & !0x7f) | 0x80, len: 2 } // the sum moves the high bits up by one
+    }
+
+    #[inline(always)]
+    fn varint_of_up_to_three_bytes(number: usize) -> Option<Self> {
+        if number < THREE_BYTES {
+            return Some(PackedBytes::varint(number));
+        }
+        (number < FOUR_BYTES).then(|| PackedBytes::byte(number as u8 | 0x80).then(PackedBytes::varint(number >> 7)))
+    }
+
+    /// Concatenates the bytes, which must be at most eight together.
+    #[inline(always)]
+    fn then(self, next: PackedBytes) -> Self {
+        PackedBytes { word: self.word | next.word << (8 * self.len), len: self.len + next.len }
+    }
+
+    /// Stores the whole word at the start of `out`, and returns the space after the encoded bytes.
+    #[inline(always)]
+    fn write(self, out: &mut [u8]) -> Option<&mut [u8]> {
+        *out.first_chunk_mut()? = self.word.to_le_bytes();
+        out.get_mut(self.len..)
+    }
+}
+
+/// A key, a value or a part of a header. Its encoding is valid only if it is shorter than 8 KiB.
+#[derive(Clone, Copy, Debug)]
+struct Field<'a> {
+    length: PackedBytes,
+    bytes: &'a [u8],
+}
+
+impl<'a> Field<'a> {
+    #[inline(always)]
+    fn new(bytes: Option<&'a [u8]>) -> Self {
+        /// The zig-zag encoding of -1.
+        const NULL_LENGTH: u8 = 1;
+        match bytes {
+            None => Field { length: PackedBytes::byte(NULL_LENGTH), bytes: &[] },
+            Some(bytes) => Field { length: PackedBytes::varint(2 * bytes.len()), bytes },
+        }
+    }
+
+    #[inline(always)]
+    fn len(&self) -> usize {
+        self.length.len + self.bytes.len()
+    }
+
+    /// Writes the field to the start of `out`, and returns the space after it.
+    #[inline(always)]
+    fn write<'o>(&self, out: &'o mut [u8]) -> Option<&'o mut [u8]> {
+        let out = self.length.write(out)?;
+        if self.bytes.is_empty() {
+            return Some(out);
+        }
+        let (bytes, rest) = out.split_at_mut_checked(self.bytes.len())?;
+        bytes.copy_from_slice(self.bytes);
+        Some(rest)
     }
 }
 
@@ -100,53 +154,18 @@ fn field_len(bytes: Option<&[u8]>) -> usize {
 #[inline(never)]
 fn headers_len(headers: &[(&str, Option<&[u8]>)]) -> Option<usize> {
     let header_len = |(name, value): &(&str, Option<&[u8]>)| {
-        (field_len(Some(name.as_bytes())) + field_len(*value)).min(THREE_BYTES) // bounded, so that the sum cannot overflow
+        // The length is bounded, so that the sum cannot overflow.
+        (Field::new(Some(name.as_bytes())).len() + Field::new(*value).len()).min(THREE_BYTES)
     };
     (headers.len() < TWO_BYTES / 2).then(|| headers.iter().map(header_len).sum())
 }
 
 #[inline(never)]
-fn write_headers(out: &mut [u8], headers: &[(&str, Option<&[u8]>)]) -> Option<()> {
-    let mut at = 0;
+fn write_headers(mut out: &mut [u8], headers: &[(&str, Option<&[u8]>)]) -> Option<()> {
     for (name, value) in headers {
-        at = write_field(out, at, Some(name.as_bytes()))?;
-        at = write_field(out, at, *value)?;
+        out = Field::new(*value).write(Field::new(Some(name.as_bytes())).write(out)?)?;
     }
     Some(())
-}
-
-/// Writes `bytes` with their length at position `at`, and returns the position after them.
-#[inline(always)]
-fn write_field(out: &mut [u8], at: usize, bytes: Option<&[u8]>) -> Option<usize> {
-    let Some(bytes) = bytes else { return write_varint(out, at, NULL_LENGTH) };
-    let at = write_varint(out, at, 2 * bytes.len())?;
-    out.get_mut(at..at + bytes.len())?.copy_from_slice(bytes);
-    Some(at + bytes.len())
-}
-
-/// Writes the length of `bytes` at position `at`. Returns the space for the bytes, and the space after it.
-#[inline(always)]
-fn write_length<'o>(out: &'o mut [u8], at: usize, bytes: Option<&[u8]>) -> Option<(&'o mut [u8], &'o mut [u8])> {
-    let (number, len) = match bytes {
-        None => (NULL_LENGTH, 0),
-        Some(bytes) => (2 * bytes.len(), bytes.len()),
-    };
-    let at = write_varint(out, at, number)?;
-    out.get_mut(at..)?.split_at_mut_checked(len)
-}
-
-/// The zig-zag encoding of -1, which is the length of a null key or value.
-const NULL_LENGTH: usize = 1;
-
-/// Writes a varint of one or two bytes at position `at`, and returns the position after it.
-#[inline(always)]
-fn write_varint(out: &mut [u8], at: usize, number: usize) -> Option<usize> {
-    if number < TWO_BYTES {
-        *out.get_mut(at)? = number as u8;
-        return Some(at + 1);
-    }
-    out.get_mut(at..at + 2)?.copy_from_slice(&[number as u8 | 0x80, (number >> 7) as u8]);
-    Some(at + 2)
 }
 
 #[cfg(test)]

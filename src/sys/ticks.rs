@@ -4,7 +4,7 @@ use crate::sync::OnceLock;
 
 /// Reads the CPU's timestamp counter, which takes a few nanoseconds. It increases at a constant rate and is
 /// synchronized across cores. Returns `None` if there is no such counter or the kernel does not trust it.
-#[inline]
+#[inline(always)]
 pub(crate) fn ticks() -> Option<u64> {
     static IS_RELIABLE: OnceLock<bool> = OnceLock::new();
     if *IS_RELIABLE.get_or_init(is_tsc_reliable) { read() } else { None }

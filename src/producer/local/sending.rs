@@ -126,42 +126,58 @@ impl<'r, 'a> SendAttempt<'r, 'a> {
 
 impl ProducerCore {
     /// Sends a record, blocking for up to `max.block.ms` if it needs a resource.
+    ///
+    /// Most records go to a queue that an earlier send has prepared. Whatever depends only on the producer and the topic
+    /// was checked then. A record takes all steps only if it needs a new batch, a wait or an error.
     pub(in crate::producer) fn send(&self, record: &ProducerRecord<'_>) -> Result<Ack> {
-        match self.send_to_known_queue(record) {
-            Some(ack) => Ok(ack),
-            None => self.send_with_all_steps(record),
+        let is_ready = self.is_open_without_transactions() && !self.engine.topics.disk_space_reserve().is_disk_full();
+        let Some(lookup) = is_ready.then(|| self.queues.last_lookup(self, record.topic)).flatten() else {
+            return self.send_with_all_steps(record);
+        };
+        let queues = lookup.queues();
+        if let Some((queue, is_sticky)) = self.choose_known_queue(queues, record) {
+            let (now, len_max) = (self.now(), queues.limits.batch_size_max());
+            let info = || RecordSizesAndTimestamp::of(record, now);
+            if queue.synchronous_senders.has_any()
+                && let Some((direct, size)) = queue.try_append_if_unbatched(self, record, now, len_max)
+            {
+                if is_sticky {
+                    self.report_to_sticky_partitioner(queues, size, true);
+                }
+                lookup.keep_for_next_send();
+                return Ok(Ack::from_direct_append(direct, info()));
+            }
+            if let Some((batch, pushed)) = queue.try_push(self, record, now, len_max) {
+                if is_sticky {
+                    self.report_to_sticky_partitioner(queues, pushed.size, false);
+                }
+                lookup.keep_for_next_send(); // before the `Ack` exists, so that it can be built in place
+                let (offset_delta, requested_durability) = (pushed.delta, record.durability);
+                let sent = BatchedRecord { batch, offset_delta, info: info(), requested_durability };
+                return Ok(Ack::from_batched_record(sent));
+            }
         }
-    }
-
-    /// Sends a record to a queue that an earlier send has prepared. Whatever depends only on the producer and the topic
-    /// was checked then. Returns `None`, with nothing sent, if the record needs a new batch, a wait or an error.
-    #[inline(always)]
-    fn send_to_known_queue(&self, record: &ProducerRecord<'_>) -> Option<Ack> {
-        if !self.is_open_without_transactions() || self.engine.topics.disk_space_reserve().is_disk_full() {
-            return None;
-        }
-        let lookup = self.queues.last_lookup(self, record.topic)?;
-        let ack = self.push_to_known_queue(lookup.queues(), record);
         lookup.keep_for_next_send();
-        ack
+        self.send_with_all_steps(record)
     }
 
+    /// Returns the record's queue and whether the sticky partitioner has chosen it. Returns `None` if the queue does not
+    /// exist yet, or if the record needs more checks than that of its size.
     #[inline(always)]
-    fn push_to_known_queue(&self, queues: &TopicPartitionQueues, record: &ProducerRecord<'_>) -> Option<Ack> {
+    fn choose_known_queue<'q>(
+        &self,
+        queues: &'q TopicPartitionQueues,
+        record: &ProducerRecord<'_>,
+    ) -> Option<(&'q Arc<PartitionQueue>, bool)> {
         if queues.needs_all_steps || !queues.limits.needs_only_size_check(record) {
             return None;
         }
         let choice = match record.partition {
             Some(partition) => PartitionChoice { partition, is_sticky: false },
-            None if queues.partition_count() == 1 => PartitionChoice { partition: 0, is_sticky: false },
+            None if queues.partition_count() == 1 => return Some((queues.queue(0)?, false)),
             None => choose_by_key_or_sticky(record, &self.config, &queues.sticky, queues.partition_count()),
         };
-        let queue = queues.queue(usize::try_from(choice.partition).ok()?)?;
-        queue.try_push(self, record, self.now(), queues.limits.batch_size_max(), |size, is_complete| {
-            if choice.is_sticky {
-                self.report_to_sticky_partitioner(queues, size, is_complete);
-            }
-        })
+        Some((queues.queue(usize::try_from(choice.partition).ok()?)?, choice.is_sticky))
     }
 
     /// Counts `size` bytes for the topic's current sticky partition, whose last batch `is_complete` or not.

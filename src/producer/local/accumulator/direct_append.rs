@@ -1,7 +1,7 @@
 //! The fast path for synchronous senders: a record is appended as a batch of its own, if no batch precedes it and the
 //! append does not block.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use super::writing::WriterState;
 use super::{PartitionQueue, QueueState};
@@ -48,6 +48,12 @@ impl SynchronousSenders {
         self.0.store((self.0.load(Ordering::Relaxed) + 1).min(SYNCHRONOUS_SENDERS_MAX), Ordering::Relaxed);
     }
 
+    /// Returns whether the next record should skip batching.
+    #[inline]
+    pub(in crate::producer) fn has_any(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0
+    }
+
     /// Returns whether the next record should skip batching, and counts that record.
     #[inline]
     pub(super) fn take(&self) -> bool {
@@ -85,14 +91,28 @@ impl DirectAppendBackoff {
 thread_local! {
     /// The buffer for encoding directly appended records. It is per thread, because one per partition would use
     /// unbounded memory.
-    static BUILDER: Cell<Option<Box<BatchBuilder>>> = const { Cell::new(None) };
+    static BUILDER: RefCell<BatchBuilder> = const { RefCell::new(BatchBuilder::new()) };
 }
 
 impl PartitionQueue {
+    /// Like [`try_append_directly`](PartitionQueue::try_append_directly), for a record with the timestamp `now`. Returns
+    /// `None` if the queue has an open batch.
+    #[inline(never)]
+    pub(in crate::producer) fn try_append_if_unbatched(
+        self: &Arc<Self>,
+        core: &ProducerCore,
+        record: &ProducerRecord<'_>,
+        now: Timestamp,
+        len_max: usize,
+    ) -> Option<(DirectAppend, usize)> {
+        let state = Some(self.state.lock()).filter(|state| state.open_batch.is_none())?;
+        self.try_append_directly(state, core, record, now, now, len_max).ok()
+    }
+
     /// Appends `record` as a batch of its own of at most `len_max` bytes, if its sender is expected to wait for it. The
     /// queue must have no open batch. Returns the record's location and the batch's size, or the lock, with nothing
     /// written, if the record must be batched.
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn try_append_directly<'q>(
         self: &Arc<Self>,
         mut state: MutexGuard<'q, QueueState>,
@@ -145,14 +165,15 @@ impl PartitionQueue {
         if core.transactional.is_some() || sequence_state.is_none() && core.config.get_enable_idempotence() {
             return None; // the batching path allocates the producer id
         }
-        let mut builder = BUILDER.try_with(Cell::take).ok()?.unwrap_or_default();
-        builder.clear();
-        if let Some(sequence_state) = &*sequence_state {
-            sequence_state.write_to_batch_header(&mut builder);
-        }
-        let (appended, len) = (append(partition, &mut builder), builder.len());
-        let _ = BUILDER.try_with(|kept| kept.replace(Some(builder)));
-        let Some(offset) = appended else {
+        let encode_and_append = |builder: &RefCell<BatchBuilder>| {
+            let mut builder = builder.try_borrow_mut().ok()?;
+            builder.clear();
+            if let Some(sequence_state) = &*sequence_state {
+                sequence_state.write_to_batch_header(&mut builder);
+            }
+            append(partition, &mut builder).map(|offset| (offset, builder.len()))
+        };
+        let Ok(Some((offset, len))) = BUILDER.try_with(encode_and_append) else {
             backoff.on_failure();
             return None;
         };

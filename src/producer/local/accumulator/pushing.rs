@@ -1,8 +1,9 @@
 //! Adding a record to its partition: to the open batch, directly to the log, or to a new batch.
 
+use std::num::NonZero;
+
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
 use crate::client::ProducerRecord;
-use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
 use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::sending::SendAttempt;
@@ -44,37 +45,27 @@ const PREFETCH_BYTES: std::ops::Range<usize> = 192..2048;
 
 impl PartitionQueue {
     /// Adds a record that has passed all checks except that of its size, if that takes no more than encoding it into the
-    /// open batch or into the mapped log. Calls `on_added` with the added bytes and whether they complete a batch.
+    /// open batch.
     ///
     /// The batch stays within `len_max` bytes, which checks the record's size. Returns `None`, with nothing changed, if
     /// the record needs [`push`](PartitionQueue::push).
     #[inline(always)]
     pub(in crate::producer) fn try_push(
-        self: &Arc<Self>,
+        &self,
         core: &ProducerCore,
         record: &ProducerRecord<'_>,
         now: Timestamp,
         len_max: usize,
-        on_added: impl FnOnce(usize, bool),
-    ) -> Option<Ack> {
+    ) -> Option<(Arc<SentBatch>, PushResult)> {
         let mut state = self.state.lock();
-        let Some(pending) = &mut state.open_batch else {
-            let (direct, size) = self.try_append_directly(state, core, record, now, now, len_max).ok()?;
-            on_added(size, true);
-            return Some(Ack::from_direct_append(direct, RecordSizesAndTimestamp::of(record, now)));
-        };
+        let pending = state.open_batch.as_mut()?;
         if pending.durability < record.durability || core.memory.has_waiters() {
             return None;
         }
         let len_max = len_max.min(pending.len_max - 1); // a batch that becomes full must be closed
         let builder = &mut pending.reservation.builder;
-        let size = builder.push_short_record(len_max, now, record.key, record.value, &record.headers)?;
-        prefetch_next_record(builder, size);
-        let (offset_delta, batch) = (builder.last_offset_delta(), Arc::clone(&pending.batch));
-        drop(state);
-        on_added(size, false);
-        let (info, requested_durability) = (RecordSizesAndTimestamp::of(record, now), record.durability);
-        Some(Ack::from_batched_record(BatchedRecord { batch, offset_delta, info, requested_durability }))
+        let size = try_push_short_record(builder, len_max, now, record)?.get();
+        Some((Arc::clone(&pending.batch), PushResult { delta: builder.last_offset_delta(), size, is_full: false }))
     }
 
     /// Adds the attempt's record to the queue, and writes the batches that are due unless another thread is already
@@ -227,6 +218,19 @@ fn push_following_records(builder: &mut BatchBuilder, len_max: usize, attempt: &
     attempt.following_added = (builder.count() - count_before) as usize;
     attempt.pushed.size += builder.len() - len_before;
     attempt.pushed.is_full |= builder.len() >= len_max;
+}
+
+/// Encodes a record of less than 8 KiB if it fits, and returns its size.
+#[inline(never)] // so that the encoder has all registers available
+fn try_push_short_record(
+    builder: &mut BatchBuilder,
+    len_max: usize,
+    timestamp: Timestamp,
+    record: &ProducerRecord<'_>,
+) -> Option<NonZero<usize>> {
+    let size = builder.push_short_record(len_max, timestamp, record.key, record.value, &record.headers)?;
+    prefetch_next_record(builder, size);
+    NonZero::new(size)
 }
 
 /// Prefetches the part of the batch buffer that another record of `size` bytes will be written to. Unlocking the queue
