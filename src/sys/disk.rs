@@ -147,6 +147,13 @@ pub(crate) trait DiskFile: fmt::Debug + Send + Sync {
     /// unknown, and a successful retry does not prove that the data is durable.
     fn sync(&self, point: SyncPoint) -> io::Result<()>;
 
+    /// Makes later writes go straight to the device, if the file system supports that, and returns whether it does. Each
+    /// write must then consist of whole blocks of a [`BlockBuffer`](super::BlockBuffer), at the position of a block. It
+    /// is still durable only after a [`sync`](DiskFile::sync).
+    fn try_bypass_page_cache(&self) -> bool {
+        false
+    }
+
     /// Starts write-back of a range, so that a later [`sync`](DiskFile::sync) has less to wait for. Gives no durability
     /// guarantee, and does nothing on systems without such a call.
     fn start_writeback(&self, _range: Range<u64>) {}

@@ -46,6 +46,7 @@ pub(crate) use erased_error::as_error;
 #[cfg(test)]
 pub(crate) use faulty::{Faults, FaultyDisk};
 pub(crate) use file::append_file::{AppendFile, AppendFileOptions, WriteFailure};
+pub(crate) use file::block_buffer::{BLOCK_BYTES, BlockBuffer};
 pub(crate) use file::file_bytes::FileBytes;
 pub(crate) use file::followed_file::{FollowedFile, is_sync_denied};
 pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
+use crate::sys::{BlockBuffer, Disk, DiskFile, OpenMode, SyncPoint};
 
 /// Name of the journal's subdirectory.
 const JOURNAL_DIRECTORY: &str = "thalweg.journal";
@@ -39,7 +39,10 @@ const FORMAT_VERSION: &str = "2";
 
 /// Files are filled with zeros in pieces of this size. Larger writes would make the page cache use larger folios, which
 /// slow down every later write of a small frame.
-const ZEROS: [u8; 16 << 10] = [0; 16 << 10];
+const CACHED_FILL_BYTES: usize = 16 << 10;
+
+/// The size of those pieces if they bypass the page cache. Larger writes would delay the frames that queue behind them.
+const DIRECT_FILL_BYTES: usize = 512 << 10;
 
 /// The location of a data directory's journal, which may not exist.
 #[derive(Clone, Debug)]
@@ -178,12 +181,17 @@ impl JournalDirectory {
     }
 
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
+    ///
+    /// The file bypasses the page cache if it can, because nothing reads it before a crash. `len` must therefore be a
+    /// multiple of the block size.
     pub(super) fn add_file(&self, number: usize, len: usize) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path.join(number.to_string());
         let create = || {
             let file = self.disk.open(&path, OpenMode::Create)?;
-            for position in (0..len).step_by(ZEROS.len()) {
-                file.write_at(ZEROS.get(..len - position).unwrap_or(&ZEROS), position as u64)?;
+            let piece_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
+            let zeros = BlockBuffer::zeroed(piece_len.min(len));
+            for position in (0..len).step_by(piece_len) {
+                file.write_at(zeros.bytes().get(..len - position).unwrap_or(zeros.bytes()), position as u64)?;
             }
             file.sync(SyncPoint::Journal)?;
             self.disk.sync_dir(&self.path, SyncPoint::JournalName)?;

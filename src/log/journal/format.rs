@@ -3,6 +3,9 @@
 //! A file is a sequence of frames, followed by zeros or by frames from before the file was reused. A frame is the unit
 //! that is written and synced. It has a header and any number of entries, and is padded to a multiple of 8 bytes. An
 //! entry has a header, the name of its topic, and whole record batches as they are in the segment. Numbers are big-endian.
+//!
+//! A frame is written as whole blocks, as the page cache would write it. Its first block repeats the end of the previous
+//! frame, so that a torn write cannot change that frame.
 
 use std::ops::Range;
 
@@ -12,6 +15,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::record::Batch;
 use crate::segment::SegmentEnd;
+use crate::sys::{BLOCK_BYTES, BlockBuffer};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The number of a frame. The first frame of a journal has number 0, and each later frame the next higher one.
@@ -81,32 +85,35 @@ pub(super) fn entry_len(partition: &TopicPartition, batches_len: usize) -> usize
 }
 
 /// A frame that is being assembled in memory. Its buffer is reused for later frames.
+///
+/// The buffer holds the blocks of the file that the frame touches, so that they can be written with direct I/O.
 #[derive(Debug, Default)]
 pub(super) struct FrameBuffer {
-    /// The frame is the first `len` bytes. The rest stays initialized, so that batches can be read straight into it.
-    bytes: Vec<u8>,
-    len: usize,
+    /// The bytes after the frame stay initialized, so that batches can be read straight into them.
+    blocks: BlockBuffer,
+    /// The position of the frame in `blocks`.
+    start: usize,
+    end: usize,
 }
 
 impl FrameBuffer {
-    /// Starts a frame without entries.
-    pub(super) fn clear(&mut self) {
-        self.len = 0;
+    /// Starts a frame without entries, which will be stored at `position` in its file.
+    pub(super) fn start_at(&mut self, position: usize) {
+        self.start = position % BLOCK_BYTES;
+        self.end = self.start;
         self.extend(FRAME_HEADER_LEN);
     }
 
     /// Returns the size of the frame in bytes, without padding.
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.end - self.start
     }
 
     fn extend(&mut self, len: usize) -> &mut [u8] {
-        let range = self.len..self.len + len;
-        if self.bytes.len() < range.end {
-            self.bytes.resize(range.end, 0);
-        }
-        self.len = range.end;
-        self.bytes.get_mut(range).unwrap_or_default()
+        let range = self.end..self.end + len;
+        self.end = range.end;
+        self.blocks.grow_to(range.end);
+        self.blocks.bytes_mut().get_mut(range).unwrap_or_default()
     }
 
     /// Adds an entry with the batches up to `end`, which `read` must copy into its argument. Returns false and adds
@@ -118,7 +125,7 @@ impl FrameBuffer {
         end: SegmentEnd,
         read: impl FnOnce(&mut [u8]) -> bool,
     ) -> bool {
-        let (old_len, batches_len) = (self.len, end.file_pos - location.start.file_pos);
+        let (old_end, batches_len) = (self.end, end.file_pos - location.start.file_pos);
         let header = EntryHeader {
             topic_id: location.topic_id.into_bytes(),
             partition: location.partition.into(),
@@ -134,14 +141,14 @@ impl FrameBuffer {
         let batches = self.extend(batches_len as usize);
         let is_valid = read(batches) && end_of_valid_batches(batches, location.start) == Some(end);
         if !is_valid {
-            self.len = old_len;
+            self.end = old_end;
         }
         is_valid
     }
 
-    /// Fills in the header, and returns the bytes to write.
-    pub(super) fn finish(&mut self, journal_id: u64, sequence: Sequence, oldest_needed: Sequence) -> &[u8] {
-        let entries = self.bytes.get(FRAME_HEADER_LEN..self.len).unwrap_or_default();
+    /// Fills in the header and the padding.
+    pub(super) fn finish(&mut self, journal_id: u64, sequence: Sequence, oldest_needed: Sequence) {
+        let entries = self.blocks.bytes().get(self.start + FRAME_HEADER_LEN..self.end).unwrap_or_default();
         let mut header = FrameHeader {
             magic: MAGIC,
             entries_len: (entries.len() as u32).into(), // a frame is no larger than a file
@@ -151,9 +158,21 @@ impl FrameBuffer {
             header_crc: 0.into(),
         };
         header.header_crc = header.expected_crc(journal_id).into();
-        let _ = header.write_to_prefix(&mut self.bytes); // `clear` has made room for it
-        self.extend(self.len.next_multiple_of(FRAME_ALIGNMENT) - self.len).fill(0);
-        self.bytes.get(..self.len).unwrap_or_default()
+        let frame = self.blocks.bytes_mut().get_mut(self.start..).unwrap_or_default();
+        let _ = header.write_to_prefix(frame); // `start_at` has made room for it
+        self.extend(self.end.next_multiple_of(FRAME_ALIGNMENT) - self.end).fill(0);
+    }
+
+    /// Returns the blocks to write for a finished frame: the end of the `previous` frame if they share a block, the frame,
+    /// and zeros. Returns `None` if the frame starts within a block, but not where `previous` ends.
+    pub(super) fn whole_blocks_after(&mut self, previous: &FrameBuffer) -> Option<&[u8]> {
+        let blocks = self.blocks.bytes_mut().get_mut(..self.end.next_multiple_of(BLOCK_BYTES))?;
+        if self.start > 0 {
+            let shared = previous.blocks.bytes().get(previous.end / BLOCK_BYTES * BLOCK_BYTES..previous.end)?;
+            blocks.get_mut(..self.start).filter(|head| head.len() == shared.len())?.copy_from_slice(shared);
+        }
+        blocks.get_mut(self.end..)?.fill(0);
+        Some(blocks)
     }
 }
 
@@ -237,4 +256,41 @@ pub(super) fn end_of_valid_batches(mut bytes: &[u8], start: SegmentEnd) -> Optio
         (offset, bytes) = (batch.next_offset(), bytes.get(batch.size()..)?);
     }
     (file_pos <= i32::MAX as FilePos).then_some(SegmentEnd { offset, file_pos })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a finished frame at `position` whose entries are `len` bytes of ones.
+    fn frame(mut buffer: FrameBuffer, position: usize, sequence: Sequence, len: usize) -> FrameBuffer {
+        buffer.start_at(position);
+        buffer.extend(len).fill(1);
+        buffer.finish(7, sequence, 0);
+        buffer
+    }
+
+    #[test]
+    fn whole_block_writes_keep_all_earlier_frames_intact() {
+        let (mut file, mut position) = (vec![0; 16 * BLOCK_BYTES], 0);
+        let (mut previous, mut spare) = (FrameBuffer::default(), FrameBuffer::default());
+        // The first frame ends exactly at the end of a block.
+        for (count, len) in [BLOCK_BYTES - FRAME_HEADER_LEN, 0, 3, 9000, 1, 0, 4000, 100].into_iter().enumerate() {
+            let mut buffer = frame(spare, position, count as Sequence, len);
+            let blocks = buffer.whole_blocks_after(&previous).unwrap();
+            assert_eq!((blocks.as_ptr().addr() % BLOCK_BYTES, blocks.len() % BLOCK_BYTES), (0, 0));
+            file[position / BLOCK_BYTES * BLOCK_BYTES..][..blocks.len()].copy_from_slice(blocks);
+            position += buffer.len();
+            assert_eq!(find_frames(&file, 7).iter().filter(|frame| frame.entries.is_some()).count(), count + 1);
+            assert!(file[position..].iter().all(|byte| *byte == 0), "a reused buffer should leave no old bytes");
+            (spare, previous) = (previous, buffer);
+        }
+    }
+
+    #[test]
+    fn frame_that_does_not_follow_the_previous_one_is_not_written() {
+        let previous = frame(FrameBuffer::default(), 0, 0, 8);
+        assert!(frame(FrameBuffer::default(), previous.len() + 8, 1, 8).whole_blocks_after(&previous).is_none());
+        assert!(frame(FrameBuffer::default(), 0, 1, 8).whole_blocks_after(&previous).is_some(), "a new file");
+    }
 }

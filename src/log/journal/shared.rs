@@ -10,7 +10,7 @@ use super::writer::{JournalUsage, JournalWriter, LogOwner};
 use crate::error::{Error, Result};
 use crate::log::DiskUsage;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicUsize, Condvar, Mutex, Ordering};
-use crate::sys::{DiskSpaceReserve, OpenFiles};
+use crate::sys::{BLOCK_BYTES, DiskSpaceReserve, OpenFiles};
 
 /// The journal is created once it would have saved this many fsyncs between two [ticks](SharedJournal::tick). Creating
 /// and removing it takes about half as many.
@@ -200,7 +200,7 @@ impl<O: LogOwner> SharedJournal<O> {
     }
 
     fn file_bytes_max(&self) -> usize {
-        (self.limit_bytes / 8).min(FILE_BYTES_MAX) / 4096 * 4096
+        (self.limit_bytes / 8).min(FILE_BYTES_MAX) / BLOCK_BYTES * BLOCK_BYTES
     }
 
     /// Returns the size of the file to add, if the free space may run out before the next retirement has finished.

@@ -16,7 +16,7 @@ use crate::log::flush::sync_groups::{SyncGroups, SyncTurn};
 use crate::log::log::{Log, sync_failure_error};
 use crate::segment::{Segment, SegmentEnd};
 use crate::sync::{Arc, AtomicI64, Mutex, OnceLock, Ordering, Weak};
-use crate::sys::{DiskFile, OpenFiles, SyncPoint};
+use crate::sys::{BLOCK_BYTES, DiskFile, OpenFiles, SyncPoint};
 use crate::types::FilePos;
 
 /// A log with more unsynced bytes is synced directly, because writing them twice costs more than its own fsync.
@@ -61,6 +61,8 @@ struct WriterState<O> {
     unwritten: VecDeque<UnwrittenFrame>,
     /// Whether the last frame in `unwritten` accepts more entries.
     is_last_frame_open: bool,
+    /// The frame that was written last. The leader of a group takes it while it writes the next one.
+    last_written: FrameBuffer,
     spare_buffers: Vec<FrameBuffer>,
     next_sequence: Sequence,
     /// All frames before this one are retired: their segments are synced.
@@ -117,6 +119,7 @@ impl<O: LogOwner> JournalWriter<O> {
             space: JournalSpace::default(),
             unwritten: VecDeque::new(),
             is_last_frame_open: false,
+            last_written: FrameBuffer::default(),
             spare_buffers: Vec::new(),
             next_sequence: 0,
             oldest_needed: 0,
@@ -212,11 +215,17 @@ impl<O: LogOwner> JournalWriter<O> {
         let Some(UnwrittenFrame { sequence, position, mut buffer }) = state.unwritten.pop_front() else { return };
         let (file, oldest_needed) = (state.files.get(position.file).cloned(), state.oldest_needed.min(sequence));
         let commits = state.pacer.on_sync_started();
+        let previous = std::mem::take(&mut state.last_written);
         on_taken(sequence);
         drop(state);
-        let bytes = buffer.finish(self.id, sequence, oldest_needed);
-        let file = file.ok_or_else(|| io::ErrorKind::NotFound.into());
-        let file = match file.and_then(|file| file.write_at(bytes, position.position as u64).map(|()| file)) {
+        buffer.finish(self.id, sequence, oldest_needed);
+        let first_block = (position.position / BLOCK_BYTES * BLOCK_BYTES) as u64;
+        let watch = Stopwatch::start();
+        let written = match file.zip(buffer.whole_blocks_after(&previous)) {
+            Some((file, blocks)) => file.write_at(blocks, first_block).map(|()| file),
+            None => Err(io::Error::other("internal error: the frame has no valid position")),
+        };
+        let file = match written {
             Ok(file) => file,
             Err(error) => {
                 let path = self.directory.path().display();
@@ -225,16 +234,19 @@ impl<O: LogOwner> JournalWriter<O> {
                 return;
             }
         };
-        let watch = Stopwatch::start();
-        if let Err(error) = self.open_files.sync_times.measure(|| file.sync(SyncPoint::Journal)) {
+        let synced = file.sync(SyncPoint::Journal);
+        let time = watch.elapsed(); // includes the write, because a direct write does a part of the sync's work
+        self.open_files.sync_times.record(time);
+        if let Err(error) = synced {
             let _ = self.failure.set(JournalFailure::Sync(sync_failure_error(self.directory.path(), error)));
             return;
         }
         self.durable_below.store(sequence + 1, Ordering::Release);
         let mut state = self.state.lock();
-        state.pacer.on_sync_ended(commits, watch.elapsed());
+        state.pacer.on_sync_ended(commits, time);
         state.space.allow_reuse_below(oldest_needed);
-        state.spare_buffers.push(buffer);
+        state.last_written = buffer;
+        state.spare_buffers.push(previous);
     }
 
     /// Syncs the segments that the journal covers, so that their frames are no longer needed. Returns whether that has
@@ -246,7 +258,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let oldest_needed = state.next_sequence;
         let mut retirement = Retirement { state: &self.state, pending: state.covered.drain().collect() };
         drop(state);
-        retirement.pending.sort_unstable_by_key(|(_, covered)| covered.segment.path()); // simulations are repeatable
+        retirement.pending.sort_by_cached_key(|(_, covered)| covered.segment.path()); // simulations are repeatable
         let mut is_released = Vec::with_capacity(retirement.pending.len());
         for chunk in retirement.pending.chunks(self.open_files.max_files_per_sync()) {
             let segments: Vec<_> = chunk.iter().map(|(_, covered)| Arc::clone(&covered.segment)).collect();
@@ -356,7 +368,7 @@ impl<O: LogOwner> WriterState<O> {
         if !open.is_some_and(|frame| self.space.try_resize_frame(frame.buffer.len() + len)) {
             let position = self.space.start_frame(self.next_sequence, FRAME_HEADER_LEN + len)?;
             let mut buffer = self.spare_buffers.pop().unwrap_or_default();
-            buffer.clear();
+            buffer.start_at(position.position);
             self.unwritten.push_back(UnwrittenFrame { sequence: self.next_sequence, position, buffer });
             self.next_sequence += 1;
             self.is_last_frame_open = true;

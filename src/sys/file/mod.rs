@@ -5,9 +5,11 @@
 //! - `open_files` limits the open descriptors and maps. A `handle` reopens its file after an eviction.
 //! - `journal_tail` keeps the newest appends to a file until the journal has copied them.
 //! - `replace` replaces a small file so that a power loss leaves either the old or the new content.
+//! - `block_buffer` is aligned memory for direct I/O.
 //! - `deferred_drop` postpones slow drops, and `full_io` retries short reads and writes.
 
 pub(super) mod append_file;
+pub(super) mod block_buffer;
 pub(super) mod deferred_drop;
 pub(super) mod file_bytes;
 pub(super) mod followed_file;

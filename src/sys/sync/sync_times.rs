@@ -43,7 +43,7 @@ impl SyncTimes {
         outcome
     }
 
-    fn record(&self, time: Duration) {
+    pub(crate) fn record(&self, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         self.total_nanos.fetch_add(nanos, Ordering::Relaxed);

@@ -4,7 +4,7 @@
 #[cfg_attr(target_vendor = "apple", allow(unsafe_code, reason = "one fcntl call; see the SAFETY comment"))]
 mod barrier;
 mod cache_identity;
-mod direct_read;
+mod direct_io;
 mod directory_lock;
 mod directory_scope;
 mod file_system_sync;

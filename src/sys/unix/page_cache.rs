@@ -14,7 +14,7 @@ use rustix::fs::{Access, Advice, AtFlags, CWD, Mode, OFlags, accessat, fadvise, 
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::param::page_size;
 
-use super::direct_read::DirectReader;
+use super::direct_io::DirectReader;
 use super::mapping::identity;
 
 /// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.

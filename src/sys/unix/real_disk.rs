@@ -18,7 +18,7 @@ use super::super::desktop_files::is_desktop_file;
 use super::super::disk::{Disk, DiskEntry, DiskFile, OpenMode};
 use super::barrier::barrier_sync;
 use super::cache_identity::{mount_id, read_cache_identity};
-use super::direct_read::{DIRECT, DirectReader};
+use super::direct_io::{DIRECT, DirectReader};
 use super::directory_scope::DirectoryScope;
 use super::file_system_sync::FileSystemSync;
 use super::held_directory::{PinnedDirectory, ResolvedPath, open_dir};
@@ -364,6 +364,11 @@ impl DiskFile for RealFile {
         self.check_not_lost_or_forked()?;
         (self.sync_file)(&self.file)?;
         self.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.check_ownership())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn try_bypass_page_cache(&self) -> bool {
+        super::direct_io::try_enable(&self.file)
     }
 
     #[cfg(target_os = "linux")]

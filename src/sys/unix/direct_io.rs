@@ -1,13 +1,12 @@
-//! Direct reads, which bypass the page cache and return the bytes on the device.
+//! Direct I/O, which bypasses the page cache. Reads return the bytes on the device, and writes save a copy.
 
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::OFlags;
 
-use crate::types::resize_with_zeros;
+use crate::sys::{BLOCK_BYTES, BlockBuffer};
 
 /// The open flag for direct reads.
 #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -18,8 +17,20 @@ pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub(super) const DIRECT: OFlags = OFlags::empty();
 
-/// Alignment of direct reads, both in the file and in memory. It is sufficient for any device.
-const ALIGNMENT_BYTES: usize = 4096;
+/// Switches an open file to direct I/O, and returns whether it has done so. It does only if the file system confirms that
+/// it supports direct I/O of [`BLOCK_BYTES`], which it can since Linux 6.1.
+#[cfg(target_os = "linux")]
+pub(super) fn try_enable(file: &File) -> bool {
+    use rustix::fs::{AtFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
+
+    let is_supported = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).is_ok_and(|found| {
+        let fits = |alignment: u32| (1..=BLOCK_BYTES).contains(&(alignment as usize));
+        StatxFlags::from_bits_retain(found.stx_mask).contains(StatxFlags::DIOALIGN)
+            && fits(found.stx_dio_mem_align)
+            && fits(found.stx_dio_offset_align)
+    });
+    is_supported && fcntl_getfl(file).and_then(|flags| fcntl_setfl(file, flags | DIRECT)).is_ok()
+}
 
 /// Bytes per read: large enough for good throughput, and small enough not to starve other I/O.
 const READ_LEN: usize = 2 << 20;
@@ -27,10 +38,9 @@ const READ_LEN: usize = 2 << 20;
 /// An aligned read buffer for sequential direct reads of a file.
 #[derive(Debug, Default)]
 pub(super) struct DirectReader {
-    /// The allocation, with one extra block so that an aligned start can be chosen.
-    buffer: Vec<u8>,
-    /// The range of `buffer` that holds valid data.
-    valid_range: Range<usize>,
+    buffer: BlockBuffer,
+    /// The number of valid bytes at the start of `buffer`.
+    valid_len: usize,
     /// The file position of the buffered data.
     file_pos: u64,
     /// Whether the buffered data reaches the end of the file.
@@ -54,23 +64,22 @@ impl DirectReader {
     /// Returns the buffered bytes from file position `pos` onward.
     fn bytes(&self, pos: u64) -> Option<&[u8]> {
         let skip = usize::try_from(pos.checked_sub(self.file_pos)?).ok()?;
-        self.buffer.get(self.valid_range.clone())?.get(skip..)
+        self.buffer.bytes().get(skip..self.valid_len)
     }
 
     fn fill(&mut self, file: &File, pos: u64, len: usize) -> io::Result<()> {
-        let skip = (pos % ALIGNMENT_BYTES as u64) as usize;
-        let len = (skip + len).max(READ_LEN).next_multiple_of(ALIGNMENT_BYTES);
-        resize_with_zeros(&mut self.buffer, len + ALIGNMENT_BYTES);
-        let start = self.buffer.as_ptr().align_offset(ALIGNMENT_BYTES);
-        (self.valid_range, self.file_pos, self.reaches_eof) = (start..start, pos - skip as u64, false);
-        let blocks = self.buffer.get_mut(start..start + len).unwrap_or_default();
+        let skip = (pos % BLOCK_BYTES as u64) as usize;
+        let len = (skip + len).max(READ_LEN).next_multiple_of(BLOCK_BYTES);
+        self.buffer.grow_to(len);
+        (self.valid_len, self.file_pos, self.reaches_eof) = (0, pos - skip as u64, false);
+        let blocks = self.buffer.bytes_mut().get_mut(..len).unwrap_or_default();
         let mut filled = 0;
         while let Some(rest) = blocks.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match file.read_at(rest, self.file_pos + filled as u64) {
                 Ok(read) => {
                     filled += read;
                     // A partial block only occurs at the end of the file.
-                    self.reaches_eof = read == 0 || filled % ALIGNMENT_BYTES != 0;
+                    self.reaches_eof = read == 0 || filled % BLOCK_BYTES != 0;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -79,7 +88,7 @@ impl DirectReader {
                 break;
             }
         }
-        self.valid_range = start..start + filled;
+        self.valid_len = filled;
         Ok(())
     }
 }
@@ -107,6 +116,23 @@ mod tests {
                 let expected = content.get(pos..(pos + len).min(content.len())).unwrap_or_default();
                 assert_eq!(&buffer[..read], expected, "{len} bytes at {pos}");
             }
+        }
+    }
+
+    #[test]
+    fn direct_write_is_visible_to_a_reader_that_has_cached_the_old_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, path) = (RealDisk::default(), dir.path().join("x"));
+        let file = disk.open(&path, OpenMode::Create).unwrap();
+        if !file.try_bypass_page_cache() {
+            return println!("skipped: this file system does not support direct writes");
+        }
+        let mut blocks = crate::sys::BlockBuffer::zeroed(8192);
+        for byte in [1, 2] {
+            blocks.bytes_mut().fill(byte);
+            file.write_at(blocks.bytes(), 0).unwrap();
+            file.sync(SyncPoint::Journal).unwrap();
+            assert_eq!(std::fs::read(&path).unwrap(), [byte; 8192]);
         }
     }
 }
