@@ -43,6 +43,11 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
         true
     }
 
+    /// Returns how many threads may share the work on many files. With one, the operations have a repeatable order.
+    fn parallelism(&self) -> usize {
+        1
+    }
+
     /// Creates `dir`, and succeeds if it already exists. Missing parents are created too, except inside a data
     /// directory that is pinned on Unix.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;

@@ -8,6 +8,7 @@
 //! - [`write_atomically`] replaces a small file so that a power loss leaves either the old or the new content.
 //! - [`DiskSpaceReserve`] holds back disk space and inodes for use when the disk is full.
 //! - `SyncMany` syncs several files concurrently, and `FileSystemSync` replaces very many syncs with one `syncfs`.
+//! - [`ParallelParts`] spreads the system calls for hundreds of partitions over several threads.
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
 //! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
 //! - [`PinnedDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
@@ -24,6 +25,7 @@ mod erased_error;
 mod faulty;
 mod file;
 mod lock;
+mod parallel;
 #[cfg(any(not(unix), thalweg_portable))]
 mod portable;
 #[allow(unsafe_code, reason = "the prefetch instruction; see the SAFETY comments")]
@@ -58,6 +60,7 @@ pub(crate) use file::replace::{
     write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
+pub(crate) use parallel::ParallelParts;
 pub(crate) use prefetch::{prefetch, prefetch_lines};
 pub(crate) use running_mark::{RUNNING_MARKER_FILE, RunningMarker};
 #[cfg(feature = "simulation")]

@@ -39,6 +39,7 @@ const THREADS: &[&str] = &[
     "ipc/client/mod.rs",
     "kafka/threads.rs",
     "server/threads.rs",
+    "sys/parallel.rs",
     "socket/listener.rs",
     "sys/sync/sync_pool.rs",
 ];

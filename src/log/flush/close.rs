@@ -23,7 +23,7 @@ use crate::log::log::Log;
 use crate::log::producer::manager::write_snapshot;
 use crate::segment::Segment;
 use crate::sync::Arc;
-use crate::sys::{DirectoryScope, Disk, DiskFile, SyncPoint};
+use crate::sys::{DirectoryScope, Disk, DiskFile, ParallelParts, SyncPoint};
 
 impl Log {
     /// Closes logs of the same data directory: rejects further appends, syncs everything, and writes the index files
@@ -31,7 +31,7 @@ impl Log {
     pub(crate) fn close_together(logs: &[&Log]) -> Vec<Result<()>> {
         let needs_seal: Vec<_> = logs.iter().map(|log| log.stop_writing()).collect();
         let unsealed = logs.iter().zip(&needs_seal).filter(|(_, needs_seal)| matches!(needs_seal, Ok(true)));
-        seal_together(&unsealed.map(|(log, _)| *log).collect::<Vec<_>>());
+        seal_in_parallel(&unsealed.map(|(log, _)| *log).collect::<Vec<_>>());
         let finish = |(log, needs_seal): (&&Log, Result<bool>)| {
             if needs_seal? {
                 log.checkpointer.seal_and_checkpoint(log, SegmentSealScope::All)?; // returns at once unless the log dropped out
@@ -63,13 +63,20 @@ impl Log {
 }
 
 /// Seals the active segments of `logs` and writes their checkpoints, except for the logs that drop out.
-fn seal_together(logs: &[&Log]) {
+fn seal_in_parallel(logs: &[&Log]) {
     let Some(first) = logs.first() else { return };
-    let disk = &*first.context.disk;
-    let groups = logs.chunks(first.context.open_files.max_files_per_sync());
+    let (disk, open_files) = (&*first.context.disk, &first.context.open_files);
+    let parts = ParallelParts::new(logs, open_files.max_threads_for_syncs(disk));
+    parts.map(|logs| seal_together(disk, logs, open_files.max_files_per_sync() / parts.count()));
+}
+
+/// Performs the steps for one thread's share of the logs.
+fn seal_together(disk: &dyn Disk, logs: &[&Log], logs_per_sync: usize) {
+    let groups = logs.chunks(logs_per_sync.max(1));
     let replaced: Vec<_> = groups.flat_map(|logs| replace_checkpoints(disk, logs)).collect();
     let dirs: Vec<_> = replaced.iter().map(|closing| &*closing.log.context.dir).collect();
     let synced = disk.sync_dirs_together(&dirs, SyncPoint::CheckpointName);
+    let _scope = DirectoryScope::enter();
     for (closing, synced) in replaced.into_iter().zip(synced) {
         if let Some(closing) = closing.continue_after(synced) {
             closing.finish();
@@ -79,7 +86,9 @@ fn seal_together(logs: &[&Log]) {
 
 /// Writes, syncs and renames the checkpoints of `logs`, and returns the logs for which that succeeded.
 fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<'a>> {
+    let scope = DirectoryScope::enter();
     let (closing, files): (Vec<_>, Vec<_>) = logs.iter().filter_map(|log| ClosingLog::begin(log)).unzip();
+    drop(scope);
     let segments: Vec<_> = closing.iter().map(|closing| Arc::clone(&closing.active)).collect();
     let segments_synced = Segment::sync_concurrently(disk, &segments, SyncPoint::SealedSegment);
     let files_synced = disk.sync_together(&files.iter().map(|file| &**file).collect::<Vec<_>>(), SyncPoint::Checkpoint);
@@ -91,10 +100,10 @@ fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<
                 closing.drop_out();
                 return None;
             }
-            let _scope = DirectoryScope::enter();
             let renamed = file_synced.and_then(|()| checkpoint.rename_into_place(disk, &log.context.dir));
             closing.continue_after(renamed)
         };
+    let _scope = DirectoryScope::enter();
     closing.into_iter().zip(segments_synced.into_iter().zip(files_synced)).filter_map(replace).collect()
 }
 
@@ -123,7 +132,6 @@ impl<'a> ClosingLog<'a> {
             return None;
         }
         log.writer.lock().release_file();
-        let _scope = DirectoryScope::enter();
         active.trim_preallocated_tail().ok()?;
         write_snapshot(log, SegmentSealScope::All); // the sync of the directory also covers this file's name
         let checkpoint = build_checkpoint(log, position.end.offset, log.log_start(), position.base, position.end);
@@ -151,7 +159,6 @@ impl<'a> ClosingLog<'a> {
     /// Performs the last step, after the checkpoint has become durable.
     fn finish(mut self) {
         let ClosingLog { log, position, .. } = self;
-        let _scope = DirectoryScope::enter();
         self.active.seal_after_sync();
         self.checkpoint.update_redundant_copy(&*log.context.disk, &log.context.dir);
         log.checkpointer.publish_checkpoint(&mut self.sealing, position.end.offset, Some(position));

@@ -149,6 +149,12 @@ impl OpenFiles {
         (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX)
     }
 
+    /// Returns among how many threads such an operation may divide those files. A small share would make its syncs slower.
+    pub(crate) fn max_threads_for_syncs(&self, disk: &dyn crate::sys::Disk) -> usize {
+        const FILES_PER_THREAD_MIN: usize = 96;
+        disk.parallelism().min(self.max_files_per_sync() / FILES_PER_THREAD_MIN)
+    }
+
     /// Forbids opening further files by path. Files that are already open stay open.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);

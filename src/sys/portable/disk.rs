@@ -33,6 +33,10 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
+    fn parallelism(&self) -> usize {
+        crate::sys::parallel::threads_for_real_files()
+    }
+
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir)
     }

@@ -156,6 +156,12 @@ impl SimulatedDisk {
         self.state.lock().ignores_drop_cache = true;
     }
 
+    /// Lets a broker divide the work on hundreds of partitions among up to `threads` threads, as it does on a real disk.
+    /// The default is 1, because the order of the operations otherwise differs between runs.
+    pub fn set_parallelism(&self, threads: usize) {
+        self.state.lock().parallelism = threads;
+    }
+
     /// Gives all files the same cache identity from now on, so that the engine cannot detect a reboot or distinguish a
     /// file from its copy.
     pub fn switch_off_cache_identity(&self) {
@@ -195,6 +201,10 @@ impl SimulatedDisk {
 }
 
 impl Disk for SimulatedDisk {
+    fn parallelism(&self) -> usize {
+        self.state.lock().parallelism
+    }
+
     fn page_cache_identity(&self, path: &Path) -> Option<String> {
         let mut state = self.state.lock();
         if state.is_process_killed {

@@ -41,6 +41,7 @@ pub(super) struct DiskState {
     pub(super) ignores_drop_cache: bool,
     pub(super) has_page_cache_identity: bool,
     pub(super) is_page_cache_pinned: bool,
+    pub(super) parallelism: usize,
     /// Whether the process counts as killed, so that all its operations fail.
     pub(super) is_process_killed: bool,
     /// Limit on the total size of all files, in bytes.
@@ -88,6 +89,7 @@ impl DiskState {
             ignores_drop_cache: false,
             has_page_cache_identity: true,
             is_page_cache_pinned: false,
+            parallelism: 1,
             is_process_killed: false,
             capacity: None,
             used_bytes: 0,

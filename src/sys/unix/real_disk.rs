@@ -113,6 +113,10 @@ impl Disk for RealDisk {
         mount(dir).is_some_and(|found| dir.parent().and_then(mount) == Some(found))
     }
 
+    fn parallelism(&self) -> usize {
+        crate::sys::parallel::threads_for_real_files()
+    }
+
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         let resolved = self.resolve_for_modification(dir)?;
         if resolved.is_outside_data_dir() {

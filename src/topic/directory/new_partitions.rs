@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_FILE, Checkpoint, LeaderEpochs, Log, LogContext};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{DirectoryScope, DiskFile, OpenMode, SyncPoint, is_out_of_handles};
+use crate::sys::{DirectoryScope, DiskFile, OpenMode, ParallelParts, SyncPoint, is_out_of_handles};
 use crate::topic::partition::Partition;
 use crate::types::TopicPartition;
 
@@ -26,6 +26,9 @@ const FILES_TO_SYNC: usize = 3;
 
 /// A partition whose files are written, but not yet synced.
 type UnsyncedPartition<'a> = (&'a LogContext, [Arc<dyn DiskFile>; FILES_TO_SYNC]);
+
+/// On failure, the partition that could not be created and the cause.
+type CreationResult<'a> = std::result::Result<(), (&'a LogContext, io::Error)>;
 
 impl DirectoryLayout {
     /// Durably creates the partitions `numbers` of a topic. Their directories must not exist yet.
@@ -58,20 +61,18 @@ impl DirectoryLayout {
 
     /// Creates the directories of `logs` with their files, and makes all of that durable.
     fn create_directories(&self, logs: &[LogContext], topic: &TopicFile) -> Result<()> {
-        let partitions_per_sync = (self.open_files.max_files_per_sync() / FILES_TO_SYNC).max(1);
-        let mut unsynced = Vec::new();
-        for log in logs {
-            if unsynced.len() == partitions_per_sync {
-                self.sync_and_close(&mut unsynced)?;
-            }
-            let mut written = self.write_files(&log.dir, topic);
-            if !unsynced.is_empty() && written.as_ref().is_err_and(is_out_of_handles) {
-                self.sync_and_close(&mut unsynced)?;
-                written = self.write_files(&log.dir, topic);
-            }
-            unsynced.push((log, written.map_err(|error| creation_error(log, error))?));
+        let partitions_per_sync = self.open_files.max_files_per_sync() / FILES_TO_SYNC;
+        let parts = ParallelParts::new(logs, self.open_files.max_threads_for_syncs(&*self.disk));
+        let partitions_per_sync = (partitions_per_sync / parts.count()).max(1);
+        let create = |logs| self.write_and_sync_files(logs, topic, partitions_per_sync);
+        for (logs, created) in parts.map(|logs| (logs, create(logs))) {
+            let created = match created {
+                // The other threads may have held the last descriptors, and have closed them by now.
+                Err((_, error)) if parts.count() > 1 && is_out_of_handles(&error) => create(logs),
+                created => created,
+            };
+            created.map_err(|(log, error)| creation_error(log, error))?;
         }
-        self.sync_and_close(&mut unsynced)?;
         let dirs: Vec<_> = logs.iter().map(|log| &*log.dir).collect();
         for (log, synced) in logs.iter().zip(self.disk.sync_dirs_together(&dirs, SyncPoint::PartitionFileName)) {
             synced.map_err(|error| creation_error(log, error))?;
@@ -79,9 +80,32 @@ impl DirectoryLayout {
         self.sync(SyncPoint::PartitionName)
     }
 
+    /// Creates the directories of `logs`, and makes the content of their files durable.
+    fn write_and_sync_files<'a>(
+        &self,
+        logs: &'a [LogContext],
+        topic: &TopicFile,
+        partitions_per_sync: usize,
+    ) -> CreationResult<'a> {
+        let mut unsynced = Vec::new();
+        for logs in logs.chunks(partitions_per_sync) {
+            let scope = DirectoryScope::enter();
+            for log in logs {
+                let mut written = self.write_files(&log.dir, topic);
+                if !unsynced.is_empty() && written.as_ref().is_err_and(is_out_of_handles) {
+                    self.sync_and_close(&mut unsynced)?;
+                    written = self.write_files(&log.dir, topic);
+                }
+                unsynced.push((log, written.map_err(|error| (log, error))?));
+            }
+            drop(scope);
+            self.sync_and_close(&mut unsynced)?;
+        }
+        Ok(())
+    }
+
     /// Creates one directory with its files, and returns those that must be synced.
     fn write_files(&self, dir: &Path, topic: &TopicFile) -> io::Result<[Arc<dyn DiskFile>; FILES_TO_SYNC]> {
-        let _scope = DirectoryScope::enter();
         self.disk.create_dir(dir)?;
         self.disk.open(&segment_path(dir, 0, SegmentFile::Log), OpenMode::Create)?; // empty, so there is no data to sync
         let write = |name: &str, content: String| {
@@ -97,11 +121,11 @@ impl DirectoryLayout {
 
     /// Syncs the files of `partitions`, and empties that list. The files stay open until then, because the kernel may
     /// forget the write-back error of a closed file.
-    fn sync_and_close(&self, partitions: &mut Vec<UnsyncedPartition<'_>>) -> Result<()> {
+    fn sync_and_close<'a>(&self, partitions: &mut Vec<UnsyncedPartition<'a>>) -> CreationResult<'a> {
         let (logs, files): (Vec<_>, Vec<_>) =
             partitions.iter().flat_map(|(log, files)| files.iter().map(|file| (*log, &**file))).unzip();
         for (log, synced) in logs.into_iter().zip(self.disk.sync_together(&files, SyncPoint::PartitionFile)) {
-            synced.map_err(|error| creation_error(log, error))?;
+            synced.map_err(|error| (log, error))?;
         }
         partitions.clear();
         Ok(())

@@ -30,6 +30,7 @@ mod many_partitions;
 mod metadata_files;
 mod model;
 mod negative_controls;
+mod parallel_files;
 mod random;
 mod removed_segments;
 mod scenario;

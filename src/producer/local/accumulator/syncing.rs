@@ -5,6 +5,7 @@ use crate::error::Result;
 use crate::producer::local::batch::SentBatch;
 use crate::producer::local::producer_core::ProducerCore;
 use crate::sync::{Arc, Ordering};
+use crate::sys::ParallelParts;
 use crate::topic::{Partition, UnwrittenProducerBatches};
 use crate::types::Offset;
 
@@ -25,7 +26,9 @@ impl PartitionQueue {
     /// The errors of other partitions are left to the acknowledgements of their own records.
     pub(in crate::producer) fn sync_pending_records(self: &Arc<Self>, batch: &SentBatch) -> Result<()> {
         let Some(core) = self.core.upgrade() else { return Ok(()) };
-        let (was_listed, mut targets) = self.write_other_unsynced_queues(&core);
+        let (was_listed, others) = self.take_other_unsynced_queues(&core);
+        let parts = ParallelParts::new(&others, batch.partition.disk_parallelism());
+        let mut targets = if parts.count() > 1 { write_in_parallel(&parts) } else { write_one_by_one(&core, &others) };
         if !targets.is_empty() {
             targets.extend(self.write_for_sync(&core));
             core.engine.topics.flusher().sync_thread.sync_to(&targets);
@@ -40,29 +43,22 @@ impl PartitionQueue {
     /// Like [`sync_pending_records`](PartitionQueue::sync_pending_records), but leaves the syncs to the flush thread.
     pub(in crate::producer) fn start_sync_of_pending_records(self: &Arc<Self>, batch: &SentBatch) {
         let Some(core) = self.core.upgrade() else { return };
-        let (was_listed, mut targets) = self.write_other_unsynced_queues(&core);
+        let (was_listed, others) = self.take_other_unsynced_queues(&core);
+        let mut targets = write_one_by_one(&core, &others);
         if was_listed || !batch.is_completed() || !targets.is_empty() {
             targets.extend(self.write_for_sync(&core));
             Partition::request_immediate_syncs(&targets);
         }
     }
 
-    /// Takes the producer's unsynced queues, and writes the batches of all except this one. Returns whether this queue
-    /// was among them, and the partitions that the caller must sync.
-    fn write_other_unsynced_queues(self: &Arc<Self>, core: &ProducerCore) -> (bool, Vec<SyncTarget>) {
+    /// Takes the producer's unsynced queues. Returns whether this queue was among them, and the others, which the caller
+    /// must write.
+    fn take_other_unsynced_queues(self: &Arc<Self>, core: &ProducerCore) -> (bool, Vec<Arc<PartitionQueue>>) {
         let (was_listed, others) = core.unsynced.take(self);
         if was_listed {
             self.is_listed_as_unsynced.store(false, Ordering::Release);
         }
-        let write = |queue: &Arc<PartitionQueue>| {
-            queue.is_listed_as_unsynced.store(false, Ordering::Release);
-            queue.write_all_batches(core)
-        };
-        let partitions: Vec<_> = others.iter().map(write).collect();
-        // Read the ends only now, so that they include the batches that the linger timer has written meanwhile. Each
-        // batch that is missed costs its waiter another sync.
-        let targets = others.iter().zip(partitions).filter_map(|(queue, partition)| queue.sync_target(partition?));
-        (was_listed, targets.collect())
+        (was_listed, others)
     }
 
     /// Closes the open batch and writes all batches, unless another thread is already writing. Returns what the caller
@@ -85,4 +81,37 @@ impl PartitionQueue {
         let end = self.last_append_end_offset.load(Ordering::Acquire);
         (partition.durable_end_offset() < end).then_some((partition, end))
     }
+}
+
+/// Writes the batches of unsynced `queues`, and returns the partitions that the caller must sync.
+fn write_one_by_one(core: &ProducerCore, queues: &[Arc<PartitionQueue>]) -> Vec<SyncTarget> {
+    let write = |queue: &Arc<PartitionQueue>| {
+        queue.is_listed_as_unsynced.store(false, Ordering::Release);
+        queue.write_all_batches(core)
+    };
+    let partitions: Vec<_> = queues.iter().map(write).collect();
+    // Read the ends only now, so that they include the batches that the linger timer has written meanwhile. Each
+    // batch that is missed costs its waiter another sync.
+    queues.iter().zip(partitions).filter_map(|(queue, partition)| queue.sync_target(partition?)).collect()
+}
+
+/// Like [`write_one_by_one`], on several threads. Callbacks and wakers run afterwards, on the calling thread. The sync
+/// wakes the threads that wait for the partitions.
+fn write_in_parallel(queues: &ParallelParts<'_, Arc<PartitionQueue>>) -> Vec<SyncTarget> {
+    let written = queues.map(|queues| {
+        let (mut targets, mut awaited) = (Vec::with_capacity(queues.len()), Vec::new());
+        for queue in queues {
+            queue.is_listed_as_unsynced.store(false, Ordering::Release);
+            if queue.write() {
+                awaited.push(queue);
+            }
+            let partition = queue.state.lock().partition.clone();
+            targets.extend(partition.and_then(|partition| queue.sync_target(partition)));
+        }
+        (targets, awaited)
+    });
+    for queue in written.iter().flat_map(|(_, awaited)| awaited) {
+        queue.notify_written();
+    }
+    written.into_iter().flat_map(|(targets, _)| targets).collect()
 }
