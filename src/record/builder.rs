@@ -315,7 +315,7 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> Option<usize> {
-        // A bare value needs only one call, the final copy. Its own instance therefore keeps everything in registers.
+        // A separate inlined copy for a bare value keeps everything in registers, because its only call comes last.
         if key.is_none() && headers.is_empty() {
             return self.encode_short_record(len_max, timestamp, None, value, &[]);
         }

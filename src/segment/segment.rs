@@ -11,8 +11,8 @@ use super::reader::{ReaderLivenessToken, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
-    AppendFile, AppendFileOptions, DirectoryScope, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint,
-    WriteFailure, WriteMap, replace_with_copy,
+    AppendFile, AppendFileOptions, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, WriteFailure,
+    WriteMap, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -384,9 +384,7 @@ impl Segment {
         let mut files = self.files.lock();
         let end = self.written_end();
         let SegmentContext { disk, open_files, .. } = &self.context;
-        let scope = DirectoryScope::enter();
         if disk.entry(&self.path())?.names > 1 {
-            drop(scope); // the copy can take long
             // The file is hard-linked into a backup, which must not see new appends, so replace it with a copy.
             replace_with_copy(&**disk, &self.path(), u64::from(end.file_pos), SyncPoint::UnsharedSegment)?;
             disk.sync_dir(&self.context.dir, SyncPoint::UnsharedSegmentName)?;

@@ -6,6 +6,9 @@
 use std::num::NonZero;
 use std::thread;
 
+use tracing::subscriber::NoSubscriber;
+use tracing::{Span, dispatcher};
+
 use crate::sync::OnceLock;
 
 /// A thread starts only for this many items. Starting it costs about as much as writing to ten files.
@@ -48,10 +51,16 @@ impl<'a, T: Sync> ParallelParts<'a, T> {
         }
         let mut parts = self.items.chunks(self.items.len().div_ceil(self.count));
         let (first, work) = (parts.next().unwrap_or_default(), &work);
+        let (subscriber, span) = (&dispatcher::get_default(Clone::clone), &Span::current());
+        let work_in_span = move |part| {
+            // Setting any subscriber would switch off `tracing`'s fallback to the `log` crate for good.
+            let _subscriber = (!subscriber.is::<NoSubscriber>()).then(|| dispatcher::set_default(subscriber));
+            span.in_scope(|| work(part))
+        };
         thread::scope(|scope| {
             let start = |part| {
                 let builder = thread::Builder::new().name("thalweg-files".to_owned());
-                builder.spawn_scoped(scope, move || work(part)).map_err(|_| part)
+                builder.spawn_scoped(scope, move || work_in_span(part)).map_err(|_| part)
             };
             let others: Vec<_> = parts.map(start).collect();
             let mut results = vec![work(first)];

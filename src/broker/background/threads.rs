@@ -12,6 +12,8 @@
 //! - `thalweg-clean` runs the periodic tasks: it checks that the data directory has not been replaced, enforces
 //!   retention, compacts logs, updates checkpoints, and expires idle producers and old committed offsets.
 //!
+//! The threads `thalweg-files` are not among them: they [help one call](crate::sys::ParallelParts), and end with it.
+//!
 //! If a task panics, the task fails but its thread keeps running. A partition that the task was working on rejects
 //! further appends. If the task that writes lingering producer batches panics, an unwritten batch waits until the timer
 //! next fires for it, or until a caller waits for it.

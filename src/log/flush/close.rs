@@ -62,11 +62,12 @@ impl Log {
     }
 }
 
-/// Seals the active segments of `logs` and writes their checkpoints, except for the logs that drop out.
+/// Seals the active segments of `logs` and writes their checkpoints, except for the logs that drop out. Several
+/// threads share a long list.
 fn seal_in_parallel(logs: &[&Log]) {
     let Some(first) = logs.first() else { return };
     let (disk, open_files) = (&*first.context.disk, &first.context.open_files);
-    let parts = ParallelParts::new(logs, open_files.max_threads_for_syncs(disk));
+    let parts = ParallelParts::new(logs, open_files.max_threads_for_syncs(disk, logs.len()));
     parts.map(|logs| seal_together(disk, logs, open_files.max_files_per_sync() / parts.count()));
 }
 
@@ -76,7 +77,6 @@ fn seal_together(disk: &dyn Disk, logs: &[&Log], logs_per_sync: usize) {
     let replaced: Vec<_> = groups.flat_map(|logs| replace_checkpoints(disk, logs)).collect();
     let dirs: Vec<_> = replaced.iter().map(|closing| &*closing.log.context.dir).collect();
     let synced = disk.sync_dirs_together(&dirs, SyncPoint::CheckpointName);
-    let _scope = DirectoryScope::enter();
     for (closing, synced) in replaced.into_iter().zip(synced) {
         if let Some(closing) = closing.continue_after(synced) {
             closing.finish();
@@ -86,9 +86,7 @@ fn seal_together(disk: &dyn Disk, logs: &[&Log], logs_per_sync: usize) {
 
 /// Writes, syncs and renames the checkpoints of `logs`, and returns the logs for which that succeeded.
 fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<'a>> {
-    let scope = DirectoryScope::enter();
     let (closing, files): (Vec<_>, Vec<_>) = logs.iter().filter_map(|log| ClosingLog::begin(log)).unzip();
-    drop(scope);
     let segments: Vec<_> = closing.iter().map(|closing| Arc::clone(&closing.active)).collect();
     let segments_synced = Segment::sync_concurrently(disk, &segments, SyncPoint::SealedSegment);
     let files_synced = disk.sync_together(&files.iter().map(|file| &**file).collect::<Vec<_>>(), SyncPoint::Checkpoint);
@@ -100,10 +98,10 @@ fn replace_checkpoints<'a>(disk: &dyn Disk, logs: &[&'a Log]) -> Vec<ClosingLog<
                 closing.drop_out();
                 return None;
             }
+            let _scope = DirectoryScope::enter();
             let renamed = file_synced.and_then(|()| checkpoint.rename_into_place(disk, &log.context.dir));
             closing.continue_after(renamed)
         };
-    let _scope = DirectoryScope::enter();
     closing.into_iter().zip(segments_synced.into_iter().zip(files_synced)).filter_map(replace).collect()
 }
 
@@ -132,6 +130,7 @@ impl<'a> ClosingLog<'a> {
             return None;
         }
         log.writer.lock().release_file();
+        let _scope = DirectoryScope::enter();
         active.trim_preallocated_tail().ok()?;
         write_snapshot(log, SegmentSealScope::All); // the sync of the directory also covers this file's name
         let checkpoint = build_checkpoint(log, position.end.offset, log.log_start(), position.base, position.end);
@@ -159,6 +158,7 @@ impl<'a> ClosingLog<'a> {
     /// Performs the last step, after the checkpoint has become durable.
     fn finish(mut self) {
         let ClosingLog { log, position, .. } = self;
+        let _scope = DirectoryScope::enter();
         self.active.seal_after_sync();
         self.checkpoint.update_redundant_copy(&*log.context.disk, &log.context.dir);
         log.checkpointer.publish_checkpoint(&mut self.sealing, position.end.offset, Some(position));

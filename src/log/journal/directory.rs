@@ -182,8 +182,7 @@ impl JournalDirectory {
 
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
     ///
-    /// The file bypasses the page cache if it can, because nothing reads it before a crash. `len` must therefore be a
-    /// multiple of the block size.
+    /// The file bypasses the page cache if it can, because it is rarely read. `len` must be a multiple of the block size.
     pub(super) fn add_file(&self, number: usize, len: usize) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path.join(number.to_string());
         let create = || {

@@ -149,10 +149,11 @@ impl OpenFiles {
         (self.handles.limit / 2).clamp(1, FILES_PER_SYNC_MAX)
     }
 
-    /// Returns among how many threads such an operation may divide those files. A small share would make its syncs slower.
-    pub(crate) fn max_threads_for_syncs(&self, disk: &dyn crate::sys::Disk) -> usize {
-        const FILES_PER_THREAD_MIN: usize = 96;
-        disk.parallelism().min(self.max_files_per_sync() / FILES_PER_THREAD_MIN)
+    /// Returns how many threads may share an operation that syncs `file_count` files. Each thread must still sync enough
+    /// files at once for `syncfs` to replace their individual syncs.
+    pub(crate) fn max_threads_for_syncs(&self, disk: &dyn crate::sys::Disk, file_count: usize) -> usize {
+        const FILES_PER_THREAD_MIN: usize = 80;
+        disk.parallelism().min(self.max_files_per_sync().min(file_count) / FILES_PER_THREAD_MIN)
     }
 
     /// Forbids opening further files by path. Files that are already open stay open.

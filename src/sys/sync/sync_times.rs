@@ -15,11 +15,12 @@ const RECENT_SAMPLES: usize = 256;
 pub(crate) struct SyncTimes {
     count: AtomicU64,
     total_nanos: AtomicU64,
-    /// Ring buffer of the most recent durations, in nanoseconds, because a sync on tmpfs takes less than a nanosecond.
+    /// Ring buffer of the most recent durations, in nanoseconds, because a sync on tmpfs can take less than a microsecond.
     recent_nanos: [AtomicU64; RECENT_SAMPLES],
 }
 
-/// Statistics on the duration of syncs. Files that are synced together count as one sync.
+/// Statistics on the duration of syncs. Files that are synced together count as one sync. The sync of the journal
+/// includes its write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SyncStats {

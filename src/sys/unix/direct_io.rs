@@ -17,8 +17,8 @@ pub(super) const DIRECT: OFlags = OFlags::DIRECT;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 pub(super) const DIRECT: OFlags = OFlags::empty();
 
-/// Switches an open file to direct I/O, and returns whether it has done so. It does only if the file system confirms that
-/// it supports direct I/O of [`BLOCK_BYTES`], which it can since Linux 6.1.
+/// Switches an open file to direct I/O, and returns whether it has done so. The file system must report an alignment of at
+/// most [`BLOCK_BYTES`], which needs Linux 6.1.
 #[cfg(target_os = "linux")]
 pub(super) fn try_enable(file: &File) -> bool {
     use rustix::fs::{AtFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};

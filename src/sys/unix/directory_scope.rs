@@ -1,4 +1,4 @@
-//! Several file operations in subdirectories of the data directory, with one set of checks.
+//! Several file operations in one subdirectory of the data directory, with one set of checks.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -8,11 +8,8 @@ use std::path::{Path, PathBuf};
 
 use crate::sync::Arc;
 
-/// Number of changes that one check of the ownership covers. They take a few milliseconds.
-const CHANGES_PER_OWNERSHIP_CHECK: u32 = 64;
-
-/// A guard under which the calling thread opens a subdirectory only once for consecutive operations in it, and checks the
-/// ownership of the data directory only once for many changes. Those checks otherwise take five times as many system calls as the operations.
+/// A guard under which the calling thread opens a subdirectory only once, and checks the ownership of the data directory
+/// only before its first change. Those checks otherwise take five times as many system calls as the operations.
 ///
 /// The thread must not rename or remove the subdirectory, use another broker, or wait for long while it holds the guard.
 /// A file sync still checks the ownership.
@@ -22,8 +19,7 @@ pub(crate) struct DirectoryScope(PhantomData<*const ()>);
 #[derive(Default)]
 struct ScopeState {
     subdir: Option<(PathBuf, Arc<File>)>,
-    /// Number of further changes that the last check of the ownership covers.
-    covered_changes: u32,
+    is_ownership_checked: bool,
 }
 
 thread_local! {
@@ -44,14 +40,12 @@ impl DirectoryScope {
         Ok(dir)
     }
 
-    /// Calls `check` before a change, unless it has recently succeeded in the thread's scope.
+    /// Calls `check`, unless it has already succeeded in the thread's scope.
     pub(super) fn check_ownership_once(check: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut covered = with_scope(|scope| scope.covered_changes).unwrap_or(0);
-        if covered == 0 {
+        if with_scope(|scope| scope.is_ownership_checked) != Some(true) {
             check()?;
-            covered = CHANGES_PER_OWNERSHIP_CHECK;
+            with_scope(|scope| scope.is_ownership_checked = true);
         }
-        with_scope(|scope| scope.covered_changes = covered - 1);
         Ok(())
     }
 }
@@ -85,13 +79,5 @@ mod tests {
         assert_eq!(["a", "a", "b", "b"].map(operate), [2, 0, 1, 0]);
         drop(scope);
         assert_eq!(["b", "b"].map(operate), [2, 2]);
-    }
-
-    #[test]
-    fn long_scope_notices_a_lost_ownership() {
-        let _scope = DirectoryScope::enter();
-        DirectoryScope::check_ownership_once(|| Ok(())).unwrap();
-        let lost = || DirectoryScope::check_ownership_once(|| Err(io::ErrorKind::NotFound.into()));
-        assert_eq!((0..1000).filter(|_| lost().is_ok()).count(), 63);
     }
 }

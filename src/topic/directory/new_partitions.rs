@@ -62,7 +62,8 @@ impl DirectoryLayout {
     /// Creates the directories of `logs` with their files, and makes all of that durable.
     fn create_directories(&self, logs: &[LogContext], topic: &TopicFile) -> Result<()> {
         let partitions_per_sync = self.open_files.max_files_per_sync() / FILES_TO_SYNC;
-        let parts = ParallelParts::new(logs, self.open_files.max_threads_for_syncs(&*self.disk));
+        let parts =
+            ParallelParts::new(logs, self.open_files.max_threads_for_syncs(&*self.disk, logs.len() * FILES_TO_SYNC));
         let partitions_per_sync = (partitions_per_sync / parts.count()).max(1);
         let create = |logs| self.write_and_sync_files(logs, topic, partitions_per_sync);
         for (logs, created) in parts.map(|logs| (logs, create(logs))) {
@@ -89,7 +90,6 @@ impl DirectoryLayout {
     ) -> CreationResult<'a> {
         let mut unsynced = Vec::new();
         for logs in logs.chunks(partitions_per_sync) {
-            let scope = DirectoryScope::enter();
             for log in logs {
                 let mut written = self.write_files(&log.dir, topic);
                 if !unsynced.is_empty() && written.as_ref().is_err_and(is_out_of_handles) {
@@ -98,7 +98,6 @@ impl DirectoryLayout {
                 }
                 unsynced.push((log, written.map_err(|error| (log, error))?));
             }
-            drop(scope);
             self.sync_and_close(&mut unsynced)?;
         }
         Ok(())
@@ -106,6 +105,7 @@ impl DirectoryLayout {
 
     /// Creates one directory with its files, and returns those that must be synced.
     fn write_files(&self, dir: &Path, topic: &TopicFile) -> io::Result<[Arc<dyn DiskFile>; FILES_TO_SYNC]> {
+        let _scope = DirectoryScope::enter();
         self.disk.create_dir(dir)?;
         self.disk.open(&segment_path(dir, 0, SegmentFile::Log), OpenMode::Create)?; // empty, so there is no data to sync
         let write = |name: &str, content: String| {

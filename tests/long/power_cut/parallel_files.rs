@@ -14,8 +14,8 @@ use thalweg::{TopicConfig, TopicPartition};
 use crate::scenario::Scenario;
 use crate::search_size::search_size;
 
-/// Enough for two threads, also without the waiter's own partition.
-const PARTITIONS: i32 = 100;
+/// Enough for two threads in each of the operations.
+const PARTITIONS: i32 = 160;
 const EMFILE: i32 = 24;
 const ENOSPC: i32 = 28;
 

@@ -28,7 +28,8 @@ impl PartitionQueue {
         let Some(core) = self.core.upgrade() else { return Ok(()) };
         let (was_listed, others) = self.take_other_unsynced_queues(&core);
         let parts = ParallelParts::new(&others, batch.partition.disk_parallelism());
-        let mut targets = if parts.count() > 1 { write_in_parallel(&parts) } else { write_one_by_one(&core, &others) };
+        let mut targets =
+            if parts.count() > 1 { write_in_parallel(&core, &parts) } else { write_one_by_one(&core, &others) };
         if !targets.is_empty() {
             targets.extend(self.write_for_sync(&core));
             core.engine.topics.flusher().sync_thread.sync_to(&targets);
@@ -95,23 +96,28 @@ fn write_one_by_one(core: &ProducerCore, queues: &[Arc<PartitionQueue>]) -> Vec<
     queues.iter().zip(partitions).filter_map(|(queue, partition)| queue.sync_target(partition?)).collect()
 }
 
-/// Like [`write_one_by_one`], on several threads. Callbacks and wakers run afterwards, on the calling thread. The sync
-/// wakes the threads that wait for the partitions.
-fn write_in_parallel(queues: &ParallelParts<'_, Arc<PartitionQueue>>) -> Vec<SyncTarget> {
+/// Like [`write_one_by_one`], on several threads. Callbacks and wakers run afterwards, on the calling thread.
+///
+/// If the linger timer is writing a queue, this waits for it, because a batch that is missed costs its waiter another sync.
+fn write_in_parallel(core: &ProducerCore, queues: &ParallelParts<'_, Arc<PartitionQueue>>) -> Vec<SyncTarget> {
+    let panics = &core.engine.topics.flusher().sync_thread.panics;
     let written = queues.map(|queues| {
         let (mut targets, mut awaited) = (Vec::with_capacity(queues.len()), Vec::new());
         for queue in queues {
             queue.is_listed_as_unsynced.store(false, Ordering::Release);
-            if queue.write() {
-                awaited.push(queue);
+            // Get the partition first. Its batches need a sync even if the queue is retired during the write.
+            let Some(partition) = queue.state.lock().partition.clone() else { continue };
+            let is_awaited = panics.catch("the writing of queued batches", || queue.write()).unwrap_or(true);
+            if is_awaited || !partition.has_nothing_to_notify() {
+                awaited.push((queue, Arc::clone(&partition)));
             }
-            let partition = queue.state.lock().partition.clone();
-            targets.extend(partition.and_then(|partition| queue.sync_target(partition)));
+            targets.extend(queue.sync_target(partition));
         }
         (targets, awaited)
     });
-    for queue in written.iter().flat_map(|(_, awaited)| awaited) {
+    for (queue, partition) in written.iter().flat_map(|(_, awaited)| awaited) {
         queue.notify_written();
+        partition.wake_waiters();
     }
     written.into_iter().flat_map(|(targets, _)| targets).collect()
 }
