@@ -714,6 +714,11 @@ impl SegmentWriter {
         self.active.file.supports_write_maps()
     }
 
+    /// Continues with the size of writable maps that the writer of the previous segment has reached.
+    pub(crate) fn inherit_write_map_size(&self, previous: &SegmentWriter) {
+        self.active.file.inherit_write_map_size(&previous.active.file);
+    }
+
     /// Unmaps the writable memory map. `Segment::append_mapped` fails until a new map is opened.
     pub(crate) fn close_write_map(&mut self) {
         self.write_map = None;

@@ -337,6 +337,27 @@ mod tests {
     }
 
     #[test]
+    fn new_segment_inherits_size_of_write_maps_only_while_log_is_busy() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = TopicConfig::new().durability(Durability::Os).segment_bytes(1 << 20);
+        let log = open(dir.path(), ReadMode::Mmap, &config);
+        let append_one = || _ = append(&log, log.log_end() as i32, 1000, 1000);
+        // Returns the length of the next segment's file once it has its first map.
+        let roll_and_map = || {
+            log.roll(&mut log.writer.lock()).unwrap();
+            (0..WRITES_BEFORE_MAPPING).for_each(|_| append_one());
+            std::fs::metadata(log.view.load().active().path()).unwrap().len()
+        };
+        (0..900).for_each(|_| append_one());
+        if !has_write_map(&log) {
+            return println!("skipped: the temporary file system does not support mapped appends");
+        }
+        assert_eq!(roll_and_map(), 64 << 10);
+        log.roll_if_due_by_wall_clock(1000).unwrap(); // the periodic check
+        assert_eq!(roll_and_map(), 32 << 10);
+    }
+
+    #[test]
     fn mmap_append_sets_log_append_time() {
         let dir = tempfile::tempdir().unwrap();
         let config = TopicConfig::new().durability(Durability::Os);

@@ -118,8 +118,9 @@ impl Log {
             }
             error
         })?;
-        if let Some(segment_writer) = &writer.segment_writer {
-            segment_writer.add_final_time_index_entry();
+        if let Some(previous) = &writer.segment_writer {
+            previous.add_final_time_index_entry();
+            segment_writer.inherit_write_map_size(previous);
         }
         self.view.replace(writer, self.view.load().with_new_active_segment(Arc::clone(&active)));
         self.context.disk_usage.replace_rolled_segments(0, 1);

@@ -222,6 +222,13 @@ impl AppendFile {
         Ok(())
     }
 
+    /// Continues with the size of writable maps that `previous` has reached, which is the file that this one follows.
+    /// A busy log with small segments would otherwise never use large maps.
+    pub(crate) fn inherit_write_map_size(&self, previous: &AppendFile) {
+        let len = previous.append_lock.lock().write_map_len;
+        self.append_lock.lock().write_map_len = len;
+    }
+
     /// Makes the next writable map start at the minimum size again. Called when appends have become infrequent.
     pub(crate) fn reset_write_map_size(&self) {
         self.append_lock.lock().write_map_len = 0;
@@ -324,7 +331,9 @@ impl AppendFile {
         self.published_len.store(end, Ordering::Release);
         tail.file_end = tail.file_end.max(u64::from(end));
         tail.appended_bytes += u64::from(end - start);
-        tail.write_map_len = 0; // the last map saw little use, so start small again
+        if u64::from(start) < tail.zeroed_end {
+            tail.write_map_len = 0; // the last map saw little use, so start small again
+        }
         if written.is_ok() && self.writes_zeros_ahead && tail.zeroed_end < u64::from(end) {
             self.write_zeros(&*file, &mut tail, end);
         }
