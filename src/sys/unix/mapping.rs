@@ -5,11 +5,11 @@ use std::io;
 use std::ops::Range;
 #[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
-#[cfg(any(target_os = "linux", feature = "server"))]
-use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, Mmap, MmapOptions};
 
+#[cfg(feature = "server")]
+use super::directory_lock::{DeviceAndInode, device_and_inode};
 use super::map_count::MmapPermit;
 #[cfg(target_os = "linux")]
 use super::page_cache::CacheProbe;
@@ -33,7 +33,7 @@ use crate::types::FilePos;
 pub(crate) struct Mapping {
     map: Mmap,
     #[cfg(feature = "server")]
-    device_and_inode: Option<(u64, u64)>,
+    device_and_inode: Option<DeviceAndInode>,
     #[cfg(target_os = "linux")]
     page_cache_probe: CacheProbe,
     /// Number of readable bytes, shared by all maps of an active file. The writer stores it with release ordering after
@@ -52,12 +52,6 @@ pub(crate) fn start_writeback(file: &File, range: Range<u64>) {
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-/// Returns the file's device and inode numbers.
-#[cfg(any(target_os = "linux", feature = "server"))]
-pub(super) fn identity(file: &File) -> Option<(u64, u64)> {
-    file.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
-}
-
 impl Mapping {
     /// Memory-maps `capacity` bytes of `file`. The first `published` bytes must already be written and must never
     /// change. The part of the map beyond the end of the file reserves address space for later appends and uses no
@@ -73,7 +67,7 @@ impl Mapping {
         Ok(Mapping {
             map,
             #[cfg(feature = "server")]
-            device_and_inode: identity(file),
+            device_and_inode: device_and_inode(file),
             #[cfg(target_os = "linux")]
             page_cache_probe: CacheProbe::new(file),
             published: Arc::clone(published),
@@ -84,7 +78,7 @@ impl Mapping {
     /// Returns whether this is a map of `file`. The inode number cannot be reused while the map exists.
     #[cfg(feature = "server")]
     pub(crate) fn is_of(&self, file: &File) -> bool {
-        self.device_and_inode.is_some() && self.device_and_inode == identity(file)
+        self.device_and_inode.is_some() && self.device_and_inode == device_and_inode(file)
     }
 
     /// Returns the length of the map in bytes.

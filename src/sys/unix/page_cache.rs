@@ -15,7 +15,7 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use rustix::param::page_size;
 
 use super::direct_io::DirectReader;
-use super::mapping::identity;
+use super::directory_lock::device_and_inode;
 
 /// Checks whether the pages of a mapped file are in memory. It holds no file descriptor between queries.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl CacheProbe {
         };
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOFOLLOW;
         let file = open(path.as_c_str(), flags, Mode::empty()).ok().map(File::from);
-        let file = file.filter(|file| identity(file) == *expected);
+        let file = file.filter(|file| device_and_inode(file) == *expected);
         file.and_then(|file| read(&file)).unwrap_or_else(|| is_in_page_table(mapped))
     }
 }
