@@ -193,7 +193,7 @@ impl Deliveries {
             let end = run_handler(&job, &mut handler);
             match (job.0, &self.0) {
                 (Acquired::Local(job), Source::Local(pool)) => {
-                    next = pool.exchange(&slot, job, end).map(Delivery::local)
+                    next = pool.exchange(&slot, job, end).map(|job| Delivery(Acquired::Local(job)))
                 }
                 (Acquired::Local(job), _) => job.end(end).detach(),
                 (Acquired::Cluster(job), _) => job.end(end).detach(),

@@ -28,30 +28,31 @@ const MAX_PROGRESS_BYTES: usize = 256;
 #[derive(Debug)]
 pub struct Delivery(pub(super) Acquired);
 
+/// The variants are boxed, because a worker loop moves a delivery several times for each job.
 #[derive(Debug)]
 pub(super) enum Acquired {
-    Local(LocalDelivery),
-    Remote(RemoteDelivery),
-    Cluster(ClusterDelivery),
+    Local(Box<LocalDelivery>),
+    Remote(Box<RemoteDelivery>),
+    Cluster(Box<ClusterDelivery>),
 }
 
 impl Delivery {
     pub(super) fn local(job: LocalDelivery) -> Self {
-        Delivery(Acquired::Local(job))
+        Delivery(Acquired::Local(Box::new(job)))
     }
 
     pub(super) fn remote(job: RemoteDelivery) -> Self {
-        Delivery(Acquired::Remote(job))
+        Delivery(Acquired::Remote(Box::new(job)))
     }
 
     pub(super) fn cluster(job: ClusterDelivery) -> Self {
-        Delivery(Acquired::Cluster(job))
+        Delivery(Acquired::Cluster(Box::new(job)))
     }
 
     pub(super) fn lease(&self) -> &dyn Lease {
         match &self.0 {
-            Acquired::Local(job) => job,
-            Acquired::Remote(job) => job,
+            Acquired::Local(job) => &**job,
+            Acquired::Remote(job) => &**job,
             Acquired::Cluster(job) => job.lease(),
         }
     }

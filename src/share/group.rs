@@ -20,7 +20,7 @@ use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
 use crate::log::OffsetSpec;
-use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Guard, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
 use crate::wait::{Timer, Waiters};
@@ -306,6 +306,11 @@ impl ShareGroup {
 
     pub(super) fn rules(&self) -> Option<Arc<GroupRules>> {
         self.rules.load_full()
+    }
+
+    /// Like [`rules`](ShareGroup::rules), but changes no reference count. The guard is meant to be held briefly.
+    pub(super) fn borrow_rules(&self) -> Guard<Option<Arc<GroupRules>>> {
+        self.rules.load()
     }
 
     pub(super) fn hash_key(&self, key: &[u8]) -> u64 {

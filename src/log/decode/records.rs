@@ -175,7 +175,7 @@ impl Records {
         let (next_offset, cursor) = (last.map_or(self.next_offset, |offset| offset + 1), iter.cursor());
         let first = Records {
             partition: self.partition.clone(),
-            slices: self.slices.iter().take(cursor.slice_index + 1).cloned().collect(),
+            slices: self.slices.clone_prefix(cursor.slice_index + 1),
             decompressed: self.decompressed.clone(),
             transactions: self.transactions.clone(),
             start: self.start,
@@ -183,7 +183,9 @@ impl Records {
             next_offset,
         };
         self.start = RecordCursor { slice_index: 0, ..cursor };
-        self.slices = self.slices.iter().skip(cursor.slice_index).cloned().collect();
+        if 0 < cursor.slice_index {
+            self.slices = self.slices.iter().skip(cursor.slice_index).cloned().collect();
+        }
         self.count -= count;
         first
     }

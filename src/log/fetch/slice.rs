@@ -110,24 +110,26 @@ impl AsRef<[u8]> for SegmentSlice {
 #[derive(Clone, Debug)]
 pub(in crate::log) struct InlineList<T> {
     first: [Option<T>; 2],
-    more: Vec<T>,
+    /// Boxed, because lists are moved and dropped for each record of a point read or a job.
+    #[expect(clippy::box_collection, reason = "one word instead of three, and almost always `None`")]
+    more: Option<Box<Vec<T>>>,
 }
 
 impl<T> InlineList<T> {
     pub(in crate::log) const fn new() -> Self {
-        InlineList { first: [None, None], more: Vec::new() }
+        InlineList { first: [None, None], more: None }
     }
 
     #[inline]
     pub(in crate::log) const fn of(item: T) -> Self {
-        InlineList { first: [Some(item), None], more: Vec::new() }
+        InlineList { first: [Some(item), None], more: None }
     }
 
     #[inline]
     pub(in crate::log) fn push(&mut self, item: T) {
         match self.first.iter_mut().find(|slot| slot.is_none()) {
             Some(slot) => *slot = Some(item),
-            None => self.more.push(item),
+            None => self.more.get_or_insert_default().push(item),
         }
     }
 
@@ -137,19 +139,36 @@ impl<T> InlineList<T> {
     }
 
     pub(in crate::log) fn last(&self) -> Option<&T> {
-        self.more.last().or(self.first[1].as_ref()).or(self.first[0].as_ref())
+        self.more().last().or(self.first[1].as_ref()).or(self.first[0].as_ref())
     }
 
     #[inline]
     pub(in crate::log) fn get(&self, index: usize) -> Option<&T> {
         match self.first.get(index) {
             Some(slot) => slot.as_ref(),
-            None => self.more.get(index - self.first.len()),
+            None => self.more().get(index - self.first.len()),
         }
     }
 
     pub(in crate::log) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.first.iter().flatten().chain(&self.more)
+        self.first.iter().flatten().chain(self.more())
+    }
+
+    /// Returns a list with clones of the first `len` items.
+    #[inline]
+    pub(in crate::log) fn clone_prefix(&self, len: usize) -> Self
+    where
+        T: Clone,
+    {
+        match self.get(0) {
+            Some(item) if len == 1 => InlineList::of(item.clone()),
+            _ => self.iter().take(len).cloned().collect(),
+        }
+    }
+
+    #[inline]
+    fn more(&self) -> &[T] {
+        self.more.as_deref().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -176,6 +195,7 @@ mod tests {
             assert!(items.iter().copied().eq(1..=count));
             assert!((0..=count).map_while(|index| items.get(index).copied()).eq(1..=count));
             assert!(items.iter().skip(1).copied().collect::<InlineList<_>>().iter().copied().eq(2..=count));
+            assert!((0..=count).all(|len| items.clone_prefix(len).iter().copied().eq(1..=len)));
             assert!(!items.is_empty());
         }
     }

@@ -17,7 +17,7 @@ use crate::wait::Reply;
 #[derive(Debug)]
 pub(in crate::queue) struct ClusterDelivery {
     record: JobRecord,
-    lease: Box<ClusterLease>,
+    lease: ClusterLease,
 }
 
 /// A delivery that the pool's gate counts.
@@ -33,7 +33,7 @@ struct ClusterLease {
 
 impl ClusterDelivery {
     pub(super) fn new(pool: Arc<ClusterPool>, number: JobNumber, job: Arc<Job>, deadline: Instant) -> Result<Self> {
-        let lease = Box::new(ClusterLease { pool, number, job, deadline, is_released_on_drop: false });
+        let lease = ClusterLease { pool, number, job, deadline, is_released_on_drop: false };
         Ok(ClusterDelivery { record: JobRecord::from_consumed(&lease.job.record)?, lease })
     }
 
@@ -42,7 +42,7 @@ impl ClusterDelivery {
     }
 
     pub(in crate::queue) fn lease(&self) -> &dyn Lease {
-        &*self.lease
+        &self.lease
     }
 
     pub(in crate::queue) fn release_on_drop(&mut self) {

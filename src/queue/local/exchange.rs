@@ -25,7 +25,7 @@ pub(in crate::queue) type ExchangeSlot = Arc<RequestSlot<Exchange>>;
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Exchange {
     /// The finished job, which becomes the next job if there is one.
-    job: Option<LocalDelivery>,
+    job: Option<Box<LocalDelivery>>,
     /// The outcome of the finished job, until it is staged.
     end: Option<AckAction>,
     staged_end: Option<Arc<BatchedStateWrite>>,
@@ -41,9 +41,9 @@ impl JobExchanger {
         &self,
         pool: &WorkerPool,
         slot: &ExchangeSlot,
-        job: LocalDelivery,
+        job: Box<LocalDelivery>,
         end: AckAction,
-    ) -> Option<LocalDelivery> {
+    ) -> Option<Box<LocalDelivery>> {
         let index = job.record().topic_partition().partition().unsigned_abs() as usize % COMBINER_COUNT;
         {
             let mut exchange = slot.lock();
@@ -93,7 +93,7 @@ impl Exchange {
         if let (Some(job), Some(staged)) = (&mut self.job, self.staged_next.take())
             && let Ok(Some(acquired)) = staged.write(wakeups)
         {
-            job.replace_record(*acquired);
+            job.replace_record(acquired);
         }
     }
 

@@ -68,9 +68,9 @@ impl WorkerPool {
     pub(in crate::queue) fn exchange(
         &self,
         slot: &ExchangeSlot,
-        mut job: LocalDelivery,
+        mut job: Box<LocalDelivery>,
         end: End,
-    ) -> Option<LocalDelivery> {
+    ) -> Option<Box<LocalDelivery>> {
         let (action, _) = job.prepare_end(end); // an error has failed the job, and is logged
         self.exchanger.exchange(self, slot, job, action)
     }

@@ -219,7 +219,7 @@ impl SharePartition {
         let mut writer = self.writer.lock();
         drop(self.lock_state_if_open()?);
         let ranges = acknowledged_ranges(offset_runs);
-        writer.append_update(Update { ranges: ranges.clone(), ..Update::default() }, now)?;
+        writer.append_update(&mut Update { ranges: ranges.clone(), ..Update::default() }, now)?;
         let (start, done_count) = {
             let in_flight = &mut self.state.lock().in_flight;
             for range in &ranges {
@@ -227,8 +227,8 @@ impl SharePartition {
             }
             (Some(in_flight.start()), Some(i32::try_from(in_flight.finished_count()).unwrap_or(i32::MAX)))
         };
-        let end =
-            writer.append_update(Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
+        let end = writer
+            .append_update(&mut Update { start, delivery_complete_count: done_count, ..Update::default() }, now)?;
         if writer.needs_snapshot() {
             // Ignore a failure to write the snapshot. It is attempted again after the next state update.
             let _ = self.write_snapshot(&mut writer, false);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{BatchedStateWrite, SharePartition, SharePartitionState, micros};
 use crate::error::Result;
-use crate::share::in_flight::{ClockReading, DeliveryRange, Micros, StateAfterDelivery, StateChange};
+use crate::share::in_flight::{DeliveryRange, Micros, StateAfterDelivery, StateChange};
 use crate::share::settings::rules::GroupRules;
 use crate::share::wakeups::DeferredWakeups;
 use crate::sync::Arc;
@@ -91,8 +91,8 @@ impl SharePartition {
         state: &mut SharePartitionState,
         actions: impl IntoIterator<Item = (DeliveryRange, AckAction)>,
     ) -> Arc<BatchedStateWrite> {
-        let (rules, now) = (self.group.rules(), self.group.context.read_clocks());
-        state.last_activity = now.monotonic;
+        let (rules, now) = (self.group.borrow_rules(), self.now());
+        state.last_activity = now;
         for (range, action) in actions {
             self.mark_delivery_ended(state, range, action, rules.as_deref(), now);
         }
@@ -105,7 +105,7 @@ impl SharePartition {
         range: DeliveryRange,
         action: AckAction,
         rules: Option<&GroupRules>,
-        now: ClockReading,
+        now: Micros,
     ) {
         if !matches!(action, AckAction::Accept) && state.in_flight.first_withdrawn(range.first, range.last).is_some() {
             for (part, is_withdrawn) in state.in_flight.split_at_withdrawn(range) {
@@ -120,9 +120,9 @@ impl SharePartition {
         }
         let len = u64::try_from(range.record_count).unwrap_or(0);
         let rejected_state = rules.map_or(StateAfterDelivery::Archived, GroupRules::state_after_rejection);
-        let since = state.in_flight.acquired_at(range.first).unwrap_or(now.monotonic);
+        let since = state.in_flight.acquired_at(range.first).unwrap_or(now);
         state.counters.processing_time =
-            state.counters.processing_time.saturating_add(now.monotonic.saturating_sub(since).saturating_mul(len));
+            state.counters.processing_time.saturating_add(now.saturating_sub(since).saturating_mul(len));
         let may_be_retried = matches!(action, AckAction::Release | AckAction::Fail(_));
         let attempts = if may_be_retried { state.in_flight.counted_delivery_attempts_of(range) } else { 0 };
         let is_exhausted = rules.is_some_and(|rules| rules.delivery_limit <= attempts);
@@ -145,12 +145,12 @@ impl SharePartition {
                 state.in_flight.end_delivery(range, |_| {
                     let seed = range.first.cast_unsigned() ^ range.delivery_id.rotate_left(32);
                     let wait = rules.map_or(Duration::ZERO, |rules| rules.retry_backoff(attempts, seed));
-                    if is_exhausted { rejected_state } else { delayed_retry_state(wait, true, now) }
+                    if is_exhausted { rejected_state } else { self.delayed_retry_state(wait, true, now) }
                 })
             }
             AckAction::Postpone(delay) => {
                 state.counters.released += len;
-                state.in_flight.end_delivery(range, |_| delayed_retry_state(delay, false, now))
+                state.in_flight.end_delivery(range, |_| self.delayed_retry_state(delay, false, now))
             }
             AckAction::ReleaseUncounted => {
                 state.counters.released += len;
@@ -195,7 +195,7 @@ impl SharePartition {
             if held.is_empty() {
                 return Ok(0);
             }
-            let now = self.group.context.read_clocks();
+            let now = self.now();
             let rules = self.group.rules();
             let len = held.iter().map(|range| u64::try_from(range.record_count).unwrap_or(0)).sum();
             for range in held {
@@ -218,7 +218,7 @@ impl SharePartition {
             if expired.is_empty() {
                 return Ok(());
             }
-            let (rules, wall) = (self.group.rules(), self.group.context.clock.now());
+            let rules = self.group.rules();
             for range in expired {
                 if let Some((held, key)) = state.in_flight.handler_delivery_and_key_hash(range.first) {
                     overrunning.push(range.first);
@@ -237,13 +237,7 @@ impl SharePartition {
                 }
                 state.counters.expired += u64::try_from(range.record_count).unwrap_or(0);
                 let reason = "the worker did not finish in time".to_owned();
-                self.mark_delivery_ended(
-                    &mut state,
-                    range,
-                    AckAction::Fail(reason),
-                    rules.as_deref(),
-                    ClockReading { monotonic: now, wall },
-                );
+                self.mark_delivery_ended(&mut state, range, AckAction::Fail(reason), rules.as_deref(), now);
             }
             Arc::clone(&state.next_write)
         };
@@ -262,13 +256,13 @@ impl SharePartition {
         }
         self.write_state_changes(&round).map(drop)
     }
-}
 
-fn delayed_retry_state(wait: Duration, counts_as_attempt: bool, now: ClockReading) -> StateAfterDelivery {
-    let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
-    StateAfterDelivery::Delayed {
-        until: now.monotonic.saturating_add(micros(wait)),
-        not_before: now.wall.saturating_add(millis),
-        counts_as_attempt,
+    fn delayed_retry_state(&self, wait: Duration, counts_as_attempt: bool, now: Micros) -> StateAfterDelivery {
+        let millis = Timestamp::try_from(wait.as_millis()).unwrap_or(Timestamp::MAX);
+        StateAfterDelivery::Delayed {
+            until: now.saturating_add(micros(wait)),
+            not_before: self.group.context.clock.now().saturating_add(millis),
+            counts_as_attempt,
+        }
     }
 }

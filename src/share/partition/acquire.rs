@@ -148,7 +148,7 @@ impl SharePartition {
         request: AcquireRequest,
     ) -> Result<Option<StagedAcquisition>> {
         let _rules = self.group.read_lock_rules();
-        let Some(rules) = &self.group.rules() else { return Ok(None) };
+        let Some(rules) = &*self.group.borrow_rules() else { return Ok(None) };
         let staged = |acquired, round| Some(StagedAcquisition { share_partition: Arc::clone(self), acquired, round });
         let mut reader = self.reader.lock();
         reader.set_isolation_level(rules.isolation_level);

@@ -131,6 +131,9 @@ pub(crate) struct DeliveryCounters {
 #[derive(Debug, Default)]
 pub(crate) struct BatchedStateWrite(OnceLock<Result<PendingWrite>>);
 
+/// The largest list of state changes whose allocation is kept for the next write.
+const REUSED_CHANGES_MAX: usize = 16;
+
 /// The delay before a failed write to the state log is retried.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -231,7 +234,7 @@ impl SharePartition {
             let now = shared.clock.now();
             // This thread holds `writer`, so no other append is in progress. Since `round` has no result yet, it must
             // be `state.next_write`, and its changes are in `unwritten_changes`, unless its write has panicked.
-            let (changes, update, ended) = {
+            let (mut changes, mut update, ended) = {
                 let mut state = self.state.lock();
                 if !std::ptr::eq::<BatchedStateWrite>(round, &*state.next_write) {
                     return Err(Error::storage("a write of the share group's state panicked; reopen the broker"));
@@ -259,10 +262,10 @@ impl SharePartition {
             // Do not write if the share-partition was closed or deleted. After a deletion, an update would follow the
             // tombstone and bring the state back.
             let outcome = ended.map_or(Ok(()), Err).and_then(|()| self.check_exists());
-            let outcome = outcome.and_then(|()| writer.append_update(update, now));
+            let outcome = outcome.and_then(|()| writer.append_update(&mut update, now));
             let must_wake_members = {
                 let mut state = self.state.lock();
-                let rules = self.group.rules();
+                let rules = self.group.borrow_rules();
                 let was_at_capacity = state.is_at_capacity(rules.as_deref());
                 let mut must_wake_members = false;
                 self.refresh_log_end_offset(&mut state);
@@ -272,6 +275,10 @@ impl SharePartition {
                 if outcome.is_ok() {
                     self.report_finished(&changes, wakeups);
                     follow_up = state.archive_records_withdrawn_during_write(&changes);
+                }
+                if state.unwritten_changes.capacity() == 0 && changes.capacity() <= REUSED_CHANGES_MAX {
+                    changes.clear();
+                    state.unwritten_changes = changes;
                 }
                 must_wake_members |= self.queue_due_retries(&mut state);
                 if shared.poison_record_isolation.is_active() && state.in_flight.acquired_count() == 0 {

@@ -469,14 +469,22 @@ impl StateWriter {
     }
 
     /// Appends an update, and returns the end offset of the log after it.
-    pub(in crate::share) fn append_update(&mut self, update: Update, now: Timestamp) -> Result<Offset> {
-        let mut end = 0;
-        for mut part in split_update(update) {
-            part.snapshot_epoch = self.progress.snapshot_epoch;
-            self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
-            end = self.append()?;
-            self.progress.update_bytes += self.buffers.1.len();
+    pub(in crate::share) fn append_update(&mut self, update: &mut Update, now: Timestamp) -> Result<Offset> {
+        if MAX_ANNOTATIONS_PER_STATE_RECORD < update.annotations.len()
+            || MAX_RANGES_PER_STATE_RECORD < update.ranges.len()
+        {
+            for mut part in split_off_excess(update) {
+                self.append_update_record(&mut part, now)?;
+            }
         }
+        self.append_update_record(update, now)
+    }
+
+    fn append_update_record(&mut self, update: &mut Update, now: Timestamp) -> Result<Offset> {
+        update.snapshot_epoch = self.progress.snapshot_epoch;
+        self.encode_record(UPDATE_RECORD_TYPE, now, |value| update.encode(value))?;
+        let end = self.append(now)?;
+        self.progress.update_bytes += self.buffers.1.len();
         Ok(end)
     }
 
@@ -515,12 +523,12 @@ impl StateWriter {
             continuation_update_count: i32::try_from(parts.len()).unwrap_or(i32::MAX),
         };
         self.encode_record(SNAPSHOT_RECORD_TYPE, now, |value| snapshot.encode(value))?;
-        let mut end = self.append()?;
+        let mut end = self.append(now)?;
         let mut snapshot_len = self.buffers.1.len();
         for part in parts {
             let part = Update { snapshot_epoch, ..part };
             self.encode_record(UPDATE_RECORD_TYPE, now, |value| part.encode(value))?;
-            end = self.append()?;
+            end = self.append(now)?;
             snapshot_len += self.buffers.1.len();
         }
         self.progress = SnapshotEpochsAndSizes { snapshot_epoch, state_epoch, created, snapshot_len, update_bytes: 0 };
@@ -533,7 +541,7 @@ impl StateWriter {
         self.buffers.0.clear();
         self.key.encode(SNAPSHOT_RECORD_TYPE, &mut self.buffers.0).map_err(too_long_error)?;
         self.batch.push(now, Some(&self.buffers.0), None, std::iter::empty());
-        self.append()
+        self.append(now)
     }
 
     fn encode_record(
@@ -551,20 +559,20 @@ impl StateWriter {
         Ok(())
     }
 
-    fn append(&mut self) -> Result<Offset> {
+    fn append(&mut self, now: Timestamp) -> Result<Offset> {
         self.log.log()?.check_not_failed()?;
         let batch = self.batch.finish(Compression::None, None).map_err(|malformed| {
             Error::illegal_argument(format!("the state of the share group does not fit into a batch: {malformed}"))
         })?;
-        Ok(self.log.append(batch, Durability::Os, false)?.end_offset)
+        Ok(self.log.append_at(batch, now)?.end_offset)
     }
 }
 
-/// Splits a state update into several records of bounded size.
+/// Reduces `update` to the size of one state record, and returns the rest as updates that must be written before it.
 ///
 /// Only the last record advances the start offset. Replay discards all ranges below the start offset, so it must not
 /// advance unless all the other records were written.
-fn split_update(mut update: Update) -> impl Iterator<Item = Update> {
+fn split_off_excess(update: &mut Update) -> Vec<Update> {
     // Annotations are written first, so that no record is archived without its failure reason.
     let annotations =
         update.annotations.drain(..update.annotations.len().saturating_sub(MAX_ANNOTATIONS_PER_STATE_RECORD));
@@ -575,8 +583,7 @@ fn split_update(mut update: Update) -> impl Iterator<Item = Update> {
         .drain(..update.ranges.len().saturating_sub(1) / MAX_RANGES_PER_STATE_RECORD * MAX_RANGES_PER_STATE_RECORD);
     let chunks = ranges.as_slice().chunks(MAX_RANGES_PER_STATE_RECORD);
     parts.extend(chunks.map(|ranges| Update { ranges: ranges.to_vec(), ..Update::default() }));
-    drop(ranges);
-    parts.into_iter().chain([update])
+    parts
 }
 
 fn annotation_updates(annotations: &[Annotation]) -> impl Iterator<Item = Update> + '_ {

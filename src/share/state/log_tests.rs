@@ -14,16 +14,11 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     let mut stored = StoredState::default();
     stored.apply(&done, Some(0), 0);
     let others = (0..100_000).step_by(2).map(|first| range(first, RecordState::Archived)).collect();
-    let parts: Vec<_> = split_update(Update {
-        start: Some(100_000),
-        ranges: others,
-        delivery_complete_count: Some(0),
-        ..Update::default()
-    })
-    .collect();
-    let (last, parts) = parts.split_last().unwrap();
+    let mut last =
+        Update { start: Some(100_000), ranges: others, delivery_complete_count: Some(0), ..Update::default() };
+    let parts = split_off_excess(&mut last);
     assert!(
-        parts.len() == 2 && parts.iter().chain([last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD)
+        parts.len() == 2 && parts.iter().chain([&last]).all(|part| part.ranges.len() <= MAX_RANGES_PER_STATE_RECORD)
     );
     for part in parts {
         stored.apply(&part.ranges, part.start, 0);
@@ -31,7 +26,7 @@ fn partly_written_update_does_not_advance_the_start_offset() {
     assert!(done.iter().all(|range| stored.ranges.find(range.first) == Some((range.first, *range))));
     stored.apply(&last.ranges, last.start, 0);
     assert_eq!((stored.start, stored.ranges.offset_count()), (Some(100_000), 0));
-    assert_eq!(split_update(Update::default()).collect::<Vec<_>>(), [Update::default()]);
+    assert_eq!(split_off_excess(&mut Update::default()), []);
 }
 
 /// Uses so many ranges that the snapshot spans several records.
@@ -58,7 +53,7 @@ fn partly_written_snapshot_never_loads_as_a_mixed_state() {
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
     let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), SnapshotEpochsAndSizes::default());
     writer.append_snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
-    writer.append_update(Update { start: Some(6), ..Update::default() }, 0).unwrap();
+    writer.append_update(&mut Update { start: Some(6), ..Update::default() }, 0).unwrap();
     let old = writer.log.size().unwrap();
     writer.append_snapshot(SnapshotContent { ranges: ranges(2), ..SnapshotContent::starting_at(9) }, false, 0).unwrap();
     let new = writer.log.size().unwrap();

@@ -256,6 +256,12 @@ impl Partition {
         self.after_append(log, log.append(batch, self.clock.now()), requested, synced_by_caller)
     }
 
+    /// Like [`append`](Partition::append) with [`Durability::Os`], for a caller that has just read the time `now`.
+    pub(crate) fn append_at(self: &Arc<Self>, batch: &mut [u8], now: Timestamp) -> Result<AppendInfo> {
+        let log = self.log()?;
+        self.after_append(log, log.append(batch, now), Durability::Os, false)
+    }
+
     /// Like [`append`](Partition::append), and also appends as many of the batches in `following` as can share the
     /// system call. See [`Log::append_with_following`].
     pub(crate) fn append_with_following(
