@@ -310,3 +310,32 @@ fn io_error_makes_next_open_distrust_the_page_cache() {
         assert!(!mark.exists(), "close must remove the marker");
     }
 }
+
+#[test]
+#[cfg(all(target_os = "linux", not(thalweg_portable)))]
+fn journal_bypasses_the_page_cache() {
+    use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags, statx};
+
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    let found = statx(CWD, dir.path().join(".lock"), AtFlags::empty(), StatxFlags::DIOALIGN);
+    if !found.is_ok_and(|found| (1..=4096).contains(&found.stx_dio_offset_align)) {
+        return println!("skipped: this file system does not support direct writes");
+    }
+    broker.create_topic("t", 8, TopicConfig::new()).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    let journal_file = dir.path().canonicalize().unwrap().join("thalweg.journal/0");
+    let is_direct = |descriptor: std::fs::DirEntry| {
+        std::fs::read_link(descriptor.path()).ok().filter(|path| *path == journal_file)?;
+        let info = std::fs::read_to_string(Path::new("/proc/self/fdinfo").join(descriptor.file_name())).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        Some(u32::from_str_radix(flags.trim(), 8).ok()? & OFlags::DIRECT.bits() != 0)
+    };
+    // The journal is created once syncs of several partitions are frequent.
+    let is_found = (0..2000).any(|_| {
+        let send = |number| producer.send(ProducerRecord::new("t", "v").partition(number)).unwrap();
+        (0..8).map(send).collect::<Vec<_>>().into_iter().for_each(|ack| _ = ack.wait().unwrap());
+        std::fs::read_dir("/proc/self/fd").unwrap().flatten().filter_map(is_direct).any(|is_direct| is_direct)
+    });
+    assert!(is_found, "no journal file is open for direct I/O");
+}

@@ -26,9 +26,11 @@ fn open(scenario: &Scenario) -> Broker {
 
 fn open_with_topic(scenario: &Scenario, durability: Durability) -> (Broker, Producer) {
     let broker = open(scenario);
+    // The allocation of a producer id is a write that all other writes would wait for, so it happens here.
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    broker.create_topic("other", 1, TopicConfig::new()).unwrap();
+    producer.send(ProducerRecord::new("other", "v")).unwrap().wait().unwrap();
     broker.create_topic("t", PARTITIONS, TopicConfig::new().durability(durability)).unwrap();
-    // The allocation of a producer id is a write that all other writes would wait for.
-    let producer = broker.producer(ProducerConfig::new().enable_idempotence(false)).unwrap();
     (broker, producer)
 }
 
@@ -66,7 +68,8 @@ fn lowest_end_after(scenario: &Scenario, cut: &Cut) -> Result<Option<Offset>, St
     let broker =
         crate::workload::disk(None).open_broker(&data, BrokerConfig::new()).map_err(|error| error.to_string())?;
     let report = broker.recovery();
-    if !report.is_whole() || ![0, PARTITIONS as usize].contains(&report.partitions.len()) {
+    let count = report.partitions.iter().filter(|found| found.partition.topic() == "t").count();
+    if !report.is_whole() || ![0, PARTITIONS as usize].contains(&count) {
         return Err(report.to_string());
     }
     let end = |number| broker.partition(&TopicPartition::new("t", number)).ok()?.log_end().ok();
@@ -154,7 +157,8 @@ fn failed_parallel_write_fails_only_its_own_record() {
     send_to_all(&producer, "t").remove(0).wait().unwrap();
     let mut acks = send_to_all(&producer, "t");
     scenario.disk.fail(Fault::of(OperationKind::Write).after(30));
-    acks.remove(0).wait().unwrap();
+    let first = acks.remove(0);
+    on_two_threads(&scenario, || first.wait()).unwrap();
     let failed: Vec<_> = acks.into_iter().filter(|ack| !is_synced(ack)).collect();
     assert!(matches!(&failed[..], [ack] if ack.try_wait().is_some_and(|sent| sent.is_err())), "{}", failed.len());
 }
@@ -166,7 +170,8 @@ fn parallel_write_that_finds_the_disk_full_stays_pending() {
     send_to_all(&producer, "t").remove(0).wait().unwrap();
     let mut acks = send_to_all(&producer, "t");
     scenario.disk.fail(Fault::of(OperationKind::Write).after(30).errno(ENOSPC));
-    acks.remove(0).wait().unwrap();
+    let first = acks.remove(0);
+    on_two_threads(&scenario, || first.wait()).unwrap();
     assert!(acks.iter().any(|ack| ack.try_wait().is_none()));
     assert!(acks.iter().all(|ack| ack.try_wait().is_none() || is_synced(ack)));
     broker.close().unwrap(); // retries the write
@@ -177,7 +182,6 @@ fn parallel_write_that_finds_the_disk_full_stays_pending() {
 fn deleted_topic_does_not_fail_the_waiter_of_parallel_writes() {
     let scenario = Scenario::begin(None);
     let (broker, producer) = open_with_topic(&scenario, Durability::Fsync);
-    broker.create_topic("other", 1, TopicConfig::new()).unwrap();
     let lost = send_to_all(&producer, "t");
     let kept = producer.send(ProducerRecord::new("other", "v")).unwrap();
     broker.delete_topic("t").unwrap();
