@@ -9,6 +9,7 @@
 //!
 //! - `small_B`, `keyed_B`: one thread sends values of 100 bytes, without and with a key of 10 bytes, and ends with a
 //!   `flush`.
+//!   `append_batch` passes the same records to a `PartitionWriter` instead, about B bytes per call.
 //! - `large_B`: the same with values of 1 KiB, also compared with `pwrite` of as many bytes in chunks of 1 MiB.
 //! - `..._preallocated`: the same with `preallocate=true`, and with preallocated files for the baseline.
 //! - `threads`: one thread, or 8 that share the producer, send values of 100 bytes to one partition or to one each.
@@ -39,6 +40,8 @@ use support::{Group, flush_page_cache, latencies, size};
 
 const SEGMENT: usize = 32 << 20;
 const BATCH_SIZES: [(&str, usize); 4] = [("16K", 16 << 10), ("64K", 64 << 10), ("256K", 256 << 10), ("1M", 1 << 20)];
+/// An upper bound on the bytes of a record besides its value, including a key of 10 bytes.
+const RECORD_OVERHEAD_MAX: usize = 24;
 const COLUMNS: [&str; 2] = ["cpu ns", "user ns"];
 
 fn main() {
@@ -112,6 +115,20 @@ fn send(criterion: &mut Criterion) {
                         log.producer.send(record).unwrap().detach();
                     }
                     log.producer.flush().unwrap();
+                })
+            });
+            let mut cpu = Cpu::of_thread();
+            group.function("append_batch", || {
+                let log = log(Durability::Os, preallocate, config(*batch_size));
+                let mut writer = log.broker.partition_writer(&log.name).unwrap();
+                let record = ProducerRecord::new("t", value);
+                let record = if let Some(key) = key { record.key(key) } else { record };
+                let per_call = batch_size / (len + RECORD_OVERHEAD_MAX);
+                flush_page_cache();
+                cpu.measure(count, || {
+                    for done in (0..count).step_by(per_call) {
+                        writer.append_batch((0..per_call.min(count - done)).map(|_| record.clone())).unwrap();
+                    }
                 })
             });
             group.finish();
