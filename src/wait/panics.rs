@@ -15,7 +15,7 @@ impl PanicCounter {
         let outcome = catch_unwind(AssertUnwindSafe(work));
         if outcome.is_err() {
             self.0.fetch_add(1, Ordering::Relaxed);
-            tracing::error!("{name} panicked on a background thread; this is a bug in thalweg, please report it");
+            tracing::error!("{name} panicked; this is a bug in thalweg, please report it");
         }
         outcome.ok()
     }

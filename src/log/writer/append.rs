@@ -152,7 +152,7 @@ impl Log {
                 is_duplicate: true,
             });
         }
-        let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
+        let guard = self.fail_on_panic();
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let file_pos = writer.end().file_pos;
         let rolled = self.must_roll(&mut writer, &batch, file_pos, now);
@@ -344,6 +344,13 @@ fn is_transaction_marker(batch: &[u8]) -> bool {
 struct AppendPanicGuard<'a> {
     log: &'a Log,
     was_panicking: bool,
+}
+
+impl Log {
+    /// Returns a guard that marks the log as failed if a panic drops it.
+    pub(crate) fn fail_on_panic(&self) -> impl Sized + '_ {
+        AppendPanicGuard { log: self, was_panicking: std::thread::panicking() }
+    }
 }
 
 impl Drop for AppendPanicGuard<'_> {

@@ -201,7 +201,7 @@ impl Partition {
 
     /// Returns the log, or `None` if it failed to open. Unlike `log`, this also works after the topic is deleted, so
     /// that the partition's waiters can still be woken.
-    pub(super) fn opened_log(&self) -> Option<&Log> {
+    pub(crate) fn opened_log(&self) -> Option<&Log> {
         self.log.as_ref().ok()
     }
 

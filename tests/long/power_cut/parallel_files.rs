@@ -44,15 +44,19 @@ fn is_synced(ack: &Ack) -> bool {
     ack.try_wait().is_some_and(|sent| sent.is_ok_and(|sent| sent.durability == Durability::Fsync))
 }
 
+fn becomes_true(condition: impl Fn() -> bool) -> bool {
+    (0..30_000).any(|_| {
+        thread::sleep(Duration::from_millis(1));
+        condition()
+    })
+}
+
 /// Runs `work`, and fails unless two threads write at the same time.
 fn on_two_threads<T: Send>(scenario: &Scenario, work: impl FnOnce() -> T + Send) -> T {
     let held = scenario.disk.hold_writes();
     thread::scope(|scope| {
         let worker = scope.spawn(work);
-        let is_parallel = (0..30_000).any(|_| {
-            thread::sleep(Duration::from_millis(1));
-            held.waiting() == 2
-        });
+        let is_parallel = becomes_true(|| held.waiting() == 2);
         drop(held);
         assert!(is_parallel, "only one thread has written");
         worker.join().unwrap()
@@ -189,6 +193,28 @@ fn deleted_topic_does_not_fail_the_waiter_of_parallel_writes() {
     for ack in lost {
         assert!(matches!(ack.wait().unwrap_err().kind(), ErrorKind::UnknownTopicOrPartition { .. }));
     }
+}
+
+#[test]
+fn queues_that_are_retired_during_parallel_writes_complete_all_records() {
+    let scenario = Scenario::begin(None);
+    let (broker, producer) = open_with_topic(&scenario, Durability::Fsync);
+    let mut acks = send_to_all(&producer, "t");
+    let first = acks.remove(0);
+    let held = scenario.disk.hold_writes();
+    let (first, closed) = thread::scope(|scope| {
+        let waiter = scope.spawn(|| first.wait());
+        let is_parallel = becomes_true(|| held.waiting() == 2);
+        let closer = scope.spawn(|| broker.close());
+        thread::sleep(Duration::from_millis(20)); // any order is correct, but this one is the rarest
+        drop(held);
+        assert!(is_parallel, "only one thread has written");
+        (waiter.join().unwrap(), closer.join().unwrap())
+    });
+    first.and(closed).unwrap();
+    assert!(acks.iter().all(is_synced));
+    let cut = Cut { at: scenario.now(), survival: Survival::Nothing, seed: 0 };
+    assert_eq!(lowest_end_after(&scenario, &cut), Ok(Some(1)));
 }
 
 #[test]

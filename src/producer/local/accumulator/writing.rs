@@ -6,13 +6,14 @@ use std::time::Instant;
 use super::direct_append::DirectAppendBackoff;
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{AppendInfo, FollowingBatches};
+use crate::log::{AppendInfo, FollowingBatches, Log};
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::memory::{BufferReservation, GrantedRequests};
 use crate::producer::local::producer_core::ProducerCore;
 use crate::producer::local::split::split;
 use crate::record::{BatchBuilder, Malformed};
 use crate::sync::{Arc, MutexGuard, Ordering};
+use crate::topic::Partition;
 use crate::types::{Compression, Offset};
 
 #[derive(Debug, Default)]
@@ -150,7 +151,12 @@ impl PartitionQueue {
         drop(state);
         let attempted = match pending.write_error.take() {
             Some(error) => Err(error),
-            None => self.append(core, &mut writer, &limits, &mut pending, &mut following, synced_by_caller),
+            None => {
+                let batch = Arc::clone(&pending.batch);
+                fail_partition_on_panic(core, &batch.partition, || {
+                    self.append(core, &mut writer, &limits, &mut pending, &mut following, synced_by_caller)
+                })
+            }
         };
         let appended_following = following.iter().take_while(|pending| pending.appended.is_some()).count();
         if appended_following < following.len() {
@@ -388,6 +394,25 @@ impl QueueState {
     }
 }
 
+/// Calls `append`, and turns a panic into an error, so that its batches still complete.
+///
+/// The partition then accepts no more writes. The log may have a batch that the producer's sequence number does not count,
+/// and would acknowledge the next batch as a duplicate of that one.
+fn fail_partition_on_panic<T>(
+    core: &ProducerCore,
+    partition: &Partition,
+    append: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let appended = core.engine.topics.flusher().sync_thread.panics.catch("an append", || {
+        let _guard = partition.opened_log().map(Log::fail_on_panic);
+        append()
+    });
+    appended.unwrap_or_else(|| {
+        let reason = "an append panicked, so its outcome is unknown; open the broker again";
+        Err(Error::storage(reason).in_partition(partition.name()))
+    })
+}
+
 /// Finishes the batches that follow one of `first_count` records, which gets the sequence number in `sequence_state`.
 fn finish_following(
     following: &mut [JoinedBatch],
@@ -434,4 +459,62 @@ pub(in crate::producer) fn encoding_error(malformed: Malformed) -> Error {
 
 fn is_too_large(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::RecordTooLarge { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::broker::Broker;
+    use crate::client::ProducerRecord;
+    use crate::clock::{Clock, SystemClock};
+    use crate::config::{ProducerConfig, TopicConfig};
+    use crate::sys::RealDisk;
+    use crate::types::Timestamp;
+
+    thread_local! {
+        static MUST_PANIC: Cell<bool> = const { Cell::new(false) };
+    }
+
+    /// Panics on request. An append reads the time outside the log's own guard against panics.
+    #[derive(Debug)]
+    struct PanickingClock;
+
+    impl Clock for PanickingClock {
+        fn now(&self) -> Timestamp {
+            assert!(!MUST_PANIC.take(), "injected panic");
+            SystemClock.now()
+        }
+
+        fn instant(&self) -> Instant {
+            SystemClock.instant()
+        }
+
+        fn uptime(&self) -> Duration {
+            SystemClock.uptime()
+        }
+
+        fn boot_id(&self) -> Option<String> {
+            SystemClock.boot_id()
+        }
+    }
+
+    #[test]
+    fn panic_in_an_append_fails_its_batch_and_only_its_partition() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::default()));
+        let broker = Broker::open_with_disk_and_clock(dir.path(), disk, Arc::new(PanickingClock)).unwrap();
+        broker.create_topic("t", 2, TopicConfig::new()).unwrap();
+        let producer = broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
+        let send = |number| producer.send(ProducerRecord::new("t", "v").partition(number));
+        send(0).unwrap().wait().unwrap();
+        let interrupted = send(0).unwrap();
+        MUST_PANIC.set(true);
+        for error in [interrupted.wait().unwrap_err(), send(0).and_then(|ack| ack.wait()).unwrap_err()] {
+            assert!(matches!(error.kind(), ErrorKind::Storage { .. }), "{error}");
+        }
+        assert_eq!(send(1).unwrap().wait().unwrap().offset, 0);
+        assert_eq!(broker.stats().background_panics, 1);
+    }
 }
