@@ -76,9 +76,12 @@ fn address_space_used() -> Option<usize> {
 
 /// Returns the size of the user address space. Some Linux kernels for ARM and RISC-V have only 39 bits.
 fn user_address_space_bytes() -> usize {
-    // The kernel puts the program's name at the top of the initial stack, which is at the top of the address space.
+    // Stacks are normally near the top of the address space.
     #[cfg(target_os = "linux")]
-    let top = rustix::param::linux_execfn().as_ptr().addr();
+    let top = {
+        let on_stack = 0_u8;
+        (&raw const on_stack).addr()
+    };
     #[cfg(not(target_os = "linux"))]
     let top = 1_usize << 47;
     top.next_power_of_two().max(1 << 38)
