@@ -353,6 +353,8 @@ mod tests {
             return println!("skipped: the temporary file system does not support mapped appends");
         }
         assert_eq!(roll_and_map(), 64 << 10);
+        assert_eq!(roll_and_map(), 32 << 10, "the previous segment was short");
+        (0..900).for_each(|_| append_one());
         log.roll_if_due_by_wall_clock(1000).unwrap(); // the periodic check
         assert_eq!(roll_and_map(), 32 << 10);
     }

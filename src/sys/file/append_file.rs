@@ -223,9 +223,10 @@ impl AppendFile {
     }
 
     /// Continues with the size of writable maps that `previous` has reached, which is the file that this one follows.
-    /// A busy log with small segments would otherwise never use large maps.
+    /// A busy log with small segments would otherwise never use large maps. The size is at most an eighth of `previous`.
     pub(crate) fn inherit_write_map_size(&self, previous: &AppendFile) {
-        let len = previous.append_lock.lock().write_map_len;
+        let limit = (previous.published_len() / 8).checked_ilog2().map_or(0, |bits| 1 << bits);
+        let len = previous.append_lock.lock().write_map_len.min(limit);
         self.append_lock.lock().write_map_len = len;
     }
 
@@ -388,7 +389,7 @@ impl AppendFile {
         if to <= end {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        tail.write_zeros(&*file, end, to)?;
+        tail.write_zeros(&*file, end, to).inspect_err(|_| tail.write_map_len = 0)?; // the disk is probably almost full
         file.map_for_writing(end as FilePos..to as FilePos) // both are within the capacity
     }
 
