@@ -45,8 +45,8 @@ impl Delivery {
         Delivery(Acquired::Remote(Box::new(job)))
     }
 
-    pub(super) fn cluster(job: ClusterDelivery) -> Self {
-        Delivery(Acquired::Cluster(Box::new(job)))
+    pub(super) fn cluster(job: Box<ClusterDelivery>) -> Self {
+        Delivery(Acquired::Cluster(job))
     }
 
     pub(super) fn lease(&self) -> &dyn Lease {

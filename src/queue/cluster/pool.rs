@@ -120,7 +120,7 @@ struct Taker<'a> {
 }
 
 enum TakeAttempt {
-    Job(ClusterDelivery),
+    Job(Box<ClusterDelivery>),
     Closed,
     Waiting,
 }
@@ -155,7 +155,7 @@ impl Taker<'_> {
         }
         state.running.insert(number, HeldJob { deadline, ..held });
         drop(state);
-        ClusterDelivery::new(Arc::clone(self.pool), number, job, deadline).map(TakeAttempt::Job)
+        ClusterDelivery::new(Arc::clone(self.pool), number, job, deadline).map(|job| TakeAttempt::Job(Box::new(job)))
     }
 }
 
@@ -220,7 +220,7 @@ impl ClusterPool {
     }
 
     /// Waits up to `timeout` for a job, or up to [`WAIT_AFTER_UNCLAIMED_JOB`] if an earlier call has missed one.
-    pub(in crate::queue) fn take(self: &Arc<Self>, timeout: Duration) -> Result<Option<ClusterDelivery>> {
+    pub(in crate::queue) fn take(self: &Arc<Self>, timeout: Duration) -> Result<Option<Box<ClusterDelivery>>> {
         let has_unclaimed_job = self.0.state.lock().has_unclaimed_job;
         let timeout = if has_unclaimed_job { timeout.max(WAIT_AFTER_UNCLAIMED_JOB) } else { timeout };
         let (taker, deadline) =
@@ -239,7 +239,7 @@ impl ClusterPool {
     }
 
     /// Waits for a job until the pool is closed.
-    pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<ClusterDelivery>> {
+    pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<Box<ClusterDelivery>>> {
         let taker = Taker { pool: self, waiter: Arc::default() };
         loop {
             match taker.attempt()? {

@@ -187,7 +187,6 @@ impl LocalDelivery {
     }
 
     /// Turns this ended delivery into the worker's next one. The pool keeps counting it as one active delivery.
-    #[expect(clippy::boxed_local, reason = "unboxing in the caller would copy the records once more")]
     pub(super) fn replace_record(&mut self, acquired: Box<AcquiredRecords>) {
         self.share_partition = acquired.share_partition;
         self.range = acquired.range;
