@@ -248,6 +248,21 @@ fn many_partitions_work_under_low_nofile_limit_with_pread() {
     many_partitions(ReadMode::Pread);
 }
 
+#[test]
+fn max_open_files_above_the_nofile_limit_does_not_starve_partitions() {
+    let _guard = lock_process();
+    let _limited = RlimitGuard::to(Resource::Nofile, 128);
+    let dir = memory_dir();
+    let broker = Broker::open_with(dir.path(), BrokerConfig::new().max_open_files(Some(100_000))).unwrap();
+    broker.create_topic("t", 200, config_of_topic()).unwrap();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    for partition in 0..200 {
+        producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait().unwrap();
+    }
+    drop(producer);
+    broker.close().unwrap();
+}
+
 fn many_partitions(mode: ReadMode) {
     let _guard = lock_process();
     let _limited = RlimitGuard::to(Resource::Nofile, 64);

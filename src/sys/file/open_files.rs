@@ -167,9 +167,14 @@ impl OpenFiles {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Returns a quarter of the process's descriptor limit, clamped to 16..=4096. The rest is left to the application.
-    pub(crate) fn handles_max_default() -> usize {
-        (handles_allowed() / 4).clamp(16, 4096)
+    /// Returns the limit on descriptors for the setting `max.open.files`.
+    ///
+    /// The default is a quarter of the process's limit, clamped to 16..=4096, which leaves the rest to the application. A
+    /// configured value is lowered to three quarters of that limit. Files are closed only when the result is exceeded, so
+    /// with a higher one, the partitions that found no descriptor would never get one.
+    pub(crate) fn handles_max(configured: Option<usize>) -> usize {
+        let quarter = handles_allowed() / 4;
+        configured.map_or(quarter.clamp(16, 4096), |configured| configured.min(3 * quarter))
     }
 }
 
