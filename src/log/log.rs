@@ -299,7 +299,7 @@ impl Log {
     /// appends, unless the process merely ran out of file descriptors.
     pub(super) fn on_sync_error(&self, segment: &Segment, error: io::Error) -> Error {
         if is_out_of_handles(&error) {
-            return Error::io("open the directory of", &segment.path(), error).in_partition(self.partition());
+            return Error::io("sync", &segment.path(), error).in_partition(self.partition());
         }
         self.mark_failed(sync_failure_error(&segment.path(), error))
     }

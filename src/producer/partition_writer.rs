@@ -11,7 +11,7 @@ use super::producer::Producer;
 use crate::broker::Broker;
 use crate::client::ProducerRecord;
 use crate::config::ProducerConfig;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, HEADER_LEN};
 use crate::sync::Arc;
 use crate::topic::Partition;
@@ -143,10 +143,12 @@ impl PartitionWriter {
     ///
     /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) for a record of another topic or partition, or with a
     ///   negative timestamp.
-    /// - [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge) if the batch is too large.
+    /// - [`RecordTooLarge`](crate::ErrorKind::RecordTooLarge) if the batch is too large. Its cause says how many records
+    ///   fit.
     /// - [`InvalidRecord`](crate::ErrorKind::InvalidRecord) or [`InvalidTimestamp`](crate::ErrorKind::InvalidTimestamp)
     ///   if the topic rejects a record.
-    /// - [`StorageFull`](crate::ErrorKind::StorageFull) or [`StoreFull`](crate::ErrorKind::StoreFull).
+    /// - [`StorageFull`](crate::ErrorKind::StorageFull) or [`StoreFull`](crate::ErrorKind::StoreFull). With
+    ///   `store.full.policy=block`, the call first waits up to 60 seconds for space.
     /// - [`UnknownTopicOrPartition`](crate::ErrorKind::UnknownTopicOrPartition) or [`Closed`](crate::ErrorKind::Closed).
     ///
     /// The records may be in the log after [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io).
@@ -231,7 +233,14 @@ impl PartitionWriter {
             return Ok(());
         }
         let size = BatchBuilder::single_record_batch_size_max(record.key, record.value, record.get_headers());
-        Err(queues.limits.too_large_error(self.builder.len() + size - HEADER_LEN))
+        let (size, limit) = (self.builder.len() + size - HEADER_LEN, queues.limits.batch_size_max());
+        let reason = format!(
+            "only {} of these records fit into one batch, which the topic's max.message.bytes and segment.bytes \
+             limit, and which has at most 1 MiB",
+            self.builder.count()
+        );
+        let error = Error::new(ErrorKind::RecordTooLarge { size, limit }).in_partition(&self.name);
+        Err(error.caused_by(Error::illegal_argument(reason)))
     }
 
     /// Appends the batch, and waits until it is as durable as its topic and `requested` require.

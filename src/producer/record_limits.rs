@@ -101,20 +101,14 @@ impl RecordLimits {
     #[cold]
     fn check_exact_size(&self, record: &ProducerRecord<'_>, timestamp: Timestamp) -> Result<()> {
         let size = BatchBuilder::single_record_batch_size(timestamp, record.key, record.value, record.get_headers());
-        if size <= self.batch_size_max() { Ok(()) } else { Err(self.too_large_error(size)) }
+        let (limit, setting) = self.size;
+        if size <= limit { Ok(()) } else { Err(self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting)) }
     }
 
     /// Returns the size in bytes of the largest batch that may be sent, before compression.
     #[inline]
     pub(super) fn batch_size_max(&self) -> usize {
         self.size.0
-    }
-
-    /// Returns the error for a batch of `size` bytes that exceeds [`batch_size_max`](Self::batch_size_max).
-    #[cold]
-    pub(super) fn too_large_error(&self, size: usize) -> Error {
-        let (limit, setting) = self.size;
-        self.rejection(ErrorKind::RecordTooLarge { size, limit }, setting)
     }
 
     /// Builds the error for a rejected record. It names the topic and the violated setting, because no partition has

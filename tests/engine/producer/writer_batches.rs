@@ -57,7 +57,11 @@ fn one_invalid_record_rejects_the_whole_batch() {
     assert!(matches!(reject(record().timestamp(i64::MAX)).kind(), ErrorKind::InvalidTimestamp { .. }));
     let endless = writer.append_batch(std::iter::repeat_with(record)).unwrap_err();
     assert!(matches!(endless.kind(), ErrorKind::RecordTooLarge { limit: 1000, size: 1001.. }), "{endless}");
+    let cause = std::error::Error::source(&endless).unwrap().to_string();
+    let fitting: i64 = cause.split_once("only ").unwrap().1.split(' ').next().unwrap().parse().unwrap();
     assert_eq!(writer.append_batch([record(), record()]).unwrap(), 0..2);
+    assert_eq!(writer.append_batch((0..fitting).map(|_| record())).unwrap(), 2..2 + fitting);
+    assert!(writer.append_batch((0..=fitting).map(|_| record())).is_err());
 }
 
 #[test]
