@@ -184,7 +184,7 @@ impl Broker {
             schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
         topics.finish_pending_deletions(delete_topic_state, &mut recovery); // the share state of deleted topics was dropped above
-        if recovery.is_whole() {
+        if recovery.are_partitions_whole() {
             // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every
             // partition was recovered.
             open_files.running_marker.create(&directory.disk, path);
@@ -441,7 +441,7 @@ impl Broker {
         closed?;
         // If a partition failed to open or is corrupt, omit the clean-shutdown marker, so that the next open runs
         // recovery again.
-        if !self.recovery.is_whole() {
+        if !self.recovery.are_partitions_whole() {
             return Ok(());
         }
         reserve.retry_releasing_space(

@@ -96,8 +96,11 @@ impl JournalContent {
         JournalContent { id, files, frames, durably_retired_below, deferred_logs: None, damaged_frames }
     }
 
-    /// Returns a description of the damage, if frames that were durable cannot be read.
+    /// Returns a description of the damage, if frames that were durable cannot be read or cannot be replayed.
     pub(crate) fn damage(&self) -> Option<String> {
+        if self.deferred_logs.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Some("the files that name the partitions of a deferred journal were deleted".to_owned());
+        }
         let count = self.damaged_frames;
         (count > 0).then(|| format!("the journal is damaged (unreadable frames: {count})"))
     }

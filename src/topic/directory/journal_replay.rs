@@ -151,6 +151,8 @@ fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Opt
 pub(crate) struct JournaledEnds {
     /// For each log, its journaled end offset, and the journal with its id.
     ends: HashMap<LogId, (Offset, JournalDirectory, u64)>,
+    /// The location of a journal that was deleted before its replay. Any log may lack records then.
+    lost: Option<JournalDirectory>,
 }
 
 impl JournaledEnds {
@@ -158,8 +160,9 @@ impl JournaledEnds {
     pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self> {
         let mut ends = HashMap::new();
         let journals = JournalDirectory::find_all(disk, dir)?;
-        if journals.is_empty() || RunningMarker::is_page_cache_intact(&**disk, dir) {
-            return Ok(JournaledEnds { ends });
+        let lost = Some(JournalDirectory::new(Arc::clone(disk), dir)).filter(is_known_to_be_lost);
+        if journals.is_empty() && lost.is_none() || RunningMarker::is_page_cache_intact(&**disk, dir) {
+            return Ok(JournaledEnds::default());
         }
         for journal in journals {
             let content = match JournalContent::read(&journal) {
@@ -169,11 +172,18 @@ impl JournaledEnds {
             let Some(content) = content else { continue };
             ends.extend(content.logs().iter().map(|log| (log.id(), (log.end_offset(), journal.clone(), content.id()))));
         }
-        Ok(JournaledEnds { ends })
+        Ok(JournaledEnds { ends, lost })
     }
 
-    /// Fails if the journal has records beyond the end of `log`, and has not been replayed since it was read.
+    /// Fails if the journal has records beyond the end of `log` or is lost, and no broker has dealt with that since.
     pub(super) fn check_log_is_complete(&self, log: &Log, topic_id: Uuid) -> Result<()> {
+        // Check again, because a running owner can remove its journal between the two steps of one check.
+        if let Some(journal) = self.lost.as_ref().filter(|journal| is_known_to_be_lost(journal)) {
+            let reason = format!(
+                "{LOST_JOURNAL_MESSAGE}; to read the remaining ones, open the directory with a broker or repair it"
+            );
+            return Err(Error::storage(reason).at_file(journal.path()).in_partition(log.partition()));
+        }
         let Some((end, directory, id)) = self.ends.get(&(topic_id, log.partition().partition())) else { return Ok(()) };
         if *end <= log.log_end() || !directory.contains(*id) {
             return Ok(());
@@ -186,4 +196,8 @@ impl JournaledEnds {
         );
         Err(Error::storage(reason).at_file(directory.path()).in_partition(log.partition()))
     }
+}
+
+fn is_known_to_be_lost(journal: &JournalDirectory) -> bool {
+    journal.is_lost().unwrap_or(false)
 }

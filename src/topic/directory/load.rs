@@ -68,6 +68,7 @@ impl<'a> TopicLoader<'a> {
             strays: HashMap::new(),
             report: RecoveryReport {
                 replayed_bytes: replay.restored_bytes,
+                is_journal_damaged: !replay.damaged.is_empty(),
                 damaged_files: replay.damaged,
                 ..RecoveryReport::default()
             },

@@ -35,6 +35,9 @@ pub struct RecoveryReport {
     pub clamped_offsets: usize,
     /// Bytes of record batches that were missing from segments after a crash, and were restored from the journal.
     pub replayed_bytes: u64,
+    /// Whether this open found a journal damaged or deleted, so that acknowledged records may be lost.
+    /// [`damaged_files`](RecoveryReport::damaged_files) has the details. Later opens do not report it again.
+    pub is_journal_damaged: bool,
 }
 
 impl RecoveryReport {
@@ -43,9 +46,14 @@ impl RecoveryReport {
         self.partitions.iter().map(|partition| partition.scanned_bytes).sum()
     }
 
-    /// Returns whether every partition was opened and none is corrupt. Data that recovery truncated does not count as
-    /// corruption.
+    /// Returns whether every partition was opened, none is corrupt, and no journal was damaged. Data that recovery
+    /// truncated does not count as corruption.
     pub fn is_whole(&self) -> bool {
+        !self.is_journal_damaged && self.are_partitions_whole()
+    }
+
+    /// Returns whether every partition was opened and none is corrupt, so that the next open need not recover them again.
+    pub(crate) fn are_partitions_whole(&self) -> bool {
         self.failed.is_empty() && self.partitions.iter().all(|partition| partition.damage.is_none())
     }
 

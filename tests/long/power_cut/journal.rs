@@ -214,11 +214,38 @@ fn deleted_journal_or_marker_is_reported() {
         }
         let found = thalweg::verify(&scenario.data).unwrap();
         assert_eq!(found.worst(), Some(thalweg::Severity::Error), "{found}");
+        let (reader, name) = (thalweg::ReadOnlyBroker::open(&scenario.data).unwrap(), TopicPartition::new("t", 0));
+        let error = reader.partition(&name).unwrap_err();
+        assert!(error.to_string().contains("deleted before the journal was replayed"), "{error}");
         let broker = Broker::open(&scenario.data).unwrap();
+        reader.partition(&name).unwrap();
+        assert!(!broker.recovery().is_whole());
         let damaged = &broker.recovery().damaged_files;
         assert!(damaged[0].what.contains("deleted before the journal was replayed"), "{damaged:?}");
         assert_eq!(damaged[0].file.join("0").exists(), !deletes_all, "the remaining files are kept");
         broker.close().unwrap();
         assert!(Broker::open(&scenario.data).unwrap().recovery().damaged_files.is_empty());
     }
+}
+
+#[test]
+fn deferred_journal_without_its_list_of_partitions_is_reported_and_kept() {
+    let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
+    create_topic(&mut scenario, TopicConfig::new());
+    let broker = open_with_journal(&scenario, small_journal());
+    (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
+    let scenario = cut_power(scenario, broker, None);
+    let (partition, hidden) = (scenario.data.join("t-1"), scenario.data.join("hidden"));
+    std::fs::rename(&partition, &hidden).unwrap();
+    drop(Broker::open(&scenario.data).unwrap());
+    std::fs::rename(&hidden, &partition).unwrap();
+    let find = |dir: &Path, suffix| {
+        let mut paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.find(|path| path.to_str().unwrap().ends_with(suffix)).unwrap()
+    };
+    std::fs::remove_file(find(&find(&scenario.data, ".deferred"), "_1")).unwrap();
+    assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(thalweg::Severity::Error));
+    let broker = Broker::open(&scenario.data).unwrap();
+    assert!(broker.recovery().is_journal_damaged, "{}", broker.recovery());
+    assert!(broker.recovery().damaged_files[0].file.join("0").exists(), "the frames are kept");
 }
