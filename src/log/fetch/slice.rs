@@ -1,5 +1,6 @@
 //! Slices of whole batches from one segment, and a small list type for them.
 
+use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ pub(in crate::log) struct SegmentSlice {
 }
 
 /// The memory that backs a [`SegmentSlice`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(in crate::log) enum SliceSource {
     /// A memory-mapped segment.
     Mapped(Arc<SegmentReader>),
@@ -29,7 +30,6 @@ pub(in crate::log) enum SliceSource {
 }
 
 /// Bytes that were copied from a segment file.
-#[derive(Debug)]
 pub(in crate::log) struct CopiedRange {
     context: Arc<SegmentContext>,
     /// File position of the first copied byte.
@@ -54,6 +54,13 @@ impl SliceSource {
             SliceSource::CopiedRange(copied) => copied.context.path(SegmentFile::Log),
             SliceSource::InMemory(_) => PathBuf::new(),
         }
+    }
+}
+
+/// Prints only the path, because a segment refers to much of the broker's state.
+impl fmt::Debug for SliceSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.path(), f)
     }
 }
 

@@ -35,6 +35,14 @@ fn fetch_rounds_its_byte_limit_to_whole_batches() {
 }
 
 #[test]
+fn debug_output_of_a_fetch_names_its_file_without_the_state_of_the_broker() {
+    let store = TestDir::new();
+    let (_broker, partition) = partition_with_batches(&store, 10, no_fsync());
+    let text = format!("{:?}", partition.fetch(0, &FetchOptions::new()).unwrap());
+    assert!(text.contains("00000000000000000000.log") && text.len() < 1000, "{text}");
+}
+
+#[test]
 fn fetch_continues_across_segments() {
     let store = TestDir::new();
     for max_bytes in [1, 150, 1000, 5000, 1 << 20] {
