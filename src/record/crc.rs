@@ -42,6 +42,7 @@ fn append_long(crc: u32, bytes: &[u8], prefetchable_len: usize) -> u32 {
     append_with_library(crc, bytes)
 }
 
+#[inline(never)] // it has a large stack frame
 fn append_with_library(crc: u32, bytes: &[u8]) -> u32 {
     // The `crc_fast` crate returns a `u64` for every CRC width. A CRC-32C occupies the low 32 bits.
     if crc == 0 {

@@ -107,6 +107,21 @@ impl BatchHeader {
         is_valid.then(|| (size as usize + LOG_OVERHEAD, next_offset))
     }
 
+    /// Like [`size_and_next_offset`](BatchHeader::size_and_next_offset), but also returns `None` unless the batch ends
+    /// before offset `limit`. That must be less than 2^31 above `expected`, so that the same comparison rejects a negative
+    /// last offset delta. Both offsets must be below 2^63.
+    #[inline(always)]
+    pub(crate) fn size_and_next_offset_before(bytes: &[u8], expected: u64, limit: u64) -> Option<(usize, u64)> {
+        let header = BatchHeader::from_prefix_unchecked(bytes)?;
+        let last_offset = expected + u64::from(header.last_offset_delta().cast_unsigned());
+        if limit <= last_offset || header.base_offset().cast_unsigned() != expected {
+            return None;
+        }
+        let size = header.size.get();
+        let is_valid = SIZE_FIELD_MIN <= size && header.magic == MAGIC && 0 <= header.record_count();
+        is_valid.then(|| (size as usize + LOG_OVERHEAD, last_offset + 1))
+    }
+
     /// Reinterprets the start of `bytes` as a header without validating it. [`parse_first`](BatchHeader::parse_first) validates.
     #[inline]
     pub(crate) fn from_prefix_unchecked(bytes: &[u8]) -> Option<&Self> {

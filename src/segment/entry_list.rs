@@ -37,6 +37,14 @@ impl AppendOnlyEntryList {
         Some(self.chunks.get(chunk)?.get()?.get(slot)?.load(Ordering::Relaxed))
     }
 
+    /// Like [`slot`](Self::slot), for the slots at `index` and after it. Returns `None` if they are in different chunks.
+    #[inline(always)]
+    pub(super) fn adjacent_slots(&self, index: usize) -> Option<[u64; 2]> {
+        let (chunk, slot) = chunk_and_index_of(index);
+        let slots = self.chunks.get(chunk)?.get()?.get(slot..)?.first_chunk()?;
+        Some(slots.each_ref().map(|slot| slot.load(Ordering::Relaxed)))
+    }
+
     /// Appends an entry. Only one thread may call this at a time. If the list is full, the entry is dropped. That is
     /// harmless, because the list backs a sparse segment index, which works without it.
     pub(super) fn push(&self, entry: u64) {

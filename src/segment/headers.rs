@@ -126,15 +126,17 @@ impl<'a> HeaderReader<'a> {
 #[inline(never)] // so that the loop has all registers available
 pub(super) fn skip_batches(bytes: &[u8], start: SegmentEnd, offset: Offset) -> (SegmentEnd, Option<FilePos>) {
     let Some(mut rest) = bytes.get(start.file_pos as usize..) else { return (start, None) };
-    let (mut expected, mut last_size) = (start.offset, 0);
-    while let Some((size, next_offset)) = BatchHeader::size_and_next_offset(rest, expected)
-        && next_offset <= offset
+    let (Ok(mut expected), Ok(offset)) = (u64::try_from(start.offset), u64::try_from(offset)) else {
+        return (start, None);
+    };
+    let (limit, mut last_size) = (offset.min(expected + i32::MAX as u64), 0);
+    while let Some((size, next_offset)) = BatchHeader::size_and_next_offset_before(rest, expected, limit)
         && let Some(after) = rest.get(size..)
     {
         (rest, expected, last_size) = (after, next_offset, size);
     }
     let file_pos = (bytes.len() - rest.len()) as FilePos;
-    (SegmentEnd { offset: expected, file_pos }, (0 < last_size).then(|| file_pos - last_size as FilePos))
+    (SegmentEnd { offset: expected.cast_signed(), file_pos }, (0 < last_size).then(|| file_pos - last_size as FilePos))
 }
 
 impl HeaderBuffer<'_> {
@@ -156,5 +158,32 @@ impl HeaderBuffer<'_> {
             self.start_position = file_pos;
         }
         Ok(self.bytes.get((file_pos - self.start_position) as usize..).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{BatchBuilder, Compression, assign_offsets};
+
+    #[test]
+    fn skip_passes_only_headers_that_the_general_parser_accepts() {
+        let mut builder = BatchBuilder::new();
+        (0..3).for_each(|_| _ = builder.push(1, None, Some(b"value"), std::iter::empty()));
+        for base in [0, 1 << 40, Offset::MAX - 3] {
+            let mut intact = builder.finish(Compression::None, None).unwrap().to_vec();
+            assign_offsets(&mut intact, base, 0);
+            let start = SegmentEnd { offset: base, file_pos: 0 };
+            assert_eq!(skip_batches(&intact, start, base + 3).1, Some(0));
+            assert_eq!(skip_batches(&intact, start, base + 2), (start, None));
+            for bit in 0..8 * HEADER_LEN {
+                let mut bytes = intact.clone();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                let header = BatchHeader::parse_first(&bytes, bytes.len()).ok().flatten();
+                let next = header.filter(|header| header.base_offset() == base).map(BatchHeader::next_offset);
+                let (end, last) = skip_batches(&bytes, start, Offset::MAX);
+                assert_eq!(last.map(|_| end.offset), next, "bit {bit}");
+            }
+        }
     }
 }

@@ -46,7 +46,7 @@ impl OffsetIndex {
         let len = self.entries.len(); // read once: the writer may add entries concurrently
         let guess = self.interpolate_entry_index(relative_offset, len).unwrap_or(0);
         if (1..len).contains(&guess)
-            && let (Some(below), Some(above)) = (self.entries.slot(guess - 1), self.entries.slot(guess))
+            && let Some([below, above]) = self.entries.adjacent_slots(guess - 1)
             && (offset_of(below)..offset_of(above)).contains(&relative_offset)
         {
             return (Some(IndexEntry::unpack(below)), Some(IndexEntry::unpack(above)));

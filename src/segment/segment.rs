@@ -279,7 +279,7 @@ impl Segment {
     /// # Errors
     ///
     /// [`io::ErrorKind::NotFound`] if the segment was removed, or the error from opening the file.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn reader(self: &Arc<Self>) -> io::Result<Arc<SegmentReader>> {
         match self.reader.load_full() {
             Some(reader) => {

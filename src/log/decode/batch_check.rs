@@ -154,7 +154,7 @@ impl<'a> BatchValidator<'a> {
     /// `rest` holds the bytes after the batch in the same segment slice, and `next_slice_index` is the index of the
     /// next slice. If `is_chunk_verified` is set, the batch checksum is not checked, because `crc_cache` has already
     /// verified the records that will be read.
-    #[inline]
+    #[inline(always)]
     pub(in crate::log) fn validate_batch(
         &self,
         batch: &Batch<'_>,

@@ -8,6 +8,8 @@
 //! The cache is process-wide, uses at most 18 MiB, and is keyed by the entire batch header. It needs no invalidation
 //! when a file is deleted: a chunk that does not match only causes the whole batch to be verified.
 
+use zerocopy::IntoBytes;
+
 use crate::record::{Batch, BatchHeader, RecordIter, crc32c_append};
 use crate::sync::Mutex;
 use crate::sys::prefetch;
@@ -63,7 +65,7 @@ impl CrcCacheSet {
 
     #[inline]
     fn get(&self, hash: u32, batch: &BatchHeader) -> Option<&BatchChunks> {
-        self.entries.get(self.index_of(hash)?)?.as_ref().filter(|entry| entry.header == *batch)
+        self.entries.get(self.index_of(hash)?)?.as_ref().filter(|entry| entry.header.as_bytes() == batch.as_bytes())
     }
 
     fn insert(&mut self, hash: u32, entry: BatchChunks) {

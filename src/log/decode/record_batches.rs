@@ -3,14 +3,12 @@
 use std::cell::Cell;
 
 use super::batch_check::{BatchContent, BatchCursor, BatchValidator, DecodeFailure, Prefetcher};
-use super::buffer_pool::{release_decompressor, take_decompressor};
+use super::buffer_pool::PooledDecompressor;
 use super::crc_cache::{CACHED_BATCH_BYTES_MIN, RecordRun, VerifiedChunk};
 use crate::error::{Error, Result};
 use crate::log::fetch::read::Fetched;
 use crate::log::fetch::slice::SegmentSlice;
-use crate::record::{
-    Batch, Compression, DECOMPRESS_CHUNK_LEN, Decompressor, Malformed, Record, RecordIter, RecordStream,
-};
+use crate::record::{Batch, Compression, DECOMPRESS_CHUNK_LEN, Malformed, Record, RecordIter, RecordStream};
 use crate::types::Offset;
 
 /// The batches of a fetch, each validated when it is [requested](RecordBatches::next_batch). This is the fastest way to
@@ -48,10 +46,8 @@ pub struct RecordBatches<'a> {
     validator: BatchValidator<'a>,
     /// Position of the current batch, or of the next one if there is no current batch.
     cursor: BatchCursor,
-    /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
-    decompressor: Option<Decompressor>,
-    /// The remainder of a batch that is too large to decompress at once.
-    stream: Option<RecordStream<'a>>,
+    /// Created for the first compressed batch. It is boxed, so that a point read has little to initialize and drop.
+    decompression: Option<Box<Decompression<'a>>>,
     next_offset: Offset,
     /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
     /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
@@ -64,6 +60,13 @@ pub struct RecordBatches<'a> {
     verified_chunk: Option<VerifiedChunk>,
     /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
+}
+
+/// The state for reading compressed batches.
+struct Decompression<'a> {
+    decompressor: PooledDecompressor,
+    /// The remainder of a batch that is too large to decompress at once.
+    stream: Option<RecordStream<'a>>,
 }
 
 /// An iterator over the records of one batch.
@@ -99,8 +102,7 @@ impl<'a> RecordBatches<'a> {
             fast_path_bytes: validator.fast_path_bytes(first.map_or(&[], SegmentSlice::bytes), next_offset),
             validator,
             cursor: BatchCursor::default(),
-            decompressor: None,
-            stream: None,
+            decompression: None,
             next_offset,
             current_size_and_next_offset: (0, next_offset),
             verified_chunk: None,
@@ -199,8 +201,8 @@ impl<'a> RecordBatches<'a> {
     /// Returns the uncompressed records of the current batch, or of its current chunk.
     #[inline(always)]
     fn record_bytes(&self, batch: &Batch<'a>, is_compressed: bool) -> &[u8] {
-        match &self.decompressor {
-            Some(decompressor) if is_compressed => decompressor.out.as_slice(),
+        match &self.decompression {
+            Some(decompression) if is_compressed => decompression.decompressor.out.as_slice(),
             _ => batch.records_bytes(),
         }
     }
@@ -281,9 +283,10 @@ impl<'a> RecordBatches<'a> {
     /// of decompressed records.
     #[inline(never)]
     fn decompress(&mut self, batch: Batch<'a>, compression: Compression, following: &'a [u8]) -> Result<usize> {
-        let decompressor = self.decompressor.get_or_insert_with(take_decompressor);
+        let create = || Box::new(Decompression { decompressor: PooledDecompressor::take(), stream: None });
+        let Decompression { decompressor, stream: unfinished } = &mut **self.decompression.get_or_insert_with(create);
         decompressor.out.clear();
-        let stream = match &mut self.stream {
+        let stream = match unfinished {
             Some(stream) => stream,
             None => match decompressor.decompress(compression, batch.records_bytes(), DECOMPRESS_CHUNK_LEN) {
                 Ok(()) => {
@@ -291,7 +294,7 @@ impl<'a> RecordBatches<'a> {
                     return Ok(usize::try_from(batch.record_count()).unwrap_or(0));
                 }
                 Err(Malformed::TooLarge { .. }) => match RecordStream::new(batch) {
-                    Ok(stream) => self.stream.insert(stream),
+                    Ok(stream) => unfinished.insert(stream),
                     Err(malformed) => return Err(self.error(malformed.into())),
                 },
                 Err(malformed) => return Err(self.error(malformed.into())),
@@ -300,7 +303,7 @@ impl<'a> RecordBatches<'a> {
         let count = stream.next_chunk(&mut decompressor.out);
         let (is_last, next_offset) = (stream.is_at_end(), stream.next_offset());
         if is_last || count.is_err() {
-            self.stream = None;
+            *unfinished = None;
         }
         let count = count.map_err(|malformed| {
             self.malformed.set(Some(malformed)); // so that later calls fail too
@@ -320,15 +323,6 @@ impl<'a> RecordBatches<'a> {
     #[cold]
     fn error(&self, failure: DecodeFailure) -> Error {
         self.validator.error(self.cursor, failure)
-    }
-}
-
-impl Drop for RecordBatches<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(decompressor) = self.decompressor.take() {
-            release_decompressor(decompressor);
-        }
     }
 }
 

@@ -238,10 +238,10 @@ impl Partition {
     /// If nothing is left to read and no more records can arrive, the call fails instead of waiting. It returns
     /// [`Closed`](crate::ErrorKind::Closed) if the broker is closed, or the error that prevents appends to the log.
     pub fn fetch(&self, offset: Offset, options: &FetchOptions) -> Result<Fetched> {
+        // After a deletion, the batch may belong to a new topic with the same name.
         if options.is_point_read()
-            && let Some(fetched) = self.log()?.fetch_single_batch(offset)
+            && let Some(fetched) = self.log()?.fetch_single_batch(offset, || self.exists())
         {
-            self.check_exists()?; // after a deletion, the batch may belong to a new topic with the same name
             return Ok(fetched);
         }
         self.fetch_within_limits(offset, options)

@@ -187,6 +187,7 @@ impl Partition {
     }
 
     /// Returns the log. Fails if it could not be opened, if the topic was deleted, or in a forked child process.
+    #[inline]
     pub(crate) fn log(&self) -> Result<&Log> {
         self.check_not_forked()?;
         self.check_exists()?;
@@ -206,8 +207,15 @@ impl Partition {
     }
 
     /// Fails if the topic was deleted.
+    #[inline]
     pub(crate) fn check_exists(&self) -> Result<()> {
-        if self.deleted.load(Ordering::Acquire) { Err(self.unknown_partition_error()) } else { Ok(()) }
+        if self.exists() { Ok(()) } else { Err(self.unknown_partition_error()) }
+    }
+
+    /// Returns `false` once the topic has been deleted.
+    #[inline]
+    pub(crate) fn exists(&self) -> bool {
+        !self.deleted.load(Ordering::Acquire)
     }
 
     /// Returns `outcome`, or an unknown-partition error if the topic has been deleted. After a deletion, `outcome`

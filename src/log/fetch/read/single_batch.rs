@@ -11,9 +11,10 @@ impl Log {
     ///
     /// Returns `None` if the caller must use `fetch`, which also reports all errors: if the batch is not visible, not
     /// mapped or not intact, if it ends a sealed segment, if compaction may have left offset gaps around it, or if the
-    /// log is damaged or read-only.
+    /// log is damaged or read-only. It also returns `None` unless `is_still_valid`, which it calls after the last access to
+    /// a file.
     #[inline(always)] // so that the result is built in place
-    pub(crate) fn fetch_single_batch(&self, offset: Offset) -> Option<Fetched> {
+    pub(crate) fn fetch_single_batch(&self, offset: Offset, is_still_valid: impl FnOnce() -> bool) -> Option<Fetched> {
         if self.read_only_state.is_some() || !self.view.damaged_ranges().is_empty() {
             return None;
         }
@@ -30,7 +31,10 @@ impl Log {
         let (file_pos, batch) = reader.find_intact_batch(offset, end)?;
         let (range, next_offset) = (file_pos..file_pos + batch.size() as FilePos, batch.next_offset());
         let is_last = range.end == end.file_pos;
-        if batch.base_offset() < offset_gaps_allowed_below || is_last && next_offset != high_watermark {
+        if batch.base_offset() < offset_gaps_allowed_below
+            || is_last && next_offset != high_watermark
+            || !is_still_valid()
+        {
             return None;
         }
         let last_stable_offset = match self.open_transactions.has_any() {
@@ -91,7 +95,7 @@ mod tests {
     /// Asserts that the fetch of a single batch declines or agrees with the general fetch. Returns whether it agrees.
     #[track_caller]
     fn agrees_with_general_fetch(log: &Log, offset: Offset) -> bool {
-        let Some(single) = log.fetch_single_batch(offset) else { return false };
+        let Some(single) = log.fetch_single_batch(offset, || true) else { return false };
         let general = log.fetch(offset, FetchBudget::new(0)).unwrap();
         let describe = |fetched: &Fetched| {
             let ranges: Vec<_> =
@@ -116,7 +120,7 @@ mod tests {
         let last_sealed = log.fetch(declined[0], FetchBudget::new(0)).unwrap();
         assert!(declined.into_iter().eq(last_sealed.base_offset().unwrap()..log.view.load().active().base()));
         for offset in [Offset::MIN, -1, end, Offset::MAX] {
-            assert!(log.fetch_single_batch(offset).is_none());
+            assert!(log.fetch_single_batch(offset, || true).is_none());
         }
     }
 
@@ -125,7 +129,7 @@ mod tests {
     fn single_batch_fetch_accepts_no_corrupt_header_that_general_fetch_rejects() {
         let dir = tempfile::tempdir().unwrap();
         let log = log_of(dir.path(), [1, 2, 80, 80, 1, 2, 40, 1, 1]);
-        let range_at = |offset| log.fetch_single_batch(offset).unwrap().slices.get(0).unwrap().range.clone();
+        let range_at = |offset| log.fetch_single_batch(offset, || true).unwrap().slices.get(0).unwrap().range.clone();
         let offsets = [0, 1, 2, 3, 82, 83, 100, 162, 163, 165, 166, 205, 206, 207];
         let mut starts: Vec<_> = offsets.iter().map(|offset| u64::from(range_at(*offset).start)).collect();
         starts.dedup();
