@@ -51,7 +51,7 @@ pub struct BrokerStats {
     pub sync_method: Option<SyncMethod>,
     /// How long the device takes to make records durable.
     pub syncs: SyncStats,
-    /// Number of panics on background threads and in a producer's appends. A panic ends the current task, but not the thread. A
+    /// Number of panics on background threads and in a producer's batched appends. A panic ends the current task, but not the thread. A
     /// value above 0 indicates a bug in this crate. The affected partitions reject appends with an error.
     pub background_panics: u64,
 }

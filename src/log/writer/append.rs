@@ -152,7 +152,7 @@ impl Log {
                 is_duplicate: true,
             });
         }
-        let guard = self.fail_on_panic();
+        let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let file_pos = writer.end().file_pos;
         let rolled = self.must_roll(&mut writer, &batch, file_pos, now);
@@ -347,18 +347,17 @@ struct AppendPanicGuard<'a> {
 }
 
 impl Log {
-    /// Returns a guard that marks the log as failed if a panic drops it.
-    pub(crate) fn fail_on_panic(&self) -> impl Sized + '_ {
-        AppendPanicGuard { log: self, was_panicking: std::thread::panicking() }
+    /// Marks the log as failed, because an append to it has panicked.
+    pub(crate) fn fail_after_panic(&self) {
+        let reason = "an append panicked, so the partition accepts no more writes; open the broker again";
+        self.mark_failed(Error::storage(reason));
     }
 }
 
 impl Drop for AppendPanicGuard<'_> {
     fn drop(&mut self) {
         if !self.was_panicking && std::thread::panicking() {
-            self.log.mark_failed(Error::storage(
-                "an append panicked, so the partition accepts no more writes; open the broker again",
-            ));
+            self.log.fail_after_panic();
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::direct_append::DirectAppendBackoff;
 use super::{BatchLimits, PartitionQueue, PendingBatch, QueueState};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{AppendInfo, FollowingBatches, Log};
+use crate::log::{AppendInfo, FollowingBatches};
 use crate::producer::local::batch::{BatchResult, SentBatch};
 use crate::producer::local::memory::{BufferReservation, GrantedRequests};
 use crate::producer::local::producer_core::ProducerCore;
@@ -403,11 +403,10 @@ fn fail_partition_on_panic<T>(
     partition: &Partition,
     append: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let appended = core.engine.topics.flusher().sync_thread.panics.catch("an append", || {
-        let _guard = partition.opened_log().map(Log::fail_on_panic);
-        append()
-    });
-    appended.unwrap_or_else(|| {
+    core.engine.topics.flusher().sync_thread.panics.catch("an append", append).unwrap_or_else(|| {
+        if let Some(log) = partition.opened_log() {
+            log.fail_after_panic();
+        }
         let reason = "an append panicked, so its outcome is unknown; open the broker again";
         Err(Error::storage(reason).in_partition(partition.name()))
     })
@@ -516,5 +515,22 @@ mod tests {
         }
         assert_eq!(send(1).unwrap().wait().unwrap().offset, 0);
         assert_eq!(broker.stats().background_panics, 1);
+    }
+
+    #[test]
+    fn panic_in_an_append_fails_the_partition_while_the_thread_is_unwinding() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::default()));
+        let broker = Broker::open_with_disk_and_clock(dir.path(), disk, Arc::new(PanickingClock)).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let new_producer = || broker.producer(ProducerConfig::new().linger(Duration::from_secs(3600))).unwrap();
+        let unwound = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let producer = new_producer();
+            producer.send(ProducerRecord::new("t", "v")).unwrap().detach();
+            MUST_PANIC.set(true);
+            panic!("the application panics, and dropping its producer writes the batch");
+        }));
+        assert!(unwound.is_err() && broker.stats().background_panics == 1);
+        let error = new_producer().send(ProducerRecord::new("t", "v")).and_then(|ack| ack.wait()).unwrap_err();
+        assert!(matches!(error.kind(), ErrorKind::Storage { .. }), "{error}");
     }
 }
