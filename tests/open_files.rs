@@ -263,6 +263,26 @@ fn max_open_files_above_the_nofile_limit_does_not_starve_partitions() {
     broker.close().unwrap();
 }
 
+#[test]
+fn descriptors_of_sealed_segments_do_not_starve_partitions_with_pread() {
+    let _guard = lock_process();
+    let _limited = RlimitGuard::to(Resource::Nofile, 128);
+    let dir = memory_dir();
+    let config = BrokerConfig::new().max_open_files(Some(100_000)).read_mode(ReadMode::Pread);
+    let broker = Broker::open_with(dir.path(), config).unwrap();
+    broker.create_topic("t", 200, config_of_topic()).unwrap();
+    let producer = broker.producer(ProducerConfig::new().retries(0)).unwrap();
+    let send =
+        |partition| _ = producer.send(ProducerRecord::new("t", "v").partition(partition)).unwrap().wait().unwrap();
+    (0..400).for_each(|_| send(0));
+    let fetched =
+        broker.partition(&TopicPartition::new("t", 0)).unwrap().fetch(0, &thalweg::FetchOptions::new()).unwrap();
+    assert_eq!(fetched.next_offset(), 400);
+    (0..200).for_each(send);
+    drop(producer);
+    broker.close().unwrap();
+}
+
 fn many_partitions(mode: ReadMode) {
     let _guard = lock_process();
     let _limited = RlimitGuard::to(Resource::Nofile, 64);

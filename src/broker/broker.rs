@@ -89,7 +89,7 @@ impl Broker {
     ) -> Result<Self> {
         let directory = DataDirectory::open_within(path, &disk, &config)?;
         let started_at = clock.instant();
-        let handles_max = OpenFiles::handles_max(config.get_max_open_files());
+        let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let (timer, linger_timer) = (Arc::<Timer>::default(), Arc::<Timer>::default());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));

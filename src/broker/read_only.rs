@@ -86,7 +86,7 @@ impl ReadOnlyBroker {
         let (disk, clock): (Arc<dyn Disk>, Arc<dyn Clock>) =
             (Arc::new(RealDisk::with_read_mode(config.get_read_mode())), Arc::new(SystemClock));
         check_is_data_directory(&path, &*disk)?;
-        let handles_max = OpenFiles::handles_max(config.get_max_open_files());
+        let handles_max = OpenFiles::handles_max(config.get_max_open_files(), config.get_read_mode());
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let journaled_ends = Arc::new(JournaledEnds::read(&disk, &path)?);
         let disabled_journal = JournalContext {

@@ -106,7 +106,7 @@ settings! {
 
         /// `max.open.files` (not a Kafka key): the maximum number of files that are open for writing. The default, `None` (-1),
         /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647. A value
-        /// above three quarters of the process's limit acts like three quarters.
+        /// is lowered to three quarters of the process's limit, or to half of that with [`Pread`](crate::ReadMode::Pread).
         ///
         /// Smaller: appends to many partitions have to reopen files often. Larger: fewer handles remain for the application.
         /// The broker briefly uses a few more handles while it opens, reads or creates files. While it creates or closes

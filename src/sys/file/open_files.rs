@@ -170,11 +170,12 @@ impl OpenFiles {
     /// Returns the limit on descriptors for the setting `max.open.files`.
     ///
     /// The default is a quarter of the process's limit, clamped to 16..=4096, which leaves the rest to the application. A
-    /// configured value is lowered to three quarters of that limit. Files are closed only when the result is exceeded, so
-    /// with a higher one, the partitions that found no descriptor would never get one.
-    pub(crate) fn handles_max(configured: Option<usize>) -> usize {
+    /// configured value is lowered so that the broker uses at most three quarters of that limit. Files are closed only when
+    /// the result is exceeded, so with a higher one, the partitions that found no descriptor would never get one.
+    pub(crate) fn handles_max(configured: Option<usize>, read_mode: ReadMode) -> usize {
         let quarter = handles_allowed() / 4;
-        configured.map_or(quarter.clamp(16, 4096), |configured| configured.min(3 * quarter))
+        let queue_count = if read_mode == ReadMode::Pread { 2 } else { 1 }; // sealed segments get as many again
+        configured.map_or(quarter.clamp(16, 4096), |configured| configured.min(3 * quarter / queue_count))
     }
 }
 
