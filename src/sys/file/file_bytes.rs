@@ -307,9 +307,15 @@ mod tests {
         if file.drop_cache().unwrap() {
             return println!("skipped: this file system has no device");
         }
-        let bytes = FileBytes::with_fixed_len(ReadMode::Mmap, file, 8 << 20).unwrap();
+        let bytes = FileBytes::with_fixed_len(ReadMode::Mmap, Arc::clone(&file), 8 << 20).unwrap();
         let middle = (4 << 20)..(5 << 20);
-        assert!(!bytes.is_cached(middle.clone()));
+        // The probe starts reading the range. A virtual device sometimes finishes that before the thread continues.
+        let is_reported = (0..100).any(|attempt| {
+            std::thread::sleep(std::time::Duration::from_millis(attempt));
+            file.drop_cache().unwrap();
+            !bytes.is_cached(middle.clone())
+        });
+        assert!(is_reported);
         bytes.load_into_page_cache(middle.clone()).unwrap();
         assert!(bytes.is_cached(middle));
     }
