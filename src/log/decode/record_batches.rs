@@ -46,8 +46,11 @@ pub struct RecordBatches<'a> {
     validator: BatchValidator<'a>,
     /// Position of the current batch, or of the next one if there is no current batch.
     cursor: BatchCursor,
-    /// Created for the first compressed batch. It is boxed, so that a point read has little to initialize and drop.
-    decompression: Option<Box<Decompression<'a>>>,
+    /// The decompressor, which is taken from a shared pool when the first compressed batch is reached.
+    decompressor: Option<PooledDecompressor>,
+    /// The remainder of a batch that is too large to decompress at once. It is boxed, so that a point read has little to
+    /// drop.
+    stream: Option<Box<RecordStream<'a>>>,
     next_offset: Offset,
     /// The size in bytes of the current batch, and the offset after it. The size is 0 if there is no current batch. For
     /// a batch that is decompressed in chunks, it is also 0 until the last chunk.
@@ -60,13 +63,6 @@ pub struct RecordBatches<'a> {
     verified_chunk: Option<VerifiedChunk>,
     /// The defect that iteration has found in the records of the current batch, if any.
     malformed: Cell<Option<Malformed>>,
-}
-
-/// The state for reading compressed batches.
-struct Decompression<'a> {
-    decompressor: PooledDecompressor,
-    /// The remainder of a batch that is too large to decompress at once.
-    stream: Option<RecordStream<'a>>,
 }
 
 /// An iterator over the records of one batch.
@@ -102,7 +98,8 @@ impl<'a> RecordBatches<'a> {
             fast_path_bytes: validator.fast_path_bytes(first.map_or(&[], SegmentSlice::bytes), next_offset),
             validator,
             cursor: BatchCursor::default(),
-            decompression: None,
+            decompressor: None,
+            stream: None,
             next_offset,
             current_size_and_next_offset: (0, next_offset),
             verified_chunk: None,
@@ -201,8 +198,8 @@ impl<'a> RecordBatches<'a> {
     /// Returns the uncompressed records of the current batch, or of its current chunk.
     #[inline(always)]
     fn record_bytes(&self, batch: &Batch<'a>, is_compressed: bool) -> &[u8] {
-        match &self.decompression {
-            Some(decompression) if is_compressed => decompression.decompressor.out.as_slice(),
+        match &self.decompressor {
+            Some(decompressor) if is_compressed => decompressor.out.as_slice(),
             _ => batch.records_bytes(),
         }
     }
@@ -283,10 +280,9 @@ impl<'a> RecordBatches<'a> {
     /// of decompressed records.
     #[inline(never)]
     fn decompress(&mut self, batch: Batch<'a>, compression: Compression, following: &'a [u8]) -> Result<usize> {
-        let create = || Box::new(Decompression { decompressor: PooledDecompressor::take(), stream: None });
-        let Decompression { decompressor, stream: unfinished } = &mut **self.decompression.get_or_insert_with(create);
+        let decompressor = self.decompressor.get_or_insert_with(PooledDecompressor::take);
         decompressor.out.clear();
-        let stream = match unfinished {
+        let stream = match &mut self.stream {
             Some(stream) => stream,
             None => match decompressor.decompress(compression, batch.records_bytes(), DECOMPRESS_CHUNK_LEN) {
                 Ok(()) => {
@@ -294,7 +290,7 @@ impl<'a> RecordBatches<'a> {
                     return Ok(usize::try_from(batch.record_count()).unwrap_or(0));
                 }
                 Err(Malformed::TooLarge { .. }) => match RecordStream::new(batch) {
-                    Ok(stream) => unfinished.insert(stream),
+                    Ok(stream) => self.stream.insert(Box::new(stream)),
                     Err(malformed) => return Err(self.error(malformed.into())),
                 },
                 Err(malformed) => return Err(self.error(malformed.into())),
@@ -303,7 +299,7 @@ impl<'a> RecordBatches<'a> {
         let count = stream.next_chunk(&mut decompressor.out);
         let (is_last, next_offset) = (stream.is_at_end(), stream.next_offset());
         if is_last || count.is_err() {
-            *unfinished = None;
+            self.stream = None;
         }
         let count = count.map_err(|malformed| {
             self.malformed.set(Some(malformed)); // so that later calls fail too
