@@ -105,8 +105,8 @@ settings! {
         fn max_mapped_segments(count: usize) = count, get_max_mapped_segments;
 
         /// `max.open.files` (not a Kafka key): the maximum number of files that are open for writing. The default, `None` (-1),
-        /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647. A value
-        /// is lowered to three quarters of the process's limit, or to half of that with [`Pread`](crate::ReadMode::Pread).
+        /// is a quarter of the process's limit when the broker opens, but between 16 and 4096. Range 1 to 2147483647. The value
+        /// in effect is at most three quarters of the process's limit, or half of that with [`Pread`](crate::ReadMode::Pread).
         ///
         /// Smaller: appends to many partitions have to reopen files often. Larger: fewer handles remain for the application.
         /// The broker briefly uses a few more handles while it opens, reads or creates files. While it creates or closes
