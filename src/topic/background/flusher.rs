@@ -83,9 +83,10 @@ impl Flusher {
         }
     }
 
-    /// Drops the requests of deleted partitions, so that the queue does not keep them alive.
+    /// Drops the delayed requests of deleted partitions, so that the queue does not keep them alive. Immediate requests
+    /// stay, because a sync that is still running relies on them to wake the partition's waiters.
     pub(in crate::topic) fn drop_requests_of_deleted_partitions(&self) {
-        self.state.lock().requests_by_deadline.retain(|due| due.partition.check_exists().is_ok());
+        self.state.lock().requests_by_deadline.retain(|due| due.urgency == FlushUrgency::Now || due.partition.exists());
     }
 
     /// Blocks until requests are due, and returns them. Returns `None` after [`stop`](Flusher::stop).

@@ -524,6 +524,49 @@ mod tests {
         }
     }
 
+    /// Batches that have a waiter, which this signals.
+    #[derive(Debug, Default)]
+    struct AwaitedBatches(Waiter);
+
+    impl UnwrittenProducerBatches for AwaitedBatches {
+        fn write(&self) -> bool {
+            true
+        }
+
+        fn notify_written(&self) {
+            self.0.wake_catching_panic();
+        }
+    }
+
+    /// Returns whether the waiters of queued batches are woken if the topic is deleted just before a sync leader writes
+    /// the batches and calls `end_sync`.
+    fn notifies_batches_written_after_deletion(end_sync: impl FnOnce(&Arc<Partition>)) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        let partition = broker.engine().topics.partition(&TopicPartition::new("t", 0)).unwrap();
+        let batches = Arc::new(AwaitedBatches::default());
+        partition.flush_state.queue_batches(&(Arc::clone(&batches) as _));
+        partition.request_flush(FlushUrgency::Now, FLUSH_RETRY_DELAY);
+        broker.delete_topic("t").unwrap();
+        partition.write_queued_batches();
+        end_sync(&partition);
+        batches.0.wait_until(Some(partition.clock.instant() + Duration::from_secs(20)))
+    }
+
+    #[test]
+    fn sync_leader_notifies_batches_written_after_deletion() {
+        assert!(notifies_batches_written_after_deletion(|partition| {
+            partition.handle_sync_result(Ok(())).unwrap_err();
+            assert!(!partition.flush_state.has_batches_to_notify());
+        }));
+    }
+
+    #[test]
+    fn flush_thread_notifies_batches_written_after_deletion() {
+        assert!(notifies_batches_written_after_deletion(|partition| partition.wake_waiters_on_flush_thread(Ok(()))));
+    }
+
     /// A waker that runs its task inline, and blocks until offset 2 is synced.
     struct InlineWaker(Arc<Partition>);
 
