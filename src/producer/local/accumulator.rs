@@ -300,10 +300,9 @@ impl PartitionQueue {
     /// that is in retry backoff. Returns whether all batches completed.
     pub(super) fn drain_and_wait(self: &Arc<Self>, core: &ProducerCore, deadline: Option<Instant>) -> bool {
         while let Some(last) = self.drain(core) {
-            if self.writer.try_lock().is_some_and(|writer| writer.retrying.is_some()) {
-                return false;
-            }
-            if !last.wait_completed(deadline) {
+            let is_in_backoff = self.writer.try_lock().is_some_and(|writer| writer.retrying.is_some());
+            self.write_closed_batches(core); // another thread may have left its batches to the holder of that lock
+            if is_in_backoff || !last.wait_completed(deadline) {
                 return false;
             }
         }
