@@ -205,7 +205,8 @@ impl Producer {
 
     /// Writes all records sent so far without lingering, and waits until they are as durable as their topics require.
     ///
-    /// The acknowledgements report the results of individual records.
+    /// The acknowledgements report the results of individual records. Their [callbacks](Ack::on_complete) have run when
+    /// this returns `Ok`, so do not hold a lock that a callback needs.
     ///
     /// # Errors
     ///

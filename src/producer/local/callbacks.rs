@@ -11,12 +11,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
 
 use super::accumulator::PartitionQueue;
 use crate::client::RecordMetadata;
 use crate::error::Result;
 use crate::producer::ack::Ack;
-use crate::sync::{Arc, AtomicBool, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicUsize, Condvar, Mutex, Ordering};
 
 /// An application callback that receives a record's result.
 pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) + Send>;
@@ -24,27 +25,37 @@ pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) +
 /// The callbacks of one partition.
 #[derive(Debug, Default)]
 pub(in crate::producer) struct Callbacks {
-    /// Number of callbacks that are queued or running. Increased under the lock of `pending`, and decreased after a
+    /// Number of callbacks that are queued or running. Increased under the lock of `state`, and decreased after a
     /// callback has run. A thread that reads a stale 0 skips `run`, which is harmless because the thread that adds a
     /// callback calls `run` itself.
     count: AtomicUsize,
-    pending: Mutex<VecDeque<PendingCallback>>,
-    /// Held by the thread that runs the callbacks.
-    running: Mutex<()>,
-    /// Tells the holder of `running` to check the queue again. Set before trying that lock, and cleared by its holder.
-    recheck: AtomicBool,
+    state: Mutex<CallbackState>,
+    /// Signalled whenever `CallbackState::running` changes.
+    progressed: Condvar,
 }
 
+#[derive(Debug, Default)]
+struct CallbackState {
+    /// Sorted by send order.
+    pending: VecDeque<PendingCallback>,
+    /// The callback that a thread has taken from `pending`, to poll its `Ack` and run it.
+    running: Option<SendOrder>,
+    /// Tells that thread to check the queue again, because a record may have completed since it polled.
+    needs_recheck: bool,
+}
+
+/// The sort key of a callback: the batch number, and the record's index in the batch.
+type SendOrder = (u64, i32);
+
 struct PendingCallback {
-    /// The sort key: the batch number, and the record's index in the batch.
-    send_order: (u64, i32),
+    send_order: SendOrder,
     ack: Ack,
     call: Callback,
 }
 
 impl std::fmt::Debug for PendingCallback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pending").field("place", &self.send_order).finish_non_exhaustive()
+        f.debug_struct("PendingCallback").field("send_order", &self.send_order).finish_non_exhaustive()
     }
 }
 
@@ -112,14 +123,15 @@ impl Callbacks {
     }
 
     /// Queues the callback `call` to receive the result of `ack`. The queue is kept sorted by `send_order`.
-    pub(in crate::producer) fn add(&self, send_order: (u64, i32), ack: Ack, call: Callback) {
-        let mut pending = self.pending.lock();
+    pub(in crate::producer) fn add(&self, send_order: SendOrder, ack: Ack, call: Callback) {
+        let mut state = self.state.lock();
         self.count.fetch_add(1, Ordering::AcqRel);
-        let index = pending.partition_point(|other| other.send_order <= send_order);
-        pending.insert(index, PendingCallback { send_order, ack, call });
+        let index = state.pending.partition_point(|other| other.send_order <= send_order);
+        state.pending.insert(index, PendingCallback { send_order, ack, call });
     }
 
-    /// Runs the callbacks whose records have completed, in order. The caller must hold no lock.
+    /// Runs the callbacks whose records have completed, in order, unless another thread is doing so. The caller must
+    /// hold no lock.
     pub(in crate::producer) fn run(&self, queue: &Arc<PartitionQueue>) {
         if self.is_empty() {
             return;
@@ -127,34 +139,69 @@ impl Callbacks {
         if is_in_callback() {
             return defer(DeferredWork::Run(Arc::clone(queue)));
         }
-        self.recheck.store(true, Ordering::SeqCst);
-        while self.recheck.load(Ordering::SeqCst) {
-            let Some(_running) = self.running.try_lock() else { return }; // the holder will check again
-            self.recheck.store(false, Ordering::SeqCst);
-            let waker = Waker::from(Arc::clone(queue));
-            while self.run_first_if_completed(&mut Context::from_waker(&waker)) {}
+        let waker = Waker::from(Arc::clone(queue));
+        let mut state = self.state.lock();
+        if state.running.is_some() {
+            state.needs_recheck = true;
+            return;
+        }
+        while let Some(first) = state.pending.pop_front() {
+            (state.running, state.needs_recheck) = (Some(first.send_order), false);
+            drop(state);
+            self.progressed.notify_all();
+            let unresolved = self.run_if_resolved(first, &waker);
+            state = self.state.lock();
+            if let Some(first) = unresolved {
+                // Insert it before other callbacks for the same record, so that an interceptor's callback still runs
+                // before the application's.
+                let index = state.pending.partition_point(|other| other.send_order < first.send_order);
+                state.pending.insert(index, first);
+                if !state.needs_recheck {
+                    break;
+                }
+            }
+        }
+        state.running = None;
+        drop(state);
+        self.progressed.notify_all();
+    }
+
+    /// Like [`run`](Callbacks::run), but if another thread is running the callbacks, waits until `deadline` for it to
+    /// finish those that are due. It does not wait for records that are sent later, or inside a callback.
+    pub(in crate::producer) fn run_and_wait(&self, queue: &Arc<PartitionQueue>, deadline: Option<Instant>) {
+        self.run(queue);
+        if self.is_empty() || is_in_callback() {
+            return;
+        }
+        let mut state = self.state.lock();
+        let last = state.running.max(state.pending.back().map(|last| last.send_order));
+        while state.next_to_finish().is_some_and(|next| Some(next) <= last) {
+            match deadline {
+                None => self.progressed.wait(&mut state),
+                Some(deadline) if self.progressed.wait_until(&mut state, deadline).timed_out() => return,
+                Some(_) => {}
+            }
         }
     }
 
-    fn run_first_if_completed(&self, context: &mut Context<'_>) -> bool {
-        let Some(mut first) = self.pending.lock().pop_front() else { return false };
-        match first.ack.poll_without_flushing(context) {
-            Poll::Ready(outcome) => {
-                let PendingCallback { ack, call: callback, .. } = first;
-                drop(ack);
-                call("a producer callback", || callback(outcome));
-                self.count.fetch_sub(1, Ordering::AcqRel);
-                true
-            }
-            Poll::Pending => {
-                // The record has no result yet, so put its callback back in the queue. Insert it before other callbacks
-                // for the same record, so that an interceptor's callback still runs before the application's.
-                let mut pending = self.pending.lock();
-                let index = pending.partition_point(|other| other.send_order < first.send_order);
-                pending.insert(index, first);
-                false
-            }
-        }
+    /// Runs the callback if its record has a result. Otherwise, registers `waker` and returns the callback.
+    fn run_if_resolved(&self, mut pending: PendingCallback, waker: &Waker) -> Option<PendingCallback> {
+        let Poll::Ready(outcome) = pending.ack.poll_without_flushing(&mut Context::from_waker(waker)) else {
+            return Some(pending);
+        };
+        let PendingCallback { ack, call: callback, .. } = pending;
+        drop(ack);
+        call("a producer callback", || callback(outcome));
+        self.count.fetch_sub(1, Ordering::AcqRel);
+        None
+    }
+}
+
+impl CallbackState {
+    /// Returns the earliest callback that has not returned yet, or `None` if no thread is running callbacks.
+    fn next_to_finish(&self) -> Option<SendOrder> {
+        let running = self.running?;
+        Some(self.pending.front().map_or(running, |first| first.send_order.min(running)))
     }
 }
 

@@ -606,8 +606,8 @@ impl ProducerCore {
         left.iter().map(|batch| batch.wait_completed(deadline)).fold(true, |all, one| all & one)
     }
 
-    /// Writes all batches in `queues`, and syncs them as their durability requires. Returns whether they all completed
-    /// by `deadline`. The deadline does not limit the syncs.
+    /// Writes all batches in `queues`, syncs them as their durability requires, and waits for their callbacks. Returns
+    /// whether the batches all completed by `deadline`. The deadline does not limit the syncs.
     pub(in crate::producer) fn flush(&self, queues: &[Arc<PartitionQueue>], deadline: Option<Instant>) -> Result<bool> {
         let started = self.engine.clock.instant();
         let all_completed = self.write_and_wait(queues, deadline);
@@ -629,7 +629,7 @@ impl ProducerCore {
             }
         }
         for queue in queues {
-            queue.callbacks.run(queue);
+            queue.callbacks.run_and_wait(queue, deadline);
         }
         self.stats.record_flush(self.engine.clock.instant().saturating_duration_since(started));
         synced.into_iter().fold(outcome, Result::and).map(|()| all_completed)

@@ -11,12 +11,19 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::partitioner::StickyPartitioner;
 use crate::producer::record_limits::{RecordLimits, batch_size_max, stored_compression};
-use crate::sync::{Arc, RwLock};
+use crate::sync::{Arc, RwLock, Weak};
 use crate::topic::{Topic, is_internal};
 
 /// All partition queues of a producer, by topic name.
 #[derive(Debug, Default)]
-pub(in crate::producer) struct QueuesByTopic(RwLock<HashMap<Arc<str>, TopicEntry>>);
+pub(in crate::producer) struct QueuesByTopic(RwLock<Entries>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    topics: HashMap<Arc<str>, TopicEntry>,
+    /// The queues of deleted topics. A flush must still wait for their batches and callbacks, which keep them alive.
+    retired: Vec<Weak<PartitionQueue>>,
+}
 
 #[derive(Debug)]
 struct TopicEntry {
@@ -107,7 +114,7 @@ impl QueuesByTopic {
 
     /// Returns the queues of a topic, creating or refreshing its entry if necessary.
     pub(in crate::producer) fn find(&self, core: &ProducerCore, name: &str) -> Result<Arc<TopicPartitionQueues>> {
-        if let Some(entry) = self.0.read().get(name).filter(|entry| entry.topic.is_current_snapshot()) {
+        if let Some(entry) = self.0.read().topics.get(name).filter(|entry| entry.topic.is_current_snapshot()) {
             return Ok(Arc::clone(&entry.queues));
         }
         self.drop_queues_of_deleted_topics(core);
@@ -121,14 +128,18 @@ impl QueuesByTopic {
         core.check_open()?; // a closed producer must not get new queues
         let topic = core.engine.topics.get(name)?;
         let name = Arc::clone(topic.name());
-        let former = entries.get(&name);
+        let former = entries.topics.get(&name);
         if let Some(entry) = former.filter(|entry| entry.topic.is_current_snapshot()) {
             return Ok(Arc::clone(&entry.queues)); // another thread created it first
         }
         let queues = Arc::new(TopicPartitionQueues::new(core, &topic, former.map(|former| &*former.queues)));
-        let former = entries.insert(name, TopicEntry { topic, queues: Arc::clone(&queues) });
+        let former = entries.topics.insert(name, TopicEntry { topic, queues: Arc::clone(&queues) });
+        let is_recreated = former.as_ref().is_some_and(|former| former.topic.is_deleted());
+        if is_recreated {
+            entries.retire(former.as_slice());
+        }
         drop(entries);
-        if let Some(former) = former.filter(|former| former.topic.is_deleted()) {
+        if let Some(former) = former.filter(|_| is_recreated) {
             former.close_partition_queues(core);
         }
         Ok(queues)
@@ -138,7 +149,7 @@ impl QueuesByTopic {
     #[cold]
     pub(super) fn create_queue(&self, core: &ProducerCore, topic: &str, number: usize) -> Option<Arc<PartitionQueue>> {
         let entries = self.0.write();
-        let TopicEntry { topic, queues } = entries.get(topic)?; // a closed producer has no entries
+        let TopicEntry { topic, queues } = entries.topics.get(topic)?; // a closed producer has no entries
         let partition = topic.partitions().get(number)?;
         let new_queue = || {
             let limits = batch_limits(core, topic.config());
@@ -150,40 +161,50 @@ impl QueuesByTopic {
     /// Removes deleted topics, and fails their unwritten batches.
     pub(super) fn drop_queues_of_deleted_topics(&self, core: &ProducerCore) {
         let is_deleted = |entry: &TopicEntry| !entry.topic.is_current_snapshot() && entry.topic.is_deleted();
-        if !self.0.read().values().any(is_deleted) {
+        if !self.0.read().topics.values().any(is_deleted) {
             return;
         }
-        let deleted: Vec<_> = self.0.write().extract_if(|_, entry| is_deleted(entry)).collect();
-        for (_, entry) in &deleted {
+        let mut entries = self.0.write();
+        let deleted: Vec<_> = entries.topics.extract_if(|_, entry| is_deleted(entry)).map(|(_, entry)| entry).collect();
+        entries.retire(&deleted);
+        drop(entries);
+        for entry in &deleted {
             entry.close_partition_queues(core);
         }
     }
 
-    /// Returns the queues of all topics.
+    /// Returns the queues of all topics, including deleted topics whose queues are still in use.
     pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
-        self.0
-            .read()
-            .values()
-            .flat_map(|entry| entry.queues.partition_queues.iter().map(|(_, queue)| Arc::clone(queue)))
-            .collect()
+        let entries = self.0.read();
+        let current = entries.topics.values().flat_map(TopicEntry::partition_queues).cloned();
+        current.chain(entries.retired.iter().filter_map(Weak::upgrade)).collect()
     }
 
     /// Removes all topics, and returns their queues.
     pub(super) fn take_all(&self) -> Vec<Arc<PartitionQueue>> {
         let entries = std::mem::take(&mut *self.0.write());
-        entries
-            .values()
-            .flat_map(|entry| entry.queues.partition_queues.iter().map(|(_, queue)| Arc::clone(queue)))
-            .collect()
+        entries.topics.values().flat_map(TopicEntry::partition_queues).cloned().collect()
+    }
+}
+
+impl Entries {
+    /// Lists the queues of `deleted` topics as retired, and forgets the retired queues that have been dropped.
+    fn retire(&mut self, deleted: &[TopicEntry]) {
+        self.retired.retain(|queue| queue.strong_count() > 0);
+        self.retired.extend(deleted.iter().flat_map(TopicEntry::partition_queues).map(Arc::downgrade));
     }
 }
 
 impl TopicEntry {
+    fn partition_queues(&self) -> impl Iterator<Item = &Arc<PartitionQueue>> {
+        self.queues.partition_queues.iter().map(|(_, queue)| queue)
+    }
+
     /// Retires the queues of a deleted topic, failing their unwritten batches.
     fn close_partition_queues(&self, core: &ProducerCore) {
         let topic = self.topic.name().to_string();
         let error = Error::new(ErrorKind::UnknownTopicOrPartition { topic, partition: None });
-        for (_, queue) in self.queues.partition_queues.iter() {
+        for queue in self.partition_queues() {
             queue.close_and_fail_unwritten_batches(core, &error);
         }
     }

@@ -1,7 +1,7 @@
 //! Delivery callbacks and interceptors: each runs once and in order, and may call back into the producer.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -468,4 +468,58 @@ fn topic_deletion_runs_pending_callbacks() {
     let all = calls.all();
     assert_eq!((all.len(), all.last()), (2, Some(&(1, -1))), "{all:?}");
     assert_memory_released(&producer);
+}
+
+/// Runs `call` while another thread is inside a record's callback, which returns after `duration` or after `call` has.
+/// Returns whether the callback returned first.
+fn outlasts_running_callback(producer: &Producer, duration: Duration, call: impl FnOnce()) -> bool {
+    let ((entered, has_entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+    let (finished, has_finished) = mpsc::channel();
+    let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+    ack.wait_timeout(HOUR).unwrap();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            ack.on_complete(move |_| {
+                entered.send(()).unwrap();
+                let _ = released.recv_timeout(duration);
+                finished.send(()).unwrap();
+            });
+        });
+        has_entered.recv().unwrap();
+        call();
+        let was_first = has_finished.try_recv().is_ok();
+        drop(release);
+        was_first
+    })
+}
+
+#[test]
+fn flush_and_close_wait_for_a_callback_that_runs_on_another_thread() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
+    let duration = Duration::from_millis(200);
+    assert!(outlasts_running_callback(&producer, duration, || producer.flush().unwrap()));
+    assert!(outlasts_running_callback(&producer, duration, || producer.close().unwrap()));
+}
+
+#[test]
+fn flush_waits_for_a_running_callback_of_a_deleted_topic() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
+    assert!(outlasts_running_callback(&producer, Duration::from_millis(500), || {
+        broker.delete_topic("t").unwrap();
+        producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap_err(); // retires the topic's queue
+        producer.flush().unwrap();
+    }));
+}
+
+#[test]
+fn close_timeout_does_not_wait_longer_for_a_callback() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(long_linger()).unwrap();
+    let close = || producer.close_timeout(Duration::from_millis(10)).unwrap();
+    assert!(!outlasts_running_callback(&producer, Duration::from_secs(60), close));
 }
