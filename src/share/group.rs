@@ -82,6 +82,8 @@ pub(crate) struct ShareGroup {
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
     partition_creation_lock: Mutex<()>,
+    /// The share-partitions whose deletion has failed. They are terminated, but their state may still be stored.
+    undeleted_partitions: Mutex<Vec<Arc<SharePartition>>>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
     /// time.
     has_suspected_poison_record_in_flight: AtomicBool,
@@ -177,6 +179,7 @@ impl ShareGroup {
             rules_lock: RwLock::default(),
             job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
+            undeleted_partitions: Mutex::default(),
             partition_creation_lock: Mutex::default(),
             has_suspected_poison_record_in_flight: AtomicBool::new(false),
             records_available_counter: AtomicI64::new(0),
@@ -336,11 +339,18 @@ impl ShareGroup {
         self.partitions.write().insert(key, share);
     }
 
-    /// Removes and returns the share-partitions that match the predicate.
+    /// Removes and returns the share-partitions that match the predicate, including those whose deletion has failed.
     pub(super) fn remove_matching(&self, predicate: impl Fn(&SharePartition) -> bool) -> Vec<Arc<SharePartition>> {
+        let mut removed: Vec<_> = self.undeleted_partitions.lock().extract_if(.., |share| predicate(share)).collect();
         let mut partitions = self.partitions.write();
         let matching: Vec<_> = partitions.iter().filter(|(_, share)| predicate(share)).map(|(key, _)| *key).collect();
-        matching.iter().filter_map(|key| partitions.remove(key)).collect()
+        removed.extend(matching.iter().filter_map(|key| partitions.remove(key)));
+        removed
+    }
+
+    /// Keeps removed share-partitions whose state could not be deleted, so that a retry finds them.
+    pub(super) fn keep_for_next_deletion(&self, removed: Vec<Arc<SharePartition>>) {
+        self.undeleted_partitions.lock().extend(removed);
     }
 
     /// Returns the group's share-partitions for `topic`, and creates the missing ones. Their start offsets are durable

@@ -358,12 +358,19 @@ impl ShareGroups {
         if removed.is_empty() {
             return Ok(());
         }
-        let mut written = Vec::new();
         for share in &removed {
             let unknown = share.partition.check_exists().err();
             share.terminate(
                 unknown.unwrap_or_else(|| Error::new(ErrorKind::GroupIdNotFound { group: group.name.to_string() })),
             );
+        }
+        self.delete_stored_state(group, &removed).inspect_err(|_| group.keep_for_next_deletion(removed))
+    }
+
+    /// Writes and syncs the tombstones of share-partitions that were removed from `group`.
+    fn delete_stored_state(&self, group: &Arc<ShareGroup>, removed: &[Arc<SharePartition>]) -> Result<()> {
+        let mut written = Vec::new();
+        for share in removed {
             let mut writer = share.writer.lock();
             let end = writer.write_tombstone(self.context.clock.now())?;
             written.push((Arc::clone(&writer.log), end));

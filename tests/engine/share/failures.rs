@@ -371,6 +371,20 @@ fn join_racing_with_share_group_deletion_leaves_consistent_state() {
 }
 
 #[test]
+fn share_group_deletion_that_is_retried_after_a_full_disk_survives_a_restart() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    fill(&broker, 3);
+    take(&jobs(&broker, config())).accept().wait().unwrap();
+    world.disk.fail(disk_full());
+    assert_eq!(broker.delete_group("g").unwrap_err().kind(), &ErrorKind::StorageFull);
+    world.disk.heal();
+    broker.delete_group("g").unwrap();
+    broker.close().unwrap();
+    assert_eq!(take(&jobs(&world.open(), config())).offset(), 0);
+}
+
+#[test]
 fn concurrent_retention_spares_records_needed_after_share_offset_reset() {
     let world = SimulatedDir::new();
     let broker = world.open();
