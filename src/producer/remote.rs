@@ -77,7 +77,8 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
     /// Returns a signal that completes when buffer space may be available again.
     fn buffer_space_signal(&self) -> Arc<OneShot<()>>;
 
-    /// Blocks until every queued record has a delivery report. Returns `false` if `deadline` passes first.
+    /// Blocks until every queued record has a delivery report. Returns `false` if `deadline` passes first, or if
+    /// this is the thread that receives the reports.
     fn flush(&self, deadline: Option<Instant>) -> bool;
 
     /// Performs a transaction operation on the cluster, waiting for at most `timeout`.
@@ -257,8 +258,10 @@ impl RemoteProducer {
         if is_in_callback() {
             return Err(Error::illegal_state("cannot flush inside a producer callback, because that would deadlock"));
         }
-        self.transport.flush(None);
-        Ok(())
+        if self.transport.flush(None) {
+            return Ok(());
+        }
+        Err(Error::illegal_state("cannot flush on the thread that completes the records, because that would deadlock"))
     }
 
     pub(super) fn close(&self) -> Result<()> {

@@ -1,5 +1,6 @@
 //! The producer backend for a Kafka cluster, built on librdkafka.
 
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use rdkafka::client::ClientContext;
@@ -21,7 +22,7 @@ use crate::kafka::flush::flush;
 use crate::kafka::threads::spawn_poll_loop;
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
 use crate::serialization::Schemas;
-use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, OnceLock, Ordering};
 use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
 use crate::wait::{Deadlines, OneShot};
 
@@ -80,6 +81,8 @@ struct DeliveryContext {
     /// partitions. Senders and the polling thread increment it, and senders then request the partition counts again. A
     /// stale value fails one more record.
     unknown_partition_count: AtomicU64,
+    /// The thread that receives the delivery reports. Tasks that it wakes may run on it, and cannot wait for more reports.
+    polling_thread: OnceLock<ThreadId>,
     /// The producer's `max.request.size` setting, in bytes.
     max_request_size: usize,
     /// Empty if the producer is not transactional.
@@ -146,7 +149,8 @@ impl ProducerContext for DeliveryContext {
             }
         });
         generation.fetch_sub(1, Ordering::AcqRel);
-        if let Some(capacity_signal) = self.queue_space_signal.lock().take() {
+        let capacity_signal = self.queue_space_signal.lock().take(); // unlocks, because a woken task may run inline
+        if let Some(capacity_signal) = capacity_signal {
             capacity_signal.complete(());
         }
     }
@@ -203,7 +207,10 @@ impl KafkaWriter {
         };
         let client = Arc::new(created.map_err(|error| config_failure(error).into_error())?);
         let (is_dropped, own) = (Arc::default(), Arc::clone(&client));
-        spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| own.poll(time))?;
+        spawn_poll_loop("thalweg-kafka-sent", &is_dropped, move |time| {
+            own.context().polling_thread.get_or_init(|| thread::current().id());
+            own.poll(time);
+        })?;
         let generations = Mutex::new(vec![InFlightCounter::default()]);
         Ok(KafkaWriter { client, connection, is_dropped, in_flight_counters_by_flush: generations })
     }
@@ -289,8 +296,9 @@ impl ProducerTransport for KafkaWriter {
             generations.push(InFlightCounter::default());
             before
         };
+        let is_polling_thread = self.client.context().polling_thread.get() == Some(&thread::current().id());
         while before.iter().any(|generation| generation.load(Ordering::Acquire) != 0) {
-            if deadline.is_some_and(|deadline| deadline <= SystemClock.instant()) {
+            if is_polling_thread || deadline.is_some_and(|deadline| deadline <= SystemClock.instant()) {
                 return false;
             }
             flush(&self.client, FLUSH_TIMEOUT);
