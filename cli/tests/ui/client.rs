@@ -74,14 +74,25 @@ impl Ui {
     }
 
     pub(crate) fn get(&self, path: &str) -> Response {
-        let response =
-            request(&self.address, &format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "");
+        let response = self.request(&format!("GET {path}"), &[format!("Host: {}", self.address), self.cookie()], "");
         if let Some(path) = response.header("location") { self.get(path) } else { response }
     }
 
     pub(crate) fn post(&self, path: &str, form: &str) -> Response {
         let headers = [format!("Host: {}", self.address), format!("Origin: http://{}", self.address), self.cookie()];
-        request(&self.address, &format!("POST {path}"), &headers, form)
+        self.request(&format!("POST {path}"), &headers, form)
+    }
+
+    /// Repeats the request for as long as the server is reading the directory again, which takes time on a busy machine.
+    fn request(&self, line: &str, headers: &[String], body: &str) -> Response {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let response = request(&self.address, line, headers, body);
+            if response.status != 503 || !response.text().contains("is being read again") || deadline < Instant::now() {
+                return response;
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     /// Returns the HTML of a page that must exist.

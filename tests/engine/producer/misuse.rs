@@ -2,13 +2,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
 use thalweg::simulation::{Fault, OperationKind};
 use thalweg::{
     Ack, Broker, ErrorKind, OwnedRecord, Producer, ProducerConfig, ProducerInterceptor, ProducerRecord, RecordMetadata,
-    Result, TopicConfig,
+    Result, SendFuture, TopicConfig,
 };
 
 use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, no_fsync, ready};
@@ -18,6 +19,20 @@ const MEMORY: u64 = 16_384;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// Returns a send that waits for memory, and the acknowledgement of the record that held the memory.
+fn pending_send_for_memory(producer: &Producer) -> (SendFuture<'_>, Ack) {
+    let record = |partition| ProducerRecord::new("t", "v").partition(partition % 2);
+    let mut ack = producer.send(record(0)).unwrap();
+    for partition in 1..100 {
+        let mut future = producer.send_async(record(partition));
+        match WakeCounter::new().poll(&mut future) {
+            Poll::Pending => return (future, ack),
+            Poll::Ready(next) => ack = next.unwrap(), // the linger timer freed the memory during the poll
+        }
+    }
+    panic!("no send waited for memory");
+}
+
 /// Calls `close` while a future and a thread wait for memory, and asserts that both fail with `Closed`.
 fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
     let store = TestDir::new();
@@ -25,9 +40,7 @@ fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Br
     let config = ProducerConfig::new().buffer_memory(MEMORY).linger(HOUR).max_block(HOUR);
     let producer = Arc::new(broker.producer(config).unwrap());
     // The memory goes to a future that is never polled again.
-    let ack = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
-    let (mut sleeping, woken) = (producer.send_async(ProducerRecord::new("t", "v").partition(1)), WakeCounter::new());
-    assert!(woken.poll(&mut sleeping).is_pending());
+    let (_sleeping, ack) = pending_send_for_memory(&producer);
     ack.wait().unwrap();
     let (mut waiting, wakes) = (producer.send_async(ProducerRecord::new("t", "v").partition(2)), WakeCounter::new());
     assert!(wakes.poll(&mut waiting).is_pending());
