@@ -17,7 +17,7 @@ use std::io;
 
 use super::checkpoint::StagedCheckpoint;
 use super::seal::{RecoveryPointPosition, SegmentSealScope, build_checkpoint, on_checkpoint_error};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::log::lock_order::RankedGuard;
 use crate::log::log::Log;
 use crate::log::producer::manager::write_snapshot;
@@ -58,7 +58,11 @@ impl Log {
         if self.writer.lock().close() {
             return Ok(false);
         }
-        self.sync_to(self.log_end()).map(|()| true)
+        self.sync_to(self.log_end()).map(|()| true).inspect_err(|error| {
+            // No thread will retry the sync, so the acknowledgements that wait for it must fail.
+            let reason = "the broker closed before the log could be synced, so its last records may not be durable";
+            self.mark_failed(Error::storage(reason).caused_by(error.clone()));
+        })
     }
 }
 

@@ -72,6 +72,8 @@ pub(in crate::producer) struct PartitionQueue {
     /// Weak, because thread-local caches keep queues alive and must not keep the producer alive too.
     core: Weak<ProducerCore>,
     this: Weak<PartitionQueue>,
+    /// The partition, for syncing the records that were written before the queue was retired.
+    partition: Weak<Partition>,
     /// The topic's estimated compression ratio.
     ratio: Arc<CompressionRatio>,
     pub(in crate::producer) name: TopicPartition,
@@ -148,6 +150,7 @@ impl PartitionQueue {
         Arc::new_cyclic(|this| PartitionQueue {
             core: core.weak_self(),
             this: Weak::clone(this),
+            partition: Arc::downgrade(&partition),
             ratio: Arc::clone(ratio),
             name: partition.name().clone(),
             state: Mutex::new(QueueState {
@@ -309,6 +312,13 @@ impl PartitionQueue {
         true
     }
 
+    /// If the queue is retired, waits until `deadline` for the batches that another thread is still writing. Retiring
+    /// fails the later batches first, so the result of the last batch says nothing about these.
+    pub(super) fn wait_if_retired(self: &Arc<Self>, core: &ProducerCore, deadline: Option<Instant>) -> bool {
+        let is_retired = self.state.lock().partition.is_none();
+        !is_retired || std::iter::from_fn(|| self.drain(core)).all(|batch| batch.wait_completed(deadline))
+    }
+
     /// Closes the open batch and schedules the timer thread to write all batches now.
     pub(in crate::producer) fn schedule_flush(self: &Arc<Self>, core: &ProducerCore) {
         let mut state = self.state.lock();
@@ -319,9 +329,9 @@ impl PartitionQueue {
     }
 
     /// Returns the partition and the end offset of this queue's last append, or `None` if the queue has appended
-    /// nothing or has been shut down.
+    /// nothing or the partition has been dropped.
     pub(in crate::producer) fn last_append_end_offset(&self) -> Option<(Arc<Partition>, Offset)> {
-        let partition = self.state.lock().partition.clone()?;
+        let partition = self.partition.upgrade()?;
         Some((partition, self.last_append_end_offset.load(Ordering::Acquire))).filter(|(_, end)| 0 <= *end)
     }
 }
@@ -329,9 +339,13 @@ impl PartitionQueue {
 impl QueueState {
     /// Returns whether a batch should be written now.
     fn has_ready_batch(&self, core: &ProducerCore) -> bool {
-        !self.closed_batches.is_empty()
-            || self.open_batch.is_some()
-                && (self.limits.linger.is_zero() || core.memory.has_waiters() || core.is_broker_closing())
+        !self.closed_batches.is_empty() || self.open_batch.is_some() && self.must_not_linger(core)
+    }
+
+    /// Returns whether an open batch must be written at once. A closing broker may have stopped the linger timer.
+    #[inline]
+    fn must_not_linger(&self, core: &ProducerCore) -> bool {
+        self.limits.linger.is_zero() || core.memory.has_waiters() || core.is_broker_closing()
     }
 }
 

@@ -17,7 +17,7 @@ use super::accumulator::PartitionQueue;
 use crate::client::RecordMetadata;
 use crate::error::Result;
 use crate::producer::ack::Ack;
-use crate::sync::{Arc, AtomicUsize, Condvar, Mutex, Ordering};
+use crate::sync::{Arc, AtomicUsize, Condvar, Mutex, MutexGuard, Ordering};
 
 /// An application callback that receives a record's result.
 pub(in crate::producer) type Callback = Box<dyn FnOnce(Result<RecordMetadata>) + Send>;
@@ -78,16 +78,36 @@ pub(in crate::producer) fn is_in_callback() -> bool {
     CALLBACK_DEPTH.try_with(|depth| depth.get() > 0).unwrap_or(false)
 }
 
-/// Runs an application callback. A panic is caught and logged under the name `callback_name`.
+/// Runs an application callback, and then the work that it deferred. A panic is caught and logged under the name
+/// `callback_name`.
 pub(super) fn call(callback_name: &str, work: impl FnOnce()) {
-    let change = |by: isize| _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get().wrapping_add_signed(by)));
-    change(1);
+    call_leaving_deferred_work(callback_name, work);
+    if !is_in_callback() {
+        run_deferred();
+    }
+}
+
+fn call_leaving_deferred_work(callback_name: &str, work: impl FnOnce()) {
+    // Logging and dropping the panic can run application code too, so they count as part of the callback.
+    let _scope = CallbackScope::enter();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         tracing::error!("{callback_name} panicked");
     }
-    change(-1);
-    if !is_in_callback() {
-        run_deferred();
+}
+
+/// Marks this thread as being inside a callback until it is dropped.
+struct CallbackScope(());
+
+impl CallbackScope {
+    fn enter() -> Self {
+        let _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get() + 1));
+        CallbackScope(())
+    }
+}
+
+impl Drop for CallbackScope {
+    fn drop(&mut self) {
+        let _ = CALLBACK_DEPTH.try_with(|depth| depth.set(depth.get() - 1));
     }
 }
 
@@ -101,6 +121,12 @@ pub(in crate::producer) fn run_or_defer_callback(callback_name: &'static str, wo
 
 fn defer(what: DeferredWork) {
     let _ = DEFERRED_CALLBACK_WORK.try_with(|later| later.borrow_mut().push_back(what));
+}
+
+/// Returns whether [`run_deferred`] has anything to do.
+fn has_deferred_work() -> bool {
+    IS_RUNNING_DEFERRED.try_with(Cell::get) == Ok(false)
+        && DEFERRED_CALLBACK_WORK.try_with(|later| !later.borrow().is_empty()) == Ok(true)
 }
 
 /// Runs this thread's deferred work, unless an outer call is already doing so.
@@ -133,55 +159,78 @@ impl Callbacks {
     /// Runs the callbacks whose records have completed, in order, unless another thread is doing so. The caller must
     /// hold no lock.
     pub(in crate::producer) fn run(&self, queue: &Arc<PartitionQueue>) {
-        if self.is_empty() {
-            return;
-        }
-        if is_in_callback() {
-            return defer(DeferredWork::Run(Arc::clone(queue)));
-        }
-        let waker = Waker::from(Arc::clone(queue));
-        let mut state = self.state.lock();
-        if state.running.is_some() {
-            state.needs_recheck = true;
-            return;
-        }
-        while let Some(first) = state.pending.pop_front() {
-            (state.running, state.needs_recheck) = (Some(first.send_order), false);
-            drop(state);
-            self.progressed.notify_all();
-            let unresolved = self.run_if_resolved(first, &waker);
-            state = self.state.lock();
-            if let Some(first) = unresolved {
-                // Insert it before other callbacks for the same record, so that an interceptor's callback still runs
-                // before the application's.
-                let index = state.pending.partition_point(|other| other.send_order < first.send_order);
-                state.pending.insert(index, first);
-                if !state.needs_recheck {
-                    break;
-                }
-            }
-        }
-        state.running = None;
-        drop(state);
-        self.progressed.notify_all();
+        self.try_run(queue);
     }
 
     /// Like [`run`](Callbacks::run), but if another thread is running the callbacks, waits until `deadline` for it to
     /// finish those that are due. It does not wait for records that are sent later, or inside a callback.
     pub(in crate::producer) fn run_and_wait(&self, queue: &Arc<PartitionQueue>, deadline: Option<Instant>) {
-        self.run(queue);
-        if self.is_empty() || is_in_callback() {
-            return;
-        }
-        let mut state = self.state.lock();
-        let last = state.running.max(state.pending.back().map(|last| last.send_order));
-        while state.next_to_finish().is_some_and(|next| Some(next) <= last) {
-            match deadline {
-                None => self.progressed.wait(&mut state),
-                Some(deadline) if self.progressed.wait_until(&mut state, deadline).timed_out() => return,
-                Some(_) => {}
+        let mut last = None;
+        while !self.try_run(queue) && !is_in_callback() {
+            let mut state = self.state.lock();
+            last = last.or_else(|| state.unfinished_ends().max());
+            loop {
+                if state.unfinished_ends().min().is_none_or(|first| last < Some(first)) {
+                    return;
+                }
+                match deadline {
+                    _ if state.running.is_none() => break,
+                    None => self.progressed.wait(&mut state),
+                    Some(deadline) if self.progressed.wait_until(&mut state, deadline).timed_out() => return,
+                    Some(_) => {}
+                }
             }
         }
+    }
+
+    /// Runs the callbacks that are due. Returns `false` if it leaves them to another thread or to an outer call.
+    fn try_run(&self, queue: &Arc<PartitionQueue>) -> bool {
+        while !self.is_empty() {
+            let mut state = self.state.lock();
+            if state.running.is_some() {
+                state.needs_recheck = true;
+                return false;
+            }
+            if is_in_callback() {
+                defer(DeferredWork::Run(Arc::clone(queue)));
+                return false;
+            }
+            self.run_until_work_is_deferred(state, &Waker::from(Arc::clone(queue)));
+            if !has_deferred_work() {
+                break;
+            }
+            run_deferred(); // other threads may take over this queue meanwhile, because this can take any time
+        }
+        true
+    }
+
+    /// Runs callbacks until the first one is not due, or one has deferred work.
+    fn run_until_work_is_deferred<'a>(&'a self, mut state: MutexGuard<'a, CallbackState>, waker: &Waker) {
+        while let Some(first) = state.pending.pop_front() {
+            (state.running, state.needs_recheck) = (Some(first.send_order), false);
+            drop(state);
+            self.progressed.notify_all();
+            let unresolved = catch_unwind(AssertUnwindSafe(|| self.run_if_resolved(first, waker)));
+            state = self.state.lock();
+            match unresolved {
+                Ok(None) if has_deferred_work() => break,
+                Ok(None) => {}
+                Ok(Some(first)) => {
+                    // Insert it before other callbacks for the same record, so that an interceptor's callback still
+                    // runs before the application's.
+                    let index = state.pending.partition_point(|other| other.send_order < first.send_order);
+                    state.pending.insert(index, first);
+                    if !state.needs_recheck {
+                        break;
+                    }
+                }
+                // Logging or dropping a callback's panic has panicked too. Dropping this one could do so again.
+                Err(panic) => std::mem::forget(panic),
+            }
+        }
+        state.running = None;
+        drop(state);
+        self.progressed.notify_all();
     }
 
     /// Runs the callback if its record has a result. Otherwise, registers `waker` and returns the callback.
@@ -191,17 +240,17 @@ impl Callbacks {
         };
         let PendingCallback { ack, call: callback, .. } = pending;
         drop(ack);
-        call("a producer callback", || callback(outcome));
+        call_leaving_deferred_work("a producer callback", || callback(outcome));
         self.count.fetch_sub(1, Ordering::AcqRel);
         None
     }
 }
 
 impl CallbackState {
-    /// Returns the earliest callback that has not returned yet, or `None` if no thread is running callbacks.
-    fn next_to_finish(&self) -> Option<SendOrder> {
-        let running = self.running?;
-        Some(self.pending.front().map_or(running, |first| first.send_order.min(running)))
+    /// Returns the running callback and both ends of the queue, which include the first and last unfinished callbacks.
+    fn unfinished_ends(&self) -> impl Iterator<Item = SendOrder> {
+        let ends = [self.pending.front(), self.pending.back()].into_iter().flatten();
+        ends.map(|callback| callback.send_order).chain(self.running)
     }
 }
 

@@ -604,6 +604,7 @@ impl ProducerCore {
     ) -> bool {
         let left: Vec<_> = queues.iter().filter_map(|queue| queue.drain(self)).collect();
         left.iter().map(|batch| batch.wait_completed(deadline)).fold(true, |all, one| all & one)
+            && queues.iter().all(|queue| queue.wait_if_retired(self, deadline))
     }
 
     /// Writes all batches in `queues`, syncs them as their durability requires, and waits for their callbacks. Returns

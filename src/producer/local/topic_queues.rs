@@ -23,6 +23,8 @@ struct Entries {
     topics: HashMap<Arc<str>, TopicEntry>,
     /// The queues of deleted topics. A flush must still wait for their batches and callbacks, which keep them alive.
     retired: Vec<Weak<PartitionQueue>>,
+    /// The queues of a closed producer. A close inside a callback does not sync their records, so a flush must.
+    closed: Vec<Arc<PartitionQueue>>,
 }
 
 #[derive(Debug)]
@@ -176,14 +178,18 @@ impl QueuesByTopic {
     /// Returns the queues of all topics, including deleted topics whose queues are still in use.
     pub(in crate::producer) fn all(&self) -> Vec<Arc<PartitionQueue>> {
         let entries = self.0.read();
-        let current = entries.topics.values().flat_map(TopicEntry::partition_queues).cloned();
+        let current = entries.topics.values().flat_map(TopicEntry::partition_queues).chain(&entries.closed).cloned();
         current.chain(entries.retired.iter().filter_map(Weak::upgrade)).collect()
     }
 
-    /// Removes all topics, and returns their queues.
+    /// Removes all topics, and returns their queues. [`all`](QueuesByTopic::all) still includes those.
     pub(super) fn take_all(&self) -> Vec<Arc<PartitionQueue>> {
-        let entries = std::mem::take(&mut *self.0.write());
-        entries.topics.values().flat_map(TopicEntry::partition_queues).cloned().collect()
+        let mut entries = self.0.write();
+        let topics = std::mem::take(&mut entries.topics);
+        let queues: Vec<_> = topics.values().flat_map(TopicEntry::partition_queues).cloned().collect();
+        entries.closed.extend_from_slice(&queues);
+        drop(entries);
+        queues
     }
 }
 

@@ -224,9 +224,7 @@ impl TransactionManager {
         self.set_phase(TxnPhase::Flushing);
         self.check_transaction_not_failed()?;
         write_all_and_wait(core)?;
-        // Check that the producer is still open. A concurrent `close` removes the partition queues before it fails
-        // their batches, so `write_all_and_wait` may have succeeded without seeing unwritten batches.
-        core.check_open()?;
+        core.check_open()?; // a concurrent `close` abandons the transaction
         self.check_transaction_not_failed()?;
         self.set_phase(TxnPhase::Committing);
         Ok(())
@@ -243,16 +241,12 @@ impl TransactionManager {
     }
 
     fn end(&self, core: &ProducerCore, is_commit: bool) -> Result<()> {
+        let deadline = core.max_block_deadline();
         if self.has_partitions.load(Ordering::Relaxed) {
-            core.engine.transactions.end(
-                &self.id,
-                self.producer_id_and_epoch(),
-                is_commit,
-                core.max_block_deadline(),
-            )?;
+            core.engine.transactions.end(&self.id, self.producer_id_and_epoch(), is_commit, deadline)?;
         }
         for queue in core.queues.all() {
-            queue.callbacks.run(&queue);
+            queue.callbacks.run_and_wait(&queue, deadline);
         }
         self.set_phase(TxnPhase::Ready);
         Ok(())

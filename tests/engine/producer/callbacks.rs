@@ -1,6 +1,6 @@
 //! Delivery callbacks and interceptors: each runs once and in order, and may call back into the producer.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -522,4 +522,68 @@ fn close_timeout_does_not_wait_longer_for_a_callback() {
     let producer = broker.producer(long_linger()).unwrap();
     let close = || producer.close_timeout(Duration::from_millis(10)).unwrap();
     assert!(!outlasts_running_callback(&producer, Duration::from_secs(60), close));
+}
+
+#[test]
+fn transaction_commit_waits_for_a_callback_that_runs_on_another_thread() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let producer = broker.producer(ProducerConfig::new().transactional_id("id")).unwrap();
+    producer.init_transactions().unwrap();
+    producer.begin_transaction().unwrap();
+    assert!(outlasts_running_callback(&producer, Duration::from_millis(500), || producer
+        .commit_transaction()
+        .unwrap()));
+}
+
+/// Sends a record to partition 1 whose callback sends the next one, until `stop` is set.
+fn send_chain(producer: &Arc<Producer>, sent: Arc<AtomicUsize>, stop: Arc<AtomicBool>) {
+    let next = Arc::clone(producer);
+    producer.send(ProducerRecord::new("t", "v").partition(1)).unwrap().on_complete(move |_| {
+        sent.fetch_add(1, Ordering::SeqCst);
+        if !stop.load(Ordering::SeqCst) {
+            send_chain(&next, sent, stop);
+        }
+    });
+}
+
+#[test]
+fn flush_does_not_wait_for_the_callbacks_of_later_records() {
+    let store = TestDir::new();
+    let broker = store.open_with_topic(2, no_fsync());
+    let [flushed, chained] =
+        [(); 2].map(|()| Arc::new(broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap()));
+    let (sent, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let start_chain = {
+        let (sent, stop) = (Arc::clone(&sent), Arc::clone(&stop));
+        move |_| send_chain(&chained, sent, stop)
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| flushed.send(ProducerRecord::new("t", "v").partition(0)).unwrap().on_complete(start_chain));
+        eventually("the start of the chain", || sent.load(Ordering::SeqCst) > 2);
+        let flush = scope.spawn(|| flushed.flush());
+        let has_returned = (0..20_000).any(|_| {
+            thread::sleep(Duration::from_millis(1));
+            flush.is_finished()
+        });
+        stop.store(true, Ordering::SeqCst);
+        assert!(has_returned);
+    });
+}
+
+#[test]
+fn callbacks_still_run_after_dropping_a_panic_has_panicked() {
+    struct PanicsOnDrop;
+    impl Drop for PanicsOnDrop {
+        fn drop(&mut self) {
+            panic!("injected panic");
+        }
+    }
+    let store = TestDir::new();
+    let broker = store.open_with_topic(1, no_fsync());
+    let (producer, calls) = (broker.producer(long_linger()).unwrap(), CallbackLog::default());
+    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(|_| std::panic::panic_any(PanicsOnDrop));
+    producer.send(ProducerRecord::new("t", "v")).unwrap().on_complete(calls.callback(1));
+    producer.flush().unwrap();
+    assert_eq!(calls.all(), [(1, 1)]);
 }

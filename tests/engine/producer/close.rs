@@ -1,10 +1,13 @@
 //! Pending records when the producer or the broker closes, or the topic is deleted.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use thalweg::simulation::{Background, Fault, OperationKind};
-use thalweg::{Acks, Durability, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
+use thalweg::{
+    Acks, Broker, Durability, ErrorKind, Partitioner, Producer, ProducerConfig, ProducerRecord, TopicConfig,
+};
 
 use crate::support::{
     FOREVER, HOUR, SimulatedBroker, TestDir, all_values, eventually, no_fsync, stall_writer, value_for_batch_size,
@@ -146,4 +149,76 @@ fn expired_batches_are_counted_as_errors_once() {
     });
     producer.flush().unwrap();
     assert_eq!(producer.stats().record_error_total, 2);
+}
+
+/// The sync fails with an error that an open broker would retry.
+#[test]
+fn failed_sync_at_broker_close_fails_pending_acknowledgements() {
+    const EMFILE: i32 = 24;
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new().internal_segment_bytes(500));
+    let producer = simulated.broker.producer(unbatched()).unwrap();
+    let send = || producer.send(ProducerRecord::new("t", &value_for_batch_size(300))).unwrap();
+    send().wait().unwrap();
+    let ack = send(); // starts a new segment, whose name needs a directory sync
+    assert!(ack.try_wait().is_none());
+    simulated.disk.fail(Fault::of(OperationKind::SyncDir).errno(EMFILE).for_ever());
+    simulated.broker.shutdown().unwrap_err();
+    let error = ack.try_wait().expect("the acknowledgement must resolve").unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::Storage { .. }), "{error}");
+}
+
+/// Shuts the broker down in the middle of a send, if the record has a key.
+#[derive(Debug)]
+struct ClosingPartitioner(Arc<Broker>);
+
+impl Partitioner for ClosingPartitioner {
+    fn partition(&self, record: &ProducerRecord<'_>, _: i32) -> i32 {
+        if record.get_key().is_some() {
+            self.0.shutdown().unwrap();
+        }
+        0
+    }
+}
+
+#[test]
+fn send_that_overlaps_broker_close_does_not_wait_for_the_stopped_timer() {
+    let store = TestDir::new();
+    let broker = Arc::new(store.open_with_topic(1, TopicConfig::new()));
+    let config = ProducerConfig::new().linger(HOUR).partitioner(ClosingPartitioner(Arc::clone(&broker)));
+    let producer = broker.producer(config).unwrap();
+    producer.send(ProducerRecord::new("t", "v")).unwrap().detach();
+    let ack = producer.send(ProducerRecord::new("t", "v").key("k")).unwrap();
+    assert_eq!(ack.try_wait().expect("the acknowledgement must resolve").unwrap_err().kind(), &ErrorKind::Closed);
+}
+
+/// There are no background threads, so only `flush` can sync the record.
+#[test]
+fn flush_syncs_the_records_of_a_producer_that_a_callback_has_closed() {
+    let simulated = SimulatedBroker::with_topic(1, TopicConfig::new());
+    let producer = Arc::new(simulated.broker.producer(unbatched().max_block(Duration::ZERO)).unwrap());
+    let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+    let closing = Arc::clone(&producer);
+    producer.send(ProducerRecord::new("missing", "v")).unwrap().on_complete(move |_| closing.close().unwrap());
+    assert!(ack.try_wait().is_none() && producer.send(ProducerRecord::new("t", "v")).is_err());
+    producer.flush().unwrap();
+    assert_eq!(ack.try_wait().expect("the record must be synced").unwrap().durability, Durability::Fsync);
+}
+
+/// Closing fails the last batch, while an earlier one is still being written.
+#[test]
+fn flush_waits_for_a_write_that_outlasts_a_concurrent_close() {
+    let simulated = SimulatedBroker::with_topic(1, no_fsync());
+    let producer = simulated.broker.producer(unbatched()).unwrap();
+    thread::scope(|scope| {
+        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(100));
+        producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
+        let flush = scope.spawn(|| producer.flush());
+        thread::sleep(Duration::from_millis(50)); // lets the flush start to wait for the last batch
+        producer.close_timeout(Duration::ZERO).unwrap_err();
+        thread::sleep(Duration::from_millis(50));
+        assert!(!flush.is_finished(), "the flush returned during the write");
+        drop(held);
+        flush.join().unwrap().unwrap();
+        drop(writer.join().unwrap());
+    });
 }

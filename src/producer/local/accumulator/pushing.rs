@@ -135,7 +135,7 @@ impl PartitionQueue {
     #[inline]
     fn write_if_due(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>, core: &ProducerCore, is_full: bool) {
         let is_due = is_full && !self.close_full_batch_and_defer_write(&mut state, core);
-        if is_due || state.limits.linger.is_zero() || core.memory.has_waiters() {
+        if is_due || state.must_not_linger(core) {
             drop(state);
             self.write_closed_batches(core);
         }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::writing::{RetryingBatch, WriteAttempt, complete_batch};
+use super::writing::{RetryingBatch, WriteAttempt, set_result};
 use super::{PartitionQueue, PendingBatch};
 use crate::error::{Error, ErrorKind};
 use crate::producer::local::batch::{BatchResult, SentBatch};
@@ -46,13 +46,21 @@ impl PartitionQueue {
         // A timeout error that includes the last write error guarantees that the records are not in the log. So a batch
         // that is waiting for a retry must be failed while holding the `writer` lock. The lock keeps another thread
         // from retrying the write at the same time.
+        let mut next_retry = None;
         let expired_retry = self.writer.try_lock().and_then(|writer| {
-            let RetryingBatch { pending: PendingBatch { batch, .. }, error: cause, .. } = writer.retrying.as_ref()?;
+            let RetryingBatch { pending: PendingBatch { batch, .. }, error: cause, retry_at, .. } =
+                writer.retrying.as_ref()?;
+            next_retry = Some(*retry_at);
             let is_expired = batch.opened + timeout <= now && !batch.is_completed();
             (is_expired && self.fail_expired(core, batch, core.delivery_timeout_error(cause)))
                 .then(|| Arc::clone(batch))
         });
-        self.schedule_write_of_ready_batches(core); // senders may have queued batches while the lock was held here
+        // A thread that found the lock taken here has left its batches, or the retry, to this one.
+        match next_retry {
+            _ if self.is_shutting_down(core) => self.write_closed_batches(core),
+            Some(at) => self.schedule_timer(&mut self.state.lock(), core, at),
+            None => self.schedule_write_of_ready_batches(core),
+        }
         let (mut expired, mut has_incomplete) = (Vec::new(), expired_retry.is_some());
         if let Some(batch) = &expired_retry {
             self.notify_completed(batch);
@@ -85,9 +93,7 @@ impl PartitionQueue {
 
     /// Completes an expired batch with `error`. Returns `false` if the batch already had a result.
     fn fail_expired(&self, core: &ProducerCore, batch: &SentBatch, error: Error) -> bool {
-        let error = error.in_partition(&self.name);
-        core.on_record_failed(&error);
-        batch.complete(BatchResult::Whole(Err(error)))
+        set_result(core, batch, BatchResult::Whole(Err(error.in_partition(&self.name))))
     }
 
     /// Stops accepting records, and fails all unwritten batches with `error`. A batch that another thread is writing is
@@ -96,9 +102,10 @@ impl PartitionQueue {
         let mut failed = Vec::new();
         let mut completed = Vec::new();
         {
+            // Lock `state` first, so that a thread that holds `writer` now will find the queue retired afterwards.
+            let mut state = self.state.lock();
             let mut writer = self.writer.try_lock();
             let retrying = writer.as_mut().and_then(|writer| writer.retrying.take()).map(|retrying| retrying.pending);
-            let mut state = self.state.lock();
             self.close_open_batch(&mut state);
             state.partition = None;
             if retrying.is_some() {
@@ -106,10 +113,13 @@ impl PartitionQueue {
             }
             failed.extend(retrying);
             failed.extend(std::mem::take(&mut state.closed_batches));
+            // Set the results before unlocking. A flush or commit that finds the queue empty takes its batches as complete.
+            for PendingBatch { batch, split_progress, .. } in &mut failed {
+                set_result(core, batch, split_progress.fail_remaining(error.clone().in_partition(&self.name)));
+            }
         }
-        for PendingBatch { reservation, batch, mut split_progress, .. } in failed {
-            let outcome = split_progress.fail_remaining(error.clone().in_partition(&self.name));
-            complete_batch(core, &batch, Some(outcome), reservation.builder.count());
+        for PendingBatch { reservation, batch, .. } in failed {
+            core.stats.record_completion(|| core.name(), &batch, reservation.builder.count());
             self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
             core.memory.release(reservation);
             completed.push(batch);

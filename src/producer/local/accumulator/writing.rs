@@ -52,7 +52,7 @@ impl SequenceState {
 #[derive(Debug)]
 pub(super) struct RetryingBatch {
     pub(super) pending: PendingBatch,
-    retry_at: Instant,
+    pub(super) retry_at: Instant,
     attempts: u32,
     /// The error of the last attempt.
     pub(super) error: Error,
@@ -201,7 +201,10 @@ impl PartitionQueue {
             if let Some(end) = outcome.as_ref().and_then(BatchResult::end_offset) {
                 self.last_append_end_offset.fetch_max(end, Ordering::AcqRel);
             }
-            complete_batch(core, &batch, outcome, reservation.builder.count());
+            if let Some(outcome) = outcome {
+                set_result(core, &batch, outcome);
+            }
+            core.stats.record_completion(|| core.name(), &batch, reservation.builder.count());
             self.queued_bytes.fetch_sub(reservation.builder.len() as u64, Ordering::Relaxed);
             granted.extend(core.memory.release_without_waking(reservation));
             batch
@@ -436,15 +439,13 @@ fn next_sequence(sequence: i32, count: i32) -> i32 {
     ((i64::from(sequence) + i64::from(count)) & i64::from(i32::MAX)) as i32
 }
 
-/// Sets the result of a batch of `count` records, unless it already has one, and updates the statistics.
-pub(super) fn complete_batch(core: &ProducerCore, batch: &SentBatch, outcome: Option<BatchResult>, count: i32) {
-    if let Some(outcome) = outcome {
-        if let Some(error) = outcome.error() {
-            core.on_record_failed(error);
-        }
-        batch.complete(outcome);
+/// Sets the result of a batch, unless it already has one, and returns whether it was set. An error fails the current
+/// transaction first, so that a commit that sees the result also sees the failure.
+pub(super) fn set_result(core: &ProducerCore, batch: &SentBatch, outcome: BatchResult) -> bool {
+    if let Some(error) = outcome.error() {
+        core.on_record_failed(error);
     }
-    core.stats.record_completion(|| core.name(), batch, count);
+    batch.complete(outcome)
 }
 
 /// Returns the error for a batch that could not be finished.
