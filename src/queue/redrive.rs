@@ -7,7 +7,9 @@ use crate::client::partition_for_key;
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::RedriveTicket;
 use crate::record::BatchBuilder;
-use crate::share::{DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record};
+use crate::share::{
+    DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
+};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, PendingWrite, check_topic_name};
 use crate::types::{ConsumedRecord, Offset};
@@ -96,13 +98,9 @@ impl<'a> DeadLetterRedrive<'a> {
         let partition = topic.partition(number)?;
         let queue = job_id
             .and_then(|id| Some((id, self.engine.jobs.tracker_of_topic(name).filter(|queue| queue.owns_id(id))?)));
-        let ticket = match queue.map(|(id, queue)| queue.begin_redrive(id, &record)).transpose()? {
-            Some(None) => return Ok(Resent::Conflict),
-            ticket => ticket.flatten(),
-        };
         // Anywhere but in its own queue, the record is a new job without a key.
         let now = self.engine.clock.now();
-        let id_header = ticket.as_ref().map(RedriveTicket::id_header);
+        let id_header = queue.as_ref().map(|(id, _)| RedriveTicket::id_header(*id));
         let is_kept = |name: &str| match &id_header {
             Some((id_name, _)) => name != *id_name,
             None => !name.starts_with(JOB_HEADER_PREFIX),
@@ -112,14 +110,15 @@ impl<'a> DeadLetterRedrive<'a> {
         let headers = id_header.iter().map(|(name, id)| (*name, Some(id.as_bytes()))).chain(headers);
         let mut batch = BatchBuilder::new();
         batch.push(now, key, record.value.as_deref(), headers);
-        let end = append_dead_letter_or_redriven_record(
-            &self.engine.topics,
-            partition,
-            &mut batch,
-            key.is_some(),
-            name == origin.topic(),
-        )?;
-        ticket.iter().for_each(|ticket| ticket.arrived(partition.name(), end - 1));
+        let (topics, is_origin) = (&self.engine.topics, name == origin.topic());
+        let batch = finish_dead_letter_or_redriven_record(topics, partition, &mut batch, key.is_some(), is_origin)?;
+        let (end, ticket) = match queue {
+            None => (append_dead_letter_or_redriven_record(partition, batch)?, None),
+            Some((id, queue)) => match queue.append_redriven(id, &record, partition, batch)? {
+                Some((end, ticket)) => (end, Some(ticket)),
+                None => return Ok(Resent::Conflict),
+            },
+        };
         Ok(Resent::Appended { partition: Arc::clone(partition), end, ticket })
     }
 

@@ -39,7 +39,8 @@ pub(crate) mod wire;
 
 pub use ack::ShareAck;
 pub(crate) use dead_letters::topic::{
-    append_dead_letter_or_redriven_record, redrive_tracking_group_id, upgrade_dead_letter_topics,
+    append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, redrive_tracking_group_id,
+    upgrade_dead_letter_topics,
 };
 pub(crate) use dead_letters::writer::{
     EMPTY_ORIGINAL_RECORD_HEADER, HEADER_PREFIX as DEAD_LETTER_PREFIX, JOB_ID_HEADER as DEAD_LETTER_JOB_ID_HEADER,

@@ -34,9 +34,9 @@ impl JobIndex {
         self.moved.get(&id).copied()
     }
 
-    /// Adds a job that has no location yet. Returns the location that it had before, if any.
-    pub(super) fn insert_on_its_way(&mut self, id: JobId) -> Option<JobLocation> {
-        self.moved.insert(id, None).flatten()
+    /// Adds a job that has no location yet.
+    pub(super) fn insert_on_its_way(&mut self, id: JobId) {
+        self.moved.insert(id, None);
     }
 
     /// Sets the location of a job that was on its way. A late report for a job that has already finished is ignored.

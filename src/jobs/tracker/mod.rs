@@ -79,7 +79,7 @@ struct TrackerState {
     /// `None` until a job has a key, or the id of a job that has moved is needed.
     index: Option<JobIndex>,
     is_index_stale: bool,
-    /// The number of dead letters that are being appended to the queue. The index is not rebuilt meanwhile.
+    /// The number of redriven jobs whose records may not be visible yet. The index is not rebuilt meanwhile.
     redrives_in_progress: usize,
     keys: KeyTable,
     /// The highest sequence number of a job that was given a key.

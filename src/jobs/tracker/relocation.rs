@@ -13,17 +13,13 @@ use crate::sync::{Arc, Ordering};
 use crate::topic::{Partition, PendingWrite};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
-/// The reservation of a dead job's id and key, while its record is appended to the queue again. Dropping it without
-/// [`arrived`](RedriveTicket::arrived) leaves the job dead.
+/// A dead job whose record has been appended to the queue again, but may not be durable yet.
 #[derive(Debug)]
 pub(crate) struct RedriveTicket {
     tracker: Arc<Tracker>,
     id: JobId,
-    key: Option<JobKey>,
     /// The outcome that the redrive supersedes.
     death: Option<OutcomeEntry>,
-    /// The location of another copy of the job, which a crash can have left.
-    other_copy: Option<JobLocation>,
 }
 
 impl Tracker {
@@ -76,8 +72,17 @@ impl Tracker {
         id.queue() == self.tag()
     }
 
-    /// Reserves the id and the key of a dead job, whose record is `record`. Returns `None` if another job holds the key.
-    pub(crate) fn begin_redrive(self: &Arc<Self>, id: JobId, record: &ConsumedRecord) -> Result<Option<RedriveTicket>> {
+    /// Appends `batch`, the new copy of a dead job's `record`, and gives the job its key again. Returns the offset after the
+    /// batch, or `None` if another job holds the key.
+    ///
+    /// Both happen under one lock, so that a push never counts as the duplicate of a job whose append then fails.
+    pub(crate) fn append_redriven(
+        self: &Arc<Self>,
+        id: JobId,
+        record: &ConsumedRecord,
+        partition: &Arc<Partition>,
+        batch: &mut [u8],
+    ) -> Result<Option<(Offset, RedriveTicket)>> {
         self.ensure_index_if(true)?;
         let header = record.headers.iter().find(|(name, _)| name == KEY_HEADER).and_then(|(_, value)| value.as_deref());
         let key = header.and_then(|header| JobKey::decode(self.topic_id(), header));
@@ -96,14 +101,20 @@ impl Tracker {
                 Some(b"a second dead letter of the job is being redriven"),
             )?;
         }
-        let other_copy = locked.state.index.as_mut().and_then(|index| index.insert_on_its_way(id));
+        locked.wakeups.wake_partition(partition);
+        let appended = partition.append_ignoring_max_message_bytes(batch)?;
+        if let Some(index) = &mut locked.state.index {
+            index.insert_on_its_way(id);
+        }
         if let Some(key) = key {
             self.last_key_sequence.fetch_max(key.sequence, Ordering::Relaxed);
             locked.assign_key(key.hash, id, None);
         }
         locked.state.redrives_in_progress += 1;
         let death = locked.state.outcomes.get(&id).copied();
-        Ok(Some(RedriveTicket { tracker: Arc::clone(self), id, key, death, other_copy }))
+        locked.record_arrival(id, location_in(partition.name(), appended.base_offset));
+        drop(locked);
+        Ok(Some((appended.end_offset, RedriveTicket { tracker: Arc::clone(self), id, death })))
     }
 }
 
@@ -113,13 +124,8 @@ fn location_in(partition: &TopicPartition, offset: Offset) -> JobLocation {
 
 impl RedriveTicket {
     /// Returns the header that must come first in the job's new record.
-    pub(crate) fn id_header(&self) -> (&'static str, String) {
-        (ID_HEADER, self.id.to_string())
-    }
-
-    /// Records where the job's new record was appended.
-    pub(crate) fn arrived(&self, partition: &TopicPartition, offset: Offset) {
-        self.tracker.lock().record_arrival(self.id, location_in(partition, offset));
+    pub(crate) fn id_header(id: JobId) -> (&'static str, String) {
+        (ID_HEADER, id.to_string())
     }
 
     /// Deletes the record of the job's death, once its new record is durable. Returns the write to wait for.
@@ -136,19 +142,7 @@ impl RedriveTicket {
 
 impl Drop for RedriveTicket {
     fn drop(&mut self) {
-        let mut locked = self.tracker.lock();
-        locked.state.redrives_in_progress -= 1;
-        let Some(index) = locked.state.index.as_mut().filter(|index| index.location_of(self.id) == Some(None)) else {
-            return;
-        };
-        match self.other_copy {
-            Some(location) => index.record_arrival(self.id, location),
-            None => index.remove_if_on_its_way(self.id),
-        }
-        if let Some(key) = self.key {
-            locked.release_key_if_finished(key.hash, self.id);
-        }
-        locked.wake_waiters_of(self.id);
+        self.tracker.lock().state.redrives_in_progress -= 1;
     }
 }
 

@@ -60,20 +60,20 @@ pub(crate) fn upgrade_dead_letter_topics(topics: &Topics) {
     }
 }
 
-/// Appends `batch`, which holds one dead letter or redriven record, to `target`. Returns the offset after it. The
-/// caller syncs the partition.
+/// Finishes `batch`, which holds one dead letter or redriven record, for `target`. The caller passes the bytes to
+/// [`Partition::append_ignoring_max_message_bytes`].
 ///
 /// `is_exempt_from_size_limit` means that another topic has already accepted the record. `max.message.bytes` is then
 /// ignored, and `segment.bytes` is raised if necessary.
 ///
 /// `store.max.bytes` is always ignored, because the original record can be deleted only after this append.
-pub(crate) fn append_dead_letter_or_redriven_record(
+pub(crate) fn finish_dead_letter_or_redriven_record<'b>(
     topics: &Topics,
-    target: &Arc<Partition>,
-    batch: &mut BatchBuilder,
+    target: &Partition,
+    batch: &'b mut BatchBuilder,
     has_key: bool,
     is_exempt_from_size_limit: bool,
-) -> Result<Offset> {
+) -> Result<&'b mut [u8]> {
     let config = TopicConfig::clone(&target.log()?.config());
     let invalid = |reason| Error::new(ErrorKind::InvalidRecord { reason }).in_partition(target.name());
     if !has_key && config.get_cleanup_policy().compacts() {
@@ -92,6 +92,12 @@ pub(crate) fn append_dead_letter_or_redriven_record(
         tracing::warn!("raising segment.bytes of {name} for a record of {size} bytes");
         topics.alter(name, config.segment_bytes((size as u64).max(1 << 20)))?;
     }
+    Ok(batch)
+}
+
+/// Appends a batch from [`finish_dead_letter_or_redriven_record`], and returns the offset after it. The caller must hold no
+/// lock, and syncs the partition.
+pub(crate) fn append_dead_letter_or_redriven_record(target: &Arc<Partition>, batch: &mut [u8]) -> Result<Offset> {
     let appended = target.append_ignoring_max_message_bytes(batch);
     target.wake_waiters();
     Ok(appended?.end_offset)

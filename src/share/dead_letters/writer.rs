@@ -8,7 +8,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::topic::{append_dead_letter_or_redriven_record, get_or_create};
+use super::topic::{append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record, get_or_create};
 use crate::error::{ErrorKind, Result};
 use crate::record::{BatchBuilder, Record};
 use crate::share::in_flight::InFlightRecords;
@@ -186,13 +186,10 @@ impl SharePartition {
             let is_accepted =
                 record.is_some() && dead_letter(None).len() <= target.log()?.config().get_max_message_bytes();
             let copied = record.as_ref().filter(|_| rules.copies_record_into_dead_letter);
-            append_dead_letter_or_redriven_record(
-                &self.group.context.topics,
-                target,
-                &mut dead_letter(copied),
-                copied.and_then(Record::key).is_some(),
-                is_accepted,
-            )?;
+            let (mut batch, has_key) = (dead_letter(copied), copied.and_then(Record::key).is_some());
+            let topics = &self.group.context.topics;
+            let batch = finish_dead_letter_or_redriven_record(topics, target, &mut batch, has_key, is_accepted)?;
+            append_dead_letter_or_redriven_record(target, batch)?;
         }
         tracing::error!(
             group = &*self.group.name,

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{JobStatus, Priority, Pushed, QueueConfig, ShareConsumerConfig};
+use thalweg::simulation::{Fault, OperationKind};
 use thalweg::{ErrorKind, ProducerRecord};
 
 use super::world::{DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
@@ -218,6 +219,29 @@ fn redrive_keeps_a_dead_letter_whose_key_is_held() {
     assert_eq!(w.broker.redrive("q", |_| true, None).unwrap().sent, 1);
     assert_eq!(unique(&w, "key").id, dead.id, "the redriven job holds its key again");
     assert_eq!(unique(&w.restart(Restart::PowerCut), "key").id, dead.id);
+}
+
+#[test]
+fn push_during_a_redrive_that_fails_is_not_a_duplicate() {
+    const EMFILE: i32 = 24;
+    let w = World::new();
+    unique(&w, "key");
+    w.take().reject("no").detach();
+    w.advance(SECOND);
+    w.broker.discard("q", |_| false).unwrap(); // so that the redrive's first write is that of the job
+    let pushed = thread::scope(|scope| {
+        w.disk.fail(Fault::of(OperationKind::Write).errno(EMFILE).written(0));
+        let held = w.disk.hold_writes();
+        let redrive = scope.spawn(|| w.broker.redrive("q", |_| true, None));
+        held.wait_for(1);
+        let push = scope.spawn(|| unique(&w, "key"));
+        thread::sleep(Duration::from_millis(50)); // lets the push look up the key
+        drop(held);
+        redrive.join().unwrap().unwrap_err();
+        push.join().unwrap()
+    });
+    assert!(!pushed.is_duplicate);
+    assert_eq!(w.run_all(), ["key"]);
 }
 
 #[test]
