@@ -272,9 +272,9 @@ impl Broker {
 
     /// Opens a queue like [`queue`](Broker::queue), and replaces its settings.
     ///
-    /// The settings are durable when the call returns, and also apply to handles that are already open. On a full disk the queue
-    /// still opens: a warning is logged, and the settings apply only while it is open. The topic's settings apply only when the
-    /// queue is created.
+    /// The settings are durable when the call returns, and also apply to handles that are already open. If the disk is full or
+    /// the process has no file descriptors left, the queue still opens: a warning is logged, and the settings may apply only
+    /// while it is open. The topic's settings apply only when the queue is created.
     ///
     /// # Errors
     ///

@@ -371,7 +371,7 @@ impl ShareGroup {
         }
         let fresh: Vec<_> = share_partitions.iter().filter(|share| !share.is_initialized()).collect();
         if !fresh.is_empty() {
-            fresh.iter().try_for_each(|share| share.sync_initial_state())?;
+            fresh.iter().try_for_each(|share| share.sync_state())?;
             self.write_topics_with_share_state()?;
             let with_records = fresh.iter().find(|share| share.partition.log_end().is_ok_and(|end| 0 < end));
             with_records.map_or(Ok(()), |share| share.restore_withdrawn_records())?;

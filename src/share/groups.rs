@@ -324,16 +324,17 @@ impl ShareGroups {
     /// that loss to be reported again.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let guard = self.lock_empty_group(name)?;
-        if self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic) {
-            guard.group.write_topics_with_share_state()?;
-        }
-        self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)
+        self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic);
+        guard.group.write_topics_with_share_state()?; // always, because a failed call may have cleared the lost states
+        self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)?;
+        self.context.state_log.sync_replayed_records()
     }
 
     /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
         let mut guard = self.lock_empty_group(name)?;
         self.delete_share_partitions(&guard.group, |_| true)?;
+        self.context.state_log.sync_replayed_records()?;
         self.context.coordinator.delete_share_group(name)?;
         self.context.state_log.clear_lost_states(|key, _| key.group == name);
         self.groups.lock().remove(name);

@@ -154,6 +154,9 @@ impl Connection {
     }
 
     fn split_into_requests(&self, selected: Vec<LetterPosition>) -> Vec<Vec<LetterPosition>> {
+        if selected.is_empty() {
+            return vec![selected]; // the owner must still sync the letters that an earlier call has marked
+        }
         // The owner scans all letters for each request.
         let fitting = self.request_bytes_max() / size_of::<LetterPosition>();
         let per_request = fitting.clamp(POSITIONS_PER_REQUEST, crate::ipc::Decoder::REQUEST_ITEMS_MAX);

@@ -33,7 +33,8 @@ impl TransactionCoordinator {
         let operation = entry.begin_operation(deadline)?;
         let guard = operation.lock();
         if !is_commit && guard.metadata.previous_producer == Some(producer) {
-            return Ok(()); // the coordinator has already aborted it
+            drop(guard);
+            return operation.sync(); // the coordinator has already aborted it
         }
         let (checked, state) = (operation.check_producer(&guard, producer), guard.metadata.state);
         drop(guard);

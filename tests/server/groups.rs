@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use thalweg::server::{Server, ServerConfig};
+use thalweg::simulation::SimulatedDisk;
 use thalweg::{
     AssignmentStrategy, Broker, BrokerConfig, Consumer, ConsumerConfig, ErrorKind, GroupProtocol, TopicConfig,
     TopicPartition,
@@ -356,4 +357,23 @@ fn repeated_join_sync_and_heartbeat_requests_cause_no_rebalance() {
 
     let [first, second] = [(); 2].map(|()| wire.round_trip(1, &join_modern("h")));
     assert_eq!((first.error_code, &first), (0, &second));
+}
+
+#[test]
+fn repeated_heartbeat_waits_until_its_assignment_is_durable() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let [mut first, mut second] = [(); 2].map(|()| WireClient::connect(server.local_addr()));
+    first.round_trip(1, &join_modern("other")); // creates the offsets topic
+    let held = disk.hold_syncs();
+    first.send(1, &join_modern("g"));
+    held.wait_for(1);
+    second.send(1, &join_modern("g"));
+    second.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    let responded_early = second.0.peek(&mut [0]).is_ok();
+    drop(held);
+    assert!(!responded_early);
+    assert_eq!(first.receive::<k::ConsumerGroupHeartbeatRequestData>(1).error_code, 0);
 }

@@ -74,7 +74,11 @@ impl GroupCoordinator {
             let reason = r"it is too large: shorten it, or write [a-zA-Z0-9_] for \w".to_owned();
             return Err(GroupError::InvalidRegularExpression { reason });
         }
-        self.consumer_heartbeat(group, request)
+        let response = self.consumer_heartbeat(group, request)?;
+        if response.assignment.is_some() || response.member_epoch != request.member_epoch {
+            self.wait_until_durable(group)?; // a repeated heartbeat writes nothing, but gets the first one's response
+        }
+        Ok(response)
     }
 
     /// Waits until all records in the group's partition of `__consumer_offsets` are durable. Only remote members need

@@ -224,8 +224,10 @@ fn update_credentials_file(path: &Path, update: impl FnOnce(&mut Users) -> bool)
         Users::read(path).or_else(|error| if error.is_not_found() { Ok(Users::default()) } else { Err(error) })?;
     let has_changed = update(&mut users);
     if has_changed {
-        users.write(path, dir).and_then(|()| held_dir.iter().try_for_each(File::sync_all)).map_err(failed)?;
+        users.write(path, dir).map_err(failed)?;
     }
+    // Sync even without a change, because an earlier call may have renamed the file without syncing its name.
+    held_dir.iter().try_for_each(File::sync_all).map_err(failed)?;
     Ok(has_changed)
 }
 

@@ -83,6 +83,8 @@ impl ShareGroups {
         for (partition, end) in letters.partitions().iter().zip(ends) {
             let Some(share) = group.find(partition) else { continue }; // the topic was deleted
             outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, &mut select, &mut handle)));
+            // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
+            outcome = outcome.and(share.sync_state());
         }
         outcome
     }

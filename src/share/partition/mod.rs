@@ -187,8 +187,8 @@ impl SharePartition {
         self.is_initialized.store(true, Ordering::Release);
     }
 
-    /// Syncs the state log, so that the initial start offset is durable. The caller must not hold a lock.
-    pub(super) fn sync_initial_state(&self) -> Result<()> {
+    /// Syncs the state log, so that all state written so far is durable. The caller must not hold a lock.
+    pub(super) fn sync_state(&self) -> Result<()> {
         let log = Arc::clone(&self.writer.lock().log);
         log.sync_to(log.log_end()?)
     }

@@ -78,7 +78,8 @@ impl ShareGroups {
             stored => stored?,
         };
         let new = encode(config);
-        if settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new) {
+        let is_unchanged = settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new);
+        if is_unchanged && !self.context.settings.has_unsynced_changes(&self.context)? {
             return Ok(());
         }
         settings.retain(|key, _| {

@@ -47,6 +47,12 @@ impl StoredSettings {
         self.read(context)?.for_group(name)
     }
 
+    /// Returns whether the sync of a change has failed. Reads do not see that change yet, but a later sync will apply it.
+    pub(in crate::share) fn has_unsynced_changes(&self, context: &ShareContext) -> Result<bool> {
+        let Some(topic) = settings_topic(context).get_if_exists()? else { return Ok(false) };
+        Ok(self.cache.lock().next_offset < topic.partition(0)?.log_end()?)
+    }
+
     /// Replaces the settings of a group, durably.
     pub(in crate::share) fn store(&self, context: &ShareContext, name: &str, settings: &SettingsMap) -> Result<()> {
         let text = to_text(settings);

@@ -326,13 +326,11 @@ impl StateLog {
     }
 
     /// Removes the share-partitions that match `is_cleared` from the list of states lost to corruption, because they
-    /// were reset or deleted. Returns whether any were removed.
-    pub(in crate::share) fn clear_lost_states(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) -> bool {
-        let mut lost = self.lost_states.lock();
-        let Some(lost) = lost.as_mut() else { return false };
-        let count = lost.len();
-        lost.retain(|key, topic| !is_cleared(key, topic));
-        lost.len() < count
+    /// were reset or deleted.
+    pub(in crate::share) fn clear_lost_states(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) {
+        if let Some(lost) = self.lost_states.lock().as_mut() {
+            lost.retain(|key, topic| !is_cleared(key, topic));
+        }
     }
 
     /// Adds to `topics` the partitions for which `group` has lost its state to corruption. They must stay listed in
@@ -419,6 +417,14 @@ impl StateLog {
     pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
         self.check_state_not_lost(key)?;
         self.topic.partition_for(&key.partitioning_key())
+    }
+
+    /// Syncs every writable partition of the state topic. A deletion needs this, because it writes no tombstone for state that
+    /// a killed process has deleted, although that process may not have synced its own.
+    pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
+        let Some(topic) = self.existing_topic()? else { return Ok(()) };
+        let is_writable = |partition: &&Arc<Partition>| partition.log().is_ok_and(|log| log.check_not_failed().is_ok());
+        topic.partitions().iter().filter(is_writable).try_for_each(|partition| partition.sync_to(partition.log_end()?))
     }
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thalweg::queue::{Queue, QueueConfig, ShareConsumerConfig};
-use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{Broker, BrokerConfig, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicConfig};
 
 use crate::queue::order::{push, take, try_take};
@@ -149,4 +149,22 @@ fn queue_with_corrupt_stored_settings_opens_only_with_explicit_config() {
     assert_eq!(fail_all(&broker.queue("intact").unwrap()), 3);
     drop(broker.queue_with("damaged", tries(2)).unwrap());
     assert_eq!(fail_all(&broker.queue("damaged").unwrap()), 2);
+}
+
+#[test]
+fn settings_whose_sync_failed_do_not_replace_later_ones() {
+    const EMFILE: i32 = 24;
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    drop(broker.queue_with("q", tries(3)).unwrap());
+    world.clock().advance(Duration::from_secs(8 * 24 * 3600)); // the next settings start a segment, which needs a directory sync
+    world.disk.fail(Fault::of(OperationKind::SyncDir).errno(EMFILE).for_ever());
+    drop(broker.queue_with("q", tries(9)).unwrap());
+    world.disk.heal();
+    drop(broker.queue_with("q", tries(3)).unwrap());
+    broker.close().unwrap();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["job"]);
+    assert_eq!(fail_all(&queue), 3);
 }

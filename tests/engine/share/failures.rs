@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{AcknowledgeType, AcknowledgementMode, AcquireMode, ShareOrder};
-use thalweg::simulation::{Background, Fault, OperationKind};
+use thalweg::simulation::{Background, Cut, Fault, OperationKind, Survival};
 use thalweg::{
     AutoOffsetReset, Broker, CleanupPolicy, Durability, ErrorKind, FetchOptions, OffsetReset, ProducerConfig,
     ProducerRecord, TopicConfig, TopicPartition,
@@ -382,6 +382,30 @@ fn share_group_deletion_that_is_retried_after_a_full_disk_survives_a_restart() {
     broker.delete_group("g").unwrap();
     broker.close().unwrap();
     assert_eq!(take(&jobs(&world.open(), config())).offset(), 0);
+}
+
+#[test]
+fn offset_deletion_that_is_repeated_after_a_kill_survives_a_power_cut() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    fill(&broker, 3);
+    take(&jobs(&broker, config())).accept().wait().unwrap();
+    broker.close().unwrap();
+    let broker = world.open();
+    thread::scope(|scope| {
+        let held = world.disk.hold_syncs();
+        scope.spawn(|| broker.delete_share_group_offsets("g", "t").unwrap_err());
+        held.wait_for(1);
+        world.disk.kill();
+    });
+    drop(broker);
+    world.disk.restart();
+    let broker = world.open();
+    broker.delete_share_group_offsets("g", "t").unwrap();
+    let after = tempfile::tempdir().unwrap();
+    let cut = Cut { at: world.disk.operations(), survival: Survival::Nothing, seed: 0 };
+    world.disk.cut(&cut).write(world.dir.path(), after.path().join("data")).unwrap();
+    assert_eq!(take(&jobs(&Broker::open(after.path().join("data")).unwrap(), config())).offset(), 0);
 }
 
 #[test]
