@@ -325,9 +325,9 @@ impl ShareGroups {
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let guard = self.lock_empty_group(name)?;
         self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic);
-        guard.group.write_topics_with_share_state()?; // always, because a failed call may have cleared the lost states
         self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)?;
-        self.context.state_log.sync_replayed_records()
+        self.context.state_log.sync_replayed_records()?;
+        guard.group.write_topics_with_share_state() // always, because a failed call may have cleared the lost states
     }
 
     /// Deletes an empty group. The deletion is durable on return.

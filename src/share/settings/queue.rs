@@ -79,7 +79,7 @@ impl ShareGroups {
         };
         let new = encode(config);
         let is_unchanged = settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new);
-        if is_unchanged && !self.context.settings.has_unsynced_changes(&self.context)? {
+        if is_unchanged && !self.context.settings.has_unsynced_change(name) {
             return Ok(());
         }
         settings.retain(|key, _| {

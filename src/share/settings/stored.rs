@@ -2,7 +2,7 @@
 //!
 //! The key of a record is a group id. Its value has all stored settings of the group, as lines of `key=value`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
@@ -21,6 +21,8 @@ pub(in crate::share) struct StoredSettings {
     /// Held from reading a group's settings until the new ones are durable. Locked before `cache`.
     pub(in crate::share) alter_lock: Mutex<()>,
     cache: Mutex<SettingsCache>,
+    /// The groups whose last change is appended, but not known to be synced.
+    unsynced_groups: Mutex<BTreeSet<String>>,
 }
 
 /// The settings of each group, from the records of the settings topic that were read so far.
@@ -47,10 +49,10 @@ impl StoredSettings {
         self.read(context)?.for_group(name)
     }
 
-    /// Returns whether the sync of a change has failed. Reads do not see that change yet, but a later sync will apply it.
-    pub(in crate::share) fn has_unsynced_changes(&self, context: &ShareContext) -> Result<bool> {
-        let Some(topic) = settings_topic(context).get_if_exists()? else { return Ok(false) };
-        Ok(self.cache.lock().next_offset < topic.partition(0)?.log_end()?)
+    /// Returns whether the sync of a group's last change has failed. Reads may not see that change, but a later sync can
+    /// still apply it.
+    pub(in crate::share) fn has_unsynced_change(&self, name: &str) -> bool {
+        self.unsynced_groups.lock().contains(name)
     }
 
     /// Replaces the settings of a group, durably.
@@ -62,8 +64,11 @@ impl StoredSettings {
         batch.push(context.clock.now(), Some(name.as_bytes()), value, std::iter::empty());
         let batch = batch.finish(Compression::None, None).map_err(|why| Error::illegal_argument(why.to_string()))?;
         let end = partition.append(batch, Durability::Fsync, true)?.end_offset;
+        self.unsynced_groups.lock().insert(name.to_owned());
         // Sync without waking waiters on this thread. Waking runs application code, and the caller holds `alter_lock`.
-        partition.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)
+        partition.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)?;
+        self.unsynced_groups.lock().clear(); // the sync covers all earlier changes
+        Ok(())
     }
 }
 

@@ -422,7 +422,7 @@ impl StateLog {
     /// Syncs every writable partition of the state topic. A deletion needs this, because it writes no tombstone for state that
     /// a killed process has deleted, although that process may not have synced its own.
     pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
-        let Some(topic) = self.existing_topic()? else { return Ok(()) };
+        let Ok(Some(topic)) = self.existing_topic() else { return Ok(()) }; // nothing was replayed from an unreadable topic
         let is_writable = |partition: &&Arc<Partition>| partition.log().is_ok_and(|log| log.check_not_failed().is_ok());
         topic.partitions().iter().filter(is_writable).try_for_each(|partition| partition.sync_to(partition.log_end()?))
     }

@@ -168,3 +168,18 @@ fn settings_whose_sync_failed_do_not_replace_later_ones() {
     push(&queue, &["job"]);
     assert_eq!(fail_all(&queue), 3);
 }
+
+#[test]
+fn failed_settings_sync_does_not_keep_other_queues_from_opening() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    for name in ["healthy", "changed"] {
+        drop(broker.queue_with(name, tries(3)).unwrap());
+    }
+    world.disk.fail(Fault::of(OperationKind::Sync));
+    broker.queue_with("changed", tries(9)).unwrap_err();
+    world.disk.heal();
+    let queue = broker.queue("healthy").unwrap();
+    push(&queue, &["job"]);
+    assert_eq!(fail_all(&queue), 3);
+}

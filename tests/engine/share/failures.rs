@@ -409,6 +409,26 @@ fn offset_deletion_that_is_repeated_after_a_kill_survives_a_power_cut() {
 }
 
 #[test]
+fn share_group_can_be_deleted_while_the_state_topic_is_unreadable() {
+    let store = TestDir::new();
+    let broker = store.open();
+    fill(&broker, 3);
+    take(&jobs(&broker, config())).accept().wait().unwrap();
+    broker.close().unwrap();
+    for entry in std::fs::read_dir(store.dir.path()).unwrap().map(Result::unwrap) {
+        match entry.file_name().to_str().unwrap().strip_prefix("__share_group_state") {
+            Some(".topic") => std::fs::write(entry.path(), "corrupt").unwrap(),
+            Some(_) => std::fs::write(entry.path().join("thalweg-topic.copy"), "corrupt").unwrap(),
+            None => {}
+        }
+    }
+    let broker = store.open();
+    assert!(broker.topic("__share_group_state").is_err());
+    broker.delete_group("g").unwrap();
+    assert!(matches!(broker.share_group("g").unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
+}
+
+#[test]
 fn concurrent_retention_spares_records_needed_after_share_offset_reset() {
     let world = SimulatedDir::new();
     let broker = world.open();
