@@ -1,6 +1,6 @@
 //! Delivery callbacks and interceptors: each runs once and in order, and may call back into the producer.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -536,38 +536,29 @@ fn transaction_commit_waits_for_a_callback_that_runs_on_another_thread() {
         .unwrap()));
 }
 
-/// Sends a record to partition 1 whose callback sends the next one, until `stop` is set.
-fn send_chain(producer: &Arc<Producer>, sent: Arc<AtomicUsize>, stop: Arc<AtomicBool>) {
-    let next = Arc::clone(producer);
-    producer.send(ProducerRecord::new("t", "v").partition(1)).unwrap().on_complete(move |_| {
-        sent.fetch_add(1, Ordering::SeqCst);
-        if !stop.load(Ordering::SeqCst) {
-            send_chain(&next, sent, stop);
-        }
-    });
-}
-
 #[test]
-fn flush_does_not_wait_for_the_callbacks_of_later_records() {
+fn flush_does_not_wait_for_work_that_a_callback_has_deferred() {
     let store = TestDir::new();
-    let broker = store.open_with_topic(2, no_fsync());
-    let [flushed, chained] =
-        [(); 2].map(|()| Arc::new(broker.producer(ProducerConfig::new().linger(Duration::ZERO)).unwrap()));
-    let (sent, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-    let start_chain = {
-        let (sent, stop) = (Arc::clone(&sent), Arc::clone(&stop));
-        move |_| send_chain(&chained, sent, stop)
+    let broker = store.open_with_topic(1, no_fsync());
+    let [flushed, other] = [(); 2].map(|()| broker.producer(long_linger()).unwrap());
+    let [first, second] = [&flushed, &other].map(|producer| {
+        let ack = producer.send(ProducerRecord::new("t", "v")).unwrap();
+        ack.wait_timeout(HOUR).unwrap();
+        ack
+    });
+    let ((entered, has_entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+    let (finished, has_finished) = mpsc::channel();
+    let deferred = move |_| {
+        entered.send(()).unwrap();
+        let _ = released.recv_timeout(Duration::from_secs(30));
+        finished.send(()).unwrap();
     };
     thread::scope(|scope| {
-        scope.spawn(|| flushed.send(ProducerRecord::new("t", "v").partition(0)).unwrap().on_complete(start_chain));
-        eventually("the start of the chain", || sent.load(Ordering::SeqCst) > 2);
-        let flush = scope.spawn(|| flushed.flush());
-        let has_returned = (0..20_000).any(|_| {
-            thread::sleep(Duration::from_millis(1));
-            flush.is_finished()
-        });
-        stop.store(true, Ordering::SeqCst);
-        assert!(has_returned);
+        scope.spawn(|| first.on_complete(|_| second.on_complete(deferred)));
+        has_entered.recv().unwrap();
+        flushed.flush().unwrap();
+        assert!(has_finished.try_recv().is_err(), "the flush waited for the other producer's callback");
+        drop(release);
     });
 }
 
