@@ -3,8 +3,11 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::print_stdout, reason = "reports skipped tests and tolerated errors")]
 
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use rustix::fs::{Advice, fadvise};
 use thalweg::{
     Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, ReadMode, TopicConfig,
     TopicPartition,
@@ -22,10 +25,21 @@ fn read_bytes() -> u64 {
     text.lines().find_map(|line| line.strip_prefix("read_bytes: ")).unwrap().parse().unwrap()
 }
 
-fn drop_cache(path: &Path) {
+/// Runs `action`, and returns its result and the number of bytes that it requested from block devices.
+fn count_reads<T>(action: impl FnOnce() -> T) -> (T, u64) {
+    let before = read_bytes();
+    (action(), read_bytes() - before)
+}
+
+/// Evicts the unmapped pages of the file, and loads `range` without read-ahead. Returns whether that read the device.
+fn cache_only(path: &Path, range: Range<usize>) -> bool {
+    let len = std::fs::read(path).unwrap().len(); // waits for reads in flight, whose pages cannot be evicted
     let file = std::fs::File::open(path).unwrap();
     file.sync_all().unwrap();
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+    fadvise(&file, 0, None, Advice::Random).unwrap();
+    let mut buffer = vec![0; range.end.min(len) - range.start];
+    count_reads(|| file.read_exact_at(&mut buffer, range.start as u64).unwrap()).1 > 0
 }
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";
@@ -61,44 +75,36 @@ fn batches(bytes: &[u8]) -> Vec<(i64, usize)> {
     found
 }
 
-/// Checks that a fetch of `bytes` reads nothing from the device if `is_cached` returned true. Batches have `batch`
-/// bytes.
-fn check_cached_fetch(batch: usize, bytes: usize) -> Result<(), String> {
-    use std::os::unix::fs::FileExt;
-    let dir = closed_log(batch);
-    let path = dir.path().join(SEGMENT);
+/// Returns the number of bytes to cache before and after the start of a batch, given the size of the side that grows.
+type Window = fn(usize) -> (usize, usize);
+
+/// Caches more and more of a segment until `is_cached` returns true, and checks that a fetch of `bytes` then reads
+/// nothing from the device.
+fn check_cached_fetch(dir: &Path, bytes: usize, window: Window) -> Result<(), String> {
+    let path = dir.join(SEGMENT);
     let positions = batches(&std::fs::read(&path).unwrap());
     let (offset, at) = positions[positions.len() / 2];
-    let before = positions[positions.len() / 2 - 1].1;
-    for entry in std::fs::read_dir(dir.path().join("t-0")).unwrap() {
-        drop_cache(&entry.unwrap().path());
-    }
-    let broker = Broker::open(dir.path()).unwrap();
+    cache_only(&path, 0..0);
+    let broker = Broker::open(dir).unwrap();
     let partition = broker.partition(&tp()).unwrap();
-    partition.warm_up(offset, 0).unwrap(); // opens the segment
-    drop_cache(&path);
-    // Cache only the pages that a fetch of the previous batch would have read.
-    let file = std::fs::File::open(&path).unwrap();
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random).unwrap();
-    let mut buffer = vec![0; bytes + 8192];
-    let had = read_bytes();
-    file.read_exact_at(&mut buffer, before as u64).unwrap();
-    if read_bytes() == had {
-        println!("skipped: the cache could not be dropped");
-        return Ok(());
+    partition.warm_up(0, 0).unwrap(); // opens the segment, and maps pages far from `at`
+    for (before, after) in [1, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20].map(window) {
+        if !cache_only(&path, at - before..at + after) {
+            break;
+        }
+        // A probe of a missing page starts read-ahead, and returns true if the device is faster than the thread. The
+        // fetch would continue that read-ahead in the background, which the counter cannot tell from a blocking read.
+        if count_reads(|| partition.is_cached(offset, bytes).unwrap()) != (true, 0) {
+            continue;
+        }
+        let options = FetchOptions::new().max_bytes(bytes).max_partition_bytes(bytes);
+        let (records, read) = count_reads(|| partition.fetch(offset, &options).unwrap().decode(true).unwrap());
+        assert_eq!(records.iter().next().unwrap().offset(), offset);
+        let what = format!("with {before} + {after} bytes cached, is_cached({bytes}) is true, but {read} were read");
+        return if read > 0 { Err(what) } else { Ok(()) };
     }
-    let is_cached = partition.is_cached(offset, bytes).unwrap();
-    let had = read_bytes();
-    let options = FetchOptions::new().max_bytes(bytes).max_partition_bytes(bytes);
-    let fetched = partition.fetch(offset, &options).unwrap();
-    let records = fetched.decode(true).unwrap();
-    assert_eq!(records.iter().next().unwrap().offset(), offset);
-    let read = read_bytes() - had;
-    let what = format!(
-        "batch size {batch}, position {at}: is_cached({bytes}) = {is_cached}, fetched {}, read {read} from the device",
-        fetched.len()
-    );
-    if is_cached && read > 0 { Err(what) } else { Ok(()) }
+    println!("skipped: the page cache of this file system cannot be dropped or probed");
+    Ok(())
 }
 
 #[test]
@@ -116,7 +122,10 @@ fn fetch_causes_no_disk_read_when_is_cached_returns_true() {
     .into_iter()
     .step_by(search_size(3, 1))
     {
-        wrong.extend(check_cached_fetch(batch, bytes).err());
+        let dir = closed_log(batch);
+        let windows: [Window; 2] = [|len| (len, 4 << 20), |len| (2 << 20, len)];
+        let errors = windows.into_iter().filter_map(|window| check_cached_fetch(dir.path(), bytes, window).err());
+        wrong.extend(errors.map(|error| format!("batch size {batch}: {error}")));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
