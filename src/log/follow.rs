@@ -145,11 +145,11 @@ impl Log {
         {
             catch_up_with_writer(&self.context, &mut follower_state.active_segment_follower, checkpoint)?;
         } else {
-            let ((view, follower), known_files, gaps_below) =
-                DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)))?;
+            let scanned = DirectoryScan::scan_until_listing_is_stable(&self.context, Some((&view, follower_state)));
             // The topic may have been deleted and recreated, so that the directory belongs to another log. Check for
             // that before updating any state, so that a failure leaves the state unchanged.
             check_partition_metadata_unchanged(&self.context, follower_state)?;
+            let ((view, follower), known_files, gaps_below) = scanned?;
             follower_state.known_files = known_files;
             match follower {
                 Some(follower) => follower_state.active_segment_follower = follower,
@@ -203,7 +203,8 @@ impl DirectoryScan<'_> {
     /// there may be offset gaps.
     ///
     /// A listing takes several system calls, so it can miss a file that is being renamed. This function therefore lists
-    /// the directory again afterwards, and starts over if it finds a new file at or before the last segment.
+    /// the directory again afterwards, and starts over if it finds a new file at or before the last segment. It also
+    /// starts over if the scan has failed and the files have changed, because retention may have deleted a listed file.
     fn scan_until_listing_is_stable(
         context: &LogContext,
         previous: Option<(&SegmentList, &ReadOnlyLogState)>,
@@ -223,7 +224,8 @@ impl DirectoryScan<'_> {
             let last_base = listed.last().map_or(0, |last| last.id.base);
             let is_known =
                 |file: &ListedSegment| last_base < file.id.base || listed.iter().any(|listed| listed.id == file.id);
-            if now.iter().all(is_known) {
+            let is_error_outdated = scanned.is_err() && segment_file_ids(&now) != segment_file_ids(&listed);
+            if now.iter().all(is_known) && !is_error_outdated {
                 return Ok((scanned?, segment_file_ids(&listed), gaps_below));
             }
         }

@@ -16,6 +16,7 @@ type OneShotHook = Mutex<Option<Box<dyn FnOnce() + Send>>>;
 #[derive(Default)]
 struct DiskHooks {
     in_list: OneShotHook,
+    before_segment_open: OneShotHook,
     after_modified: OneShotHook,
     fail_open_of: Mutex<Option<&'static str>>,
 }
@@ -55,6 +56,9 @@ impl Disk for HookDisk {
         RealDisk::default().entry(path)
     }
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        if path.extension().is_some_and(|extension| extension == "log") {
+            run_hook(&self.0.before_segment_open);
+        }
         let mut fail = self.0.fail_open_of.lock();
         if fail.is_some_and(|name| path.ends_with(name)) {
             *fail = None;
@@ -424,6 +428,26 @@ fn read_only_log_handles_roll_during_directory_listing() {
     }));
     let reader = Log::open_read_only(log_context(Arc::new(disk.clone()), dir.path(), config)).unwrap();
     assert_eq!(read_all(&reader), [0, 1, 2]);
+}
+
+#[test]
+fn read_only_log_lists_again_if_retention_deletes_the_last_listed_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = os().internal_segment_bytes(500);
+    let log = Arc::new(open(&log_context(Arc::new(RealDisk::default()), dir.path(), config.clone())));
+    append_at(&log, 5, &[7; 400]);
+    std::fs::write(dir.path().join("partition.metadata"), "x").unwrap();
+    let (disk, owner) = (HookDisk::default(), Arc::clone(&log));
+    let roll_and_delete = move || {
+        append_at(&owner, 5, &[7; 400]);
+        owner.delete_records(1, 5).unwrap();
+    };
+    let hooks = Arc::clone(&disk.0);
+    *disk.0.in_list.lock() =
+        Some(Box::new(move || *hooks.before_segment_open.lock() = Some(Box::new(roll_and_delete))));
+    let reader = Log::open_read_only(log_context(Arc::new(disk), dir.path(), config)).unwrap();
+    assert!(!dir.path().join("00000000000000000000.log").exists());
+    assert_eq!(read_all(&reader), [1]);
 }
 
 #[test]
