@@ -1,5 +1,7 @@
 //! The coordinator's handling of groups with the consumer protocol (KIP-848), and of members that leave any group.
 
+use std::time::Instant;
+
 use super::GroupCoordinator;
 use crate::group::event::{
     ConsumerHeartbeat, ConsumerHeartbeatResponse, EventTime, GroupError, LeavingMember, MemberIdentity,
@@ -33,11 +35,13 @@ impl GroupCoordinator {
 
     /// Updates a KIP-848 group after timeouts have expired or its subscribed topics have changed. If the resulting
     /// records cannot be written to `__consumer_offsets`, a later call retries.
-    pub(in crate::group) fn apply_timeouts_and_topic_changes(&self, group: &str) {
+    ///
+    /// Timeouts are judged at `instant`, up to which the caller must have sent the heartbeats of in-process members.
+    pub(super) fn apply_timeouts_and_topic_changes(&self, group: &str, instant: Instant) {
         let due = |machine: &mut GroupStateMachine, topics: &dyn TopicsImage, now| {
             Ok((
                 machine.update_consumer_protocol_group(group, |group| {
-                    group.records_for_timeouts_and_topic_changes(topics, now)
+                    group.records_for_timeouts_and_topic_changes(topics, EventTime { instant, ..now })
                 }),
                 (),
             ))
@@ -138,8 +142,9 @@ impl GroupCoordinator {
             // Read the clock again. `append` has applied the records with a later timestamp than the first reading, and
             // the group must not see time go backwards.
             let now = self.now();
+            // Only the timer expires members, because it first sends the overdue heartbeats of those in this process.
             records = state.machine.update_consumer_protocol_group(group, |group| {
-                group.records_for_timeouts_and_topic_changes(&topics, now)
+                group.records_for_topic_changes_and_assignment(&topics, now)
             });
         }
         if let Ok(Some(_)) = written {

@@ -220,7 +220,7 @@ impl GroupCoordinator {
             self.handle_group_event(&group, |machine, now| {
                 ((), machine.run_due_timers(&group, EventTime { instant, ..now }))
             });
-            self.apply_timeouts_and_topic_changes(&group);
+            self.apply_timeouts_and_topic_changes(&group, instant);
         }
     }
 

@@ -144,11 +144,30 @@ impl ConsumerProtocolGroup {
         topics: &dyn TopicsImage,
         now: EventTime,
     ) -> Vec<CoordinatorRecord> {
+        self.due_records(topics, now, true)
+    }
+
+    /// Like [`records_for_timeouts_and_topic_changes`](Self::records_for_timeouts_and_topic_changes), but removes no
+    /// member. Expired timeouts stay due.
+    pub(crate) fn records_for_topic_changes_and_assignment(
+        &mut self,
+        topics: &dyn TopicsImage,
+        now: EventTime,
+    ) -> Vec<CoordinatorRecord> {
+        self.due_records(topics, now, false)
+    }
+
+    fn due_records(
+        &mut self,
+        topics: &dyn TopicsImage,
+        now: EventTime,
+        expires_members: bool,
+    ) -> Vec<CoordinatorRecord> {
         let is_early = self.next_deadline.is_none_or(|deadline| now.instant < deadline);
         if is_early && self.checked_topic_metadata_version == Some(topics.version()) {
             return Vec::new();
         }
-        let expired = self.deadlines(now).filter(|(_, deadline)| *deadline <= now.instant);
+        let expired = self.deadlines(now).filter(|(_, deadline)| expires_members && *deadline <= now.instant);
         let mut expired: Vec<_> = expired.filter_map(|(member_id, _)| member_id.map(str::to_owned)).collect();
         expired.sort_unstable();
         let mut draft = self.begin_update(topics, now);
@@ -159,9 +178,11 @@ impl ConsumerProtocolGroup {
         self.checked_topic_metadata_version = checked_topic_metadata_version;
         // A timeout is cleared only when the caller applies the returned records. In case it fails to write them,
         // schedule each expired timeout again after `RECORD_WRITE_RETRY_INTERVAL`.
-        let later =
-            |deadline| if deadline <= now.instant { now.instant + RECORD_WRITE_RETRY_INTERVAL } else { deadline };
-        self.next_deadline = self.deadlines(now).map(|(_, deadline)| later(deadline)).min();
+        let next = |(member_id, deadline): (Option<&str>, Instant)| {
+            let is_handled = deadline <= now.instant && (expires_members || member_id.is_none());
+            if is_handled { now.instant + RECORD_WRITE_RETRY_INTERVAL } else { deadline }
+        };
+        self.next_deadline = self.deadlines(now).map(next).min();
         persisted_state
     }
 

@@ -60,6 +60,23 @@ fn coordinator_evaluates_pattern_subscriptions() {
     assert!(rejection.to_string().contains("subscribe_pattern"), "{rejection}");
 }
 
+/// The process was suspended, and an application thread resumes before the timer sends the overdue heartbeats.
+#[test]
+fn join_after_a_long_pause_expires_no_member_of_the_process() {
+    let SimulatedBroker { broker, disk, .. } = &SimulatedBroker::with_topic(2, no_fsync());
+    let events = ListenerLog::default();
+    let mut a = member(broker, "a", &config(), &events);
+    poll_until_stable(&mut [&mut a]);
+    disk.clock().advance(Duration::from_secs(60));
+    let mut b = member(broker, "b", &config(), &events);
+    b.poll(Duration::ZERO).unwrap();
+    assert_eq!(broker.group("g").unwrap().members.len(), 2);
+    thalweg::simulation::Background::of(broker).run_timers();
+    poll_until_stable(&mut [&mut a, &mut b]);
+    let events = events.take();
+    assert!(events.iter().all(|event| !event.contains("lost")), "{events:?}");
+}
+
 #[test]
 fn member_removed_by_admin_loses_partitions_and_rejoins() {
     let SimulatedBroker { broker, .. } = &SimulatedBroker::with_topic(2, no_fsync());
