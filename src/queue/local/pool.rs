@@ -72,7 +72,20 @@ impl WorkerPool {
         end: End,
     ) -> Option<Box<LocalDelivery>> {
         let (action, _) = job.prepare_end(end); // an error has failed the job, and is logged
-        self.exchanger.exchange(self, slot, job, action)
+        let mut next = self.exchanger.exchange(self, slot, job, action)?;
+        self.admit(&mut next).then_some(next)
+    }
+
+    /// Returns whether a job that was just acquired may start. If not, dropping it releases it without using an attempt.
+    ///
+    /// A `close` waits for an acquisition only during its grace period, so it may have returned meanwhile.
+    #[inline]
+    fn admit(&self, job: &mut LocalDelivery) -> bool {
+        let is_closing = self.gate.is_closing();
+        if is_closing {
+            job.release_on_drop();
+        }
+        !is_closing
     }
 
     /// Acquires one record. If `is_for_in_process_handler` is set, a record is skipped while a job handler is still
@@ -86,7 +99,10 @@ impl WorkerPool {
         let request = self.acquire_request(is_for_in_process_handler);
         let taken = if self.gate.is_closing() { Ok(None) } else { self.share_member.acquire(request) };
         match taken {
-            Ok(Some(acquired)) => Ok(Some(LocalDelivery::new(self, acquired))),
+            Ok(Some(acquired)) => {
+                let mut job = LocalDelivery::new(self, acquired);
+                Ok(self.admit(&mut job).then_some(job))
+            }
             nothing => {
                 self.gate.leave();
                 nothing.map(|_| None)

@@ -152,6 +152,27 @@ fn reopened_queue_does_not_start_a_job_whose_handler_still_runs() {
 }
 
 #[test]
+fn job_acquired_during_a_close_is_released_and_not_started() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    let queue = broker.queue("q").unwrap();
+    push(&queue, &["running", "late"]);
+    let running = queue.take(Duration::ZERO).unwrap().unwrap();
+    thread::scope(|scope| {
+        let held = world.disk.hold_writes();
+        let taker = scope.spawn(|| queue.take(Duration::ZERO).unwrap().map(|job| job.offset()));
+        held.wait_for(1);
+        let closer = scope.spawn(|| queue.close(60 * SECOND).unwrap());
+        eventually("the close has started", || running.is_cancelled());
+        drop(held);
+        running.accept().wait().unwrap();
+        assert_eq!((taker.join().unwrap(), closer.join().unwrap()), (None, 0));
+    });
+    let job = broker.queue("q").unwrap().take(Duration::ZERO).unwrap().unwrap();
+    assert_eq!((job.offset(), job.delivery_count()), (1, 1));
+}
+
+#[test]
 fn job_failure_reasons_survive_restart() {
     for is_killed in [false, true] {
         let world = SimulatedDir::new();
