@@ -7,4 +7,6 @@ pub(crate) use std::sync::{Arc, OnceLock, Weak};
 
 pub(crate) use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 pub(crate) use crossbeam_utils::CachePadded;
+#[cfg(feature = "simulation")]
+pub(crate) use parking_lot::ReentrantMutex;
 pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};

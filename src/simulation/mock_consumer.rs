@@ -145,7 +145,7 @@ impl MockConsumer {
     /// The errors of [`Producer::send`](crate::Producer::send) and of its acknowledgement.
     pub fn add_record(&self, record: ProducerRecord<'_>) -> Result<Offset> {
         self.0.engine.partition(&TopicPartition::new(record.get_topic(), record.get_partition().unwrap_or(0)))?;
-        Ok(self.0.engine.producer.send(record)?.wait()?.offset)
+        self.0.engine.send(record)
     }
 
     /// Sets the log start offsets of partitions, deleting earlier records. A partition that ends before the given
@@ -318,7 +318,7 @@ impl MockScript for PollHooks {
     fn advance_clock_to(&self, until: Option<Instant>) {
         let clock = &self.0.0.engine.clock;
         let left = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(clock.instant()));
-        clock.advance(left);
+        self.0.0.engine.advance_clock(left);
         self.0.0.engine.run_background_tasks();
     }
 }

@@ -9,18 +9,21 @@ use uuid::Uuid;
 use super::scripted_assignor::{RequestedAssignment, ScriptedAssignor};
 use super::{Background, SimulatedClock, SimulatedDisk};
 use crate::broker::Broker;
-use crate::client::PartitionAssignor;
+use crate::client::{PartitionAssignor, ProducerRecord};
 use crate::config::{BrokerConfig, ProducerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::Producer;
 use crate::record::{BatchBuilder, BatchFields, Compression};
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, Mutex, ReentrantMutex};
 use crate::topic::Partition;
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// An engine in a temporary directory, without background threads, whose assignments and offsets a test can set.
 pub(super) struct MockEngine {
-    pub(super) producer: Producer,
+    producer: Producer,
+    /// Keeps a poll on another thread from advancing the clock during a send, which would make the send time out. It is
+    /// reentrant because the send may wake a task that polls inline.
+    clock_lock: ReentrantMutex<()>,
     /// The partitions that the consumer should be assigned.
     pub(super) requested_assignment: RequestedAssignment,
     /// Held while topics or partitions are created.
@@ -41,7 +44,15 @@ impl MockEngine {
         let producer = broker.producer(ProducerConfig::new().retries(0).max_block(Duration::ZERO))?;
         let (requested_assignment, create_lock, clock) =
             (RequestedAssignment::default(), Mutex::default(), disk.clock().clone());
-        let engine = MockEngine { producer, requested_assignment, create_lock, clock, broker, _directory: directory };
+        let engine = MockEngine {
+            producer,
+            clock_lock: ReentrantMutex::default(),
+            requested_assignment,
+            create_lock,
+            clock,
+            broker,
+            _directory: directory,
+        };
         engine
             .broker
             .engine()
@@ -56,6 +67,18 @@ impl MockEngine {
         base_assignor: Arc<dyn PartitionAssignor>,
     ) -> Arc<dyn PartitionAssignor> {
         Arc::new(ScriptedAssignor { base_assignor, requested: Arc::clone(&self.requested_assignment) })
+    }
+
+    /// Sends a record, and returns its offset.
+    pub(super) fn send(&self, record: ProducerRecord<'_>) -> Result<Offset> {
+        let _guard = self.clock_lock.lock();
+        Ok(self.producer.send(record)?.wait()?.offset)
+    }
+
+    /// Advances the clock, once no other thread is in [`send`](Self::send).
+    pub(super) fn advance_clock(&self, time: Duration) {
+        let _guard = self.clock_lock.lock();
+        self.clock.advance(time);
     }
 
     /// Runs the timers and the flush that background threads would run.
