@@ -83,8 +83,7 @@ impl Topics {
                 return Ok(());
             }
             let mut eviction = Eviction::new(usage, overhead, self.evictable_partitions());
-            eviction.run(bytes_needed);
-            let has_space = usage.has_space(bytes_needed.saturating_add(overhead())); // check under the lock, before other writers use the freed space
+            let has_space = eviction.run(bytes_needed);
             (eviction, has_space)
         };
         eviction.wake_partition_waiters(); // after unlocking: woken tasks may run inline and send records
@@ -128,16 +127,22 @@ impl<'a> Eviction<'a> {
     /// Deletes segments until `bytes_needed` more bytes fit within the store's size limit. It first deletes sealed
     /// segments. If that is not enough, it syncs pending records, which makes more segments deletable. Active segments
     /// are deleted only as a last resort.
-    fn run(&mut self, bytes_needed: u64) {
+    ///
+    /// Returns whether the bytes fit after the last deletion. Other writers do not take the eviction lock, so they may
+    /// use the space at any time. That does not make the store full, because their records can be evicted in turn.
+    fn run(&mut self, bytes_needed: u64) -> bool {
         let bytes_to_keep = self.usage.eviction_target_bytes(bytes_needed);
         self.drop_segments(false, bytes_to_keep);
-        if !self.has_space(bytes_needed) {
-            self.sync_pending_records();
-            self.drop_segments(false, bytes_to_keep);
+        if self.has_space(bytes_needed) {
+            return true;
         }
-        if !self.has_space(bytes_needed) {
-            self.drop_segments(true, bytes_to_keep);
+        self.sync_pending_records();
+        self.drop_segments(false, bytes_to_keep);
+        if self.has_space(bytes_needed) {
+            return true;
         }
+        self.drop_segments(true, bytes_to_keep);
+        self.has_space(bytes_needed)
     }
 
     fn has_space(&self, bytes_needed: u64) -> bool {
