@@ -115,7 +115,9 @@ impl Directory {
         let (directory, (done, finished)) = (Arc::clone(self), mpsc::channel::<()>());
         let refresh = move || {
             let (_done, refreshing) = (done, directory.refreshing.lock());
-            if outdated.is_none_or(|outdated| Arc::ptr_eq(&outdated, &directory.snapshot())) {
+            // The other thread may have read its snapshot before the application ended.
+            let latest = directory.snapshot();
+            if outdated.is_none_or(|outdated| Arc::ptr_eq(&outdated, &latest)) || !latest.is_current(&directory.path) {
                 directory.refresh_locked(&refreshing);
             }
         };
