@@ -29,9 +29,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     for number in 0.. {
         producer.send(ProducerRecord::new("orders", &format!("order {number}")))?.wait()?;
         std::thread::sleep(Duration::from_millis(100));
-        if once && number == 20 {
-            print!("{}", get(port)?);
-            break;
+        if once {
+            // The topic appears when the broker next publishes its metrics.
+            let text = get(port)?;
+            if text.contains(r#"messagesin_total{topic="orders"}"#) || number == 600 {
+                print!("{text}");
+                break;
+            }
         }
     }
     drop(producer);

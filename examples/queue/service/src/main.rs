@@ -52,10 +52,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     jobs.cron("cleanup", "*/2 * * * * *", "Europe/Berlin", &Work::Cleanup)?; // every two seconds
     let workers = jobs.work_async(32, perform).spawn_with(tokio::spawn);
 
+    #[cfg(unix)] // handles Ctrl-C from now on, also before the server first waits for it
+    let mut interrupts = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
+    #[cfg(windows)]
+    let mut interrupts = tokio::signal::windows::ctrl_c()?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on {}", listener.local_addr()?);
     let routes = Router::new().route("/jobs", post(create)).route("/jobs/{id}", get(show).delete(cancel));
-    let interrupted = async { drop(tokio::signal::ctrl_c().await) };
+    let interrupted = async move { interrupts.recv().await.unwrap_or(()) };
     axum::serve(listener, routes.with_state(jobs.clone())).with_graceful_shutdown(interrupted).await?;
 
     jobs.close_async(Duration::from_secs(10)).await?; // running jobs get ten seconds to finish
