@@ -357,7 +357,8 @@ fn memory() {
     let waiting = resident();
     let held: Vec<_> = (0..count).map(|_| take(&jobs)).collect();
     let acquired = resident();
-    for (what, bytes) in [("waits", waiting - before), ("is acquired", acquired - waiting)] {
+    for (what, bytes) in [("waits", waiting.saturating_sub(before)), ("is acquired", acquired.saturating_sub(waiting))]
+    {
         println!("  {} bytes of memory for a record that {what}", bytes / count as u64);
     }
     drop(held);

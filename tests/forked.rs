@@ -211,6 +211,17 @@ fn forked_child_can_read_through_read_only_broker() {
 #[test]
 fn broker_keeps_working_after_setuid() {
     let _guard = lock_process();
+    // The child starts threads. That needs a lock of the standard library, which the test harness takes when it starts
+    // another test, so this test runs in a process of its own.
+    const IS_ALONE: &str = "THALWEG_TEST_OWN_PROCESS";
+    if std::env::var_os(IS_ALONE).is_none() {
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", "broker_keeps_working_after_setuid", "--nocapture"]).env(IS_ALONE, "1");
+        let output = command.output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && text.contains(" 1 passed"), "{output:?}");
+        return text.lines().filter(|line| line.contains("skipped")).for_each(|line| println!("{line}"));
+    }
     let dir = tempfile::tempdir().unwrap();
     let (data, notes) = (dir.path().join("data"), dir.path().join("notes"));
     fs::write(&notes, "").unwrap();

@@ -42,7 +42,7 @@ fn small_limits() -> BrokerConfig {
 }
 
 fn is_log(path: &str, dir: &Path) -> bool {
-    path.contains(dir.to_str().unwrap()) && path.ends_with(".log")
+    path.contains(dir.to_str().unwrap()) && path.trim_end_matches(" (deleted)").ends_with(".log")
 }
 
 /// Returns the number of segments under `dir` that this process has open.
@@ -54,6 +54,14 @@ fn handles(dir: &Path) -> usize {
 /// Returns the number of maps of segments under `dir` in this process.
 fn maps(dir: &Path) -> usize {
     fs::read_to_string("/proc/self/maps").unwrap().lines().filter(|line| is_log(line, dir)).count()
+}
+
+/// Waits up to a minute for `condition`. Background threads release large maps and deleted segments.
+fn becomes_true(condition: impl Fn() -> bool) -> bool {
+    (0..6000).any(|attempt| {
+        std::thread::sleep(std::time::Duration::from_millis(attempt.min(10)));
+        condition()
+    })
 }
 
 fn value(partition: i32, round: usize) -> [u8; 50] {
@@ -156,7 +164,7 @@ fn fetched_slices_stay_readable_after_their_segments_are_evicted_from_mmap_cache
         assert_values(fetched, partition, 3);
     }
     drop(held);
-    assert_eq!(maps(dir.path()), 0);
+    assert!(becomes_true(|| maps(dir.path()) == 0), "{} maps", maps(dir.path()));
 }
 
 /// In `pread` mode, reads need descriptors too, but at most as many as writes.
@@ -234,7 +242,7 @@ fn reads_fall_back_to_pread_when_mmap_fails() {
     drop(limited);
     append_to_all(&broker, 2);
     read_all(&broker, 3);
-    assert!((1..=4 * FEW).contains(&maps(dir.path())), "{} maps", maps(dir.path()));
+    assert!(becomes_true(|| (1..=4 * FEW).contains(&maps(dir.path()))), "{} maps", maps(dir.path()));
     broker.close().unwrap();
 }
 

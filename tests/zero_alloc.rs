@@ -443,12 +443,14 @@ fn sending_allocates_per_batch_not_per_record() {
         let measure = || {
             let before = producer.stats();
             let allocated = allocated_by(send);
-            assert!(producer.stats().record_send_total - before.record_send_total > SENT as u64 * 8 / 10);
-            allocated
+            let written = producer.stats().record_send_total - before.record_send_total;
+            producer.flush().unwrap();
+            (written > SENT as u64 * 8 / 10).then_some(allocated)
         };
-        // If the timer thread is preempted while it writes deferred batches, the sender needs more buffers than before. The
-        // pool keeps them, so a later round needs none.
-        let allocated = std::iter::repeat_with(measure).take(10).find(|allocated| allocated.bytes <= bytes_max);
+        // If the timer thread is preempted while it writes deferred batches, the round ends with many of them unwritten,
+        // and the sender needs more buffers than before. The pool keeps them, so a later round needs none.
+        let allocated =
+            std::iter::repeat_with(measure).take(10).flatten().find(|allocated| allocated.bytes <= bytes_max);
         let allocated = allocated.expect("batch buffers should be reused");
         assert!(
             allocated.times <= PER_BATCH * batches * 11 / 10,

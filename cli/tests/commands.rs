@@ -226,9 +226,11 @@ fn queue_commands_read_while_an_application_has_the_directory_open() {
     dir.text(&["queue", "push", "mails"], b"to: \xff\nto: dan\n");
     let broker = open(&dir);
     let queue = broker.queue("mails").unwrap();
-    queue.take(std::time::Duration::from_secs(5)).unwrap().unwrap().reject("no such address").wait().unwrap();
+    let job = queue.take(std::time::Duration::from_secs(60)).unwrap().unwrap();
+    let finished = queue.finished(job.id());
+    job.reject("no such address").wait().unwrap();
+    finished.wait().unwrap();
     let letters = || dir.text(&["queue", "dead-letters", "mails", "--json"], b"");
-    while letters().is_empty() {}
     let letter: serde_json::Value = serde_json::from_str(letters().trim()).unwrap();
     assert_eq!((&letter["reason"], &letter["value"]), (&"no such address".into(), &"to: ann".into()));
     assert!(dir.text(&["queue"], b"").lines().any(|line| line.starts_with("mails") && line.contains(" 3 ")));
@@ -305,7 +307,9 @@ fn sigint_stops_produce_with_a_clean_shutdown() {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"1\n2\n").unwrap();
-    while !data.join("t-0/00000000000000000000.log").metadata().is_ok_and(|log| 0 < log.len()) {}
+    while dir.text(&["consume", "t"], b"") != "1\n2\n" {
+        assert!(child.try_wait().unwrap().is_none(), "the command ended before the signal");
+    }
     assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();

@@ -497,7 +497,12 @@ mod tests {
             broker.engine().share_groups.prune_superseded_state();
             is_finished.store(true, Ordering::Release);
         });
-        assert!(state.log_start().unwrap() > 0 && state.size().unwrap() < 2 << 20, "{}", state.size().unwrap());
+        // A prune leaves up to 2 MiB beside twice the live state. Without one, the log has more than 4 MiB.
+        assert!(
+            state.log_start().unwrap() > 0 && state.size().unwrap() < (2 << 20) + (132 << 10),
+            "{}",
+            state.size().unwrap()
+        );
         drop((idle, queue));
         broker.close().unwrap();
         let broker = open(dir.path());

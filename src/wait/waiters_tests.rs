@@ -85,8 +85,9 @@ fn waiter_racing_with_wake_never_misses_a_wakeup() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for round in 0..ROUNDS {
-                while seen.load(Ordering::Acquire) < round {
-                    std::hint::spin_loop();
+                // Spinning keeps the race tight. Yielding keeps it short if the threads share a processor.
+                for spins in (0_u64..).take_while(|_| seen.load(Ordering::Acquire) < round) {
+                    if spins < 1000 { std::hint::spin_loop() } else { std::thread::yield_now() }
                 }
                 end.store(round + 1, Ordering::Release);
                 waiters.wake(round + 1);
@@ -96,8 +97,9 @@ fn waiter_racing_with_wake_never_misses_a_wakeup() {
         for round in 0..ROUNDS {
             if end.load(Ordering::Acquire) <= round {
                 waiters.add(round + 1, &waiter);
-                if end.load(Ordering::Acquire) <= round {
-                    assert!(waiter.wait_until(Some(deadline(Duration::from_secs(60)))), "lost in round {round}");
+                if end.load(Ordering::Acquire) <= round && !waiter.wait_until(Some(deadline(Duration::from_secs(60)))) {
+                    seen.store(ROUNDS, Ordering::Release); // lets the other thread end
+                    panic!("lost in round {round}");
                 }
                 waiters.remove(&waiter);
             }

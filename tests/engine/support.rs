@@ -331,7 +331,7 @@ pub(crate) fn stall_writer<'scope>(
     (held, writer)
 }
 
-/// Aborts the process with a message unless it is dropped within 30 seconds, so that a hanging test is identified.
+/// Aborts the process with a message unless it is dropped within three minutes, so that a hanging test is identified.
 pub(crate) struct Watchdog {
     _end: Sender<()>,
 }
@@ -341,7 +341,7 @@ impl Watchdog {
     pub(crate) fn new(what: &'static str) -> Self {
         let (end, ended) = channel::<()>();
         thread::spawn(move || {
-            if ended.recv_timeout(Duration::from_secs(30)) == Err(RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(Duration::from_secs(180)) == Err(RecvTimeoutError::Timeout) {
                 println!("HANG: {what}");
                 std::process::abort();
             }

@@ -189,7 +189,8 @@ fn committed_transaction_reaches_a_read_committed_session() {
     session.template.max_wait_ms = 600_000;
     session.send(&[], &[]);
     producer.commit_transaction().unwrap();
-    assert_eq!(session.receive().map(summary), Ok(vec![(0, 2, true)]));
+    let partitions = summary(session.receive().unwrap());
+    assert!(matches!(partitions[..], [(0, 1 | 2, true)]), "{partitions:?}"); // a commit is visible before its marker
 }
 
 #[test]

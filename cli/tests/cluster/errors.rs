@@ -27,10 +27,6 @@ fn errors_before_first_record(consumer: &mut Consumer) -> Vec<Error> {
 
 #[test]
 fn poll_returns_every_fetch_error_that_is_not_transient() {
-    let mock = MockCluster::new(1).unwrap();
-    mock.create_topic("t", 1, 1).unwrap();
-    let cluster = Cluster::connect(ClusterConfig::new(mock.bootstrap_servers())).unwrap();
-    cluster.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
     for (code, text) in [
         (RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNSUPPORTED_COMPRESSION_TYPE, Some("Unsupported compression type")),
         (RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN, Some("Unknown broker error")),
@@ -38,6 +34,11 @@ fn poll_returns_every_fetch_error_that_is_not_transient() {
         (RDKafkaRespErr::RD_KAFKA_RESP_ERR_REQUEST_TIMED_OUT, None),
         (RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION, None),
     ] {
+        // Each case has its own cluster, because the last fetch of an earlier consumer could get the error.
+        let mock = MockCluster::new(1).unwrap();
+        mock.create_topic("t", 1, 1).unwrap();
+        let cluster = Cluster::connect(ClusterConfig::new(mock.bootstrap_servers())).unwrap();
+        cluster.producer(ProducerConfig::new()).unwrap().send(ProducerRecord::new("t", "a")).unwrap().wait().unwrap();
         mock.request_errors(RDKafkaApiKey::Fetch, &[code]);
         let mut consumer =
             cluster.consumer(ConsumerConfig::new().auto_offset_reset(AutoOffsetReset::Earliest)).unwrap();

@@ -27,7 +27,7 @@ fn jobs_can_be_listed_cancelled_and_discarded() {
         take().reject("no such address").wait().unwrap();
         queue.finished(*id).wait().unwrap();
     }
-    queue.cron("digest", "0 7 * * *", "Europe/Berlin", "digest").unwrap();
+    queue.cron("digest", "0 7 29 2 *", "Europe/Berlin", "digest").unwrap();
     assert!(dir.line("queue peek q -n 1", b"").ends_with("\tfailing\n"));
     #[cfg(target_os = "linux")]
     if let Some(peeked) = on_terminal(&dir, "queue peek q", "") {
@@ -47,7 +47,7 @@ fn jobs_can_be_listed_cancelled_and_discarded() {
     assert_eq!(statuses("queue jobs q"), ["retrying"]);
     dir.line("queue push q later --delay 1.5d", b"");
     assert_eq!(dir.json("queue scheduled q")[0]["value"], "later");
-    assert_eq!(dir.json("queue recurring q")[0]["cron"], "0 7 * * *");
+    assert_eq!(dir.json("queue recurring q")[0]["cron"], "0 7 29 2 *");
 
     assert_eq!(dir.json("queue discard q")[0]["selected"], 2);
     assert_eq!(dir.json(&format!("queue discard q --id {} --execute", ids[1]))[0]["discarded"], 1);

@@ -463,12 +463,13 @@ fn verify_live_reports_nothing_during_concurrent_compaction() {
             }
             is_over.store(true, Ordering::Relaxed);
         });
-        let mut segments = 0;
-        while !is_over.load(Ordering::Relaxed) {
+        loop {
+            let is_last = is_over.load(Ordering::Relaxed);
             let found = verify_live(store.dir.path()).unwrap();
             assert!(found.findings.is_empty(), "{found}");
-            segments += found.segments;
+            if is_last {
+                break assert!(0 < found.segments);
+            }
         }
-        assert!(0 < segments);
     });
 }

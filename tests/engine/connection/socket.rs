@@ -87,6 +87,7 @@ fn call_fails_after_the_reconnect_timeout_and_succeeds_once_the_owner_returns() 
         Pair::with(BrokerConfig::new(), ConnectionConfig::new().reconnect_timeout(Duration::from_millis(50)));
     let queue = pair.connection.queue("q").unwrap();
     queue.push("before").unwrap().wait().unwrap();
+    let patient = Broker::connect(pair.dir.path()).unwrap().queue("q").unwrap();
     pair.stop();
     for error in [
         queue.len().unwrap_err(),
@@ -95,7 +96,7 @@ fn call_fails_after_the_reconnect_timeout_and_succeeds_once_the_owner_returns() 
     ] {
         assert!(matches!(error.kind(), ErrorKind::NotRunning { .. }) && error.is_retriable(), "{error}");
     }
-    assert!(queue.take(Duration::ZERO).unwrap().is_none());
+    assert!(patient.take(Duration::ZERO).unwrap().is_none(), "a take ends at its own timeout");
     pair.start();
     eventually("the client has reconnected", || queue.len().is_ok_and(|len| len == 1));
 }

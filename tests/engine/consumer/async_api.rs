@@ -122,12 +122,14 @@ fn cancelled_async_poll_loses_no_records() {
     let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
+    member.poll(Duration::ZERO).unwrap(); // joins here, so that no background thread uses the waker
+    let producer = broker.producer(thalweg::ProducerConfig::new().linger(HOUR)).unwrap();
     let wakes = WakeCounter::new();
     for _ in 0..3 {
         assert!(wakes.poll(&mut member.next()).is_pending());
         assert!(wakes.poll(&mut pin!(member.poll_async(HOUR))).is_pending());
     }
-    send_each(&broker, ["a", "b"]);
+    producer.send_all(["a", "b"].map(|value| ProducerRecord::new("t", value))).unwrap().wait().unwrap();
     assert_ne!(wakes.count(), 0);
     assert_eq!(values(&member.poll(HOUR).unwrap()).concat(), b"ab");
     send_each(&broker, ["c"]);
@@ -182,6 +184,7 @@ fn dropped_consumer_releases_task_waker() {
     let broker = store.open_with_topic(1, no_fsync());
     let mut member = consumer(&broker, "g");
     member.subscribe(&["t"]).unwrap();
+    member.poll(Duration::ZERO).unwrap(); // joins here, so that no background thread uses the waker
     let (wakes, _waker) = (WakeCounter::new(), member.waker());
     assert!(wakes.poll(&mut pin!(member.poll_async(HOUR))).is_pending());
     drop(member);
@@ -196,6 +199,7 @@ fn consumer_stream_ends_when_broker_closes() {
     let unready = ready(WakeCounter::new().poll(&mut member.next())).unwrap().unwrap_err();
     assert!(matches!(unready.kind(), ErrorKind::IllegalState { .. }), "{unready}");
     member.subscribe(&["t"]).unwrap();
+    member.poll(Duration::ZERO).unwrap(); // joins here, so that no background thread uses the waker
     let wakes = WakeCounter::new();
     assert!(wakes.poll(&mut member.next()).is_pending());
     member.waker().wake();

@@ -33,7 +33,8 @@ fn tp(number: i32) -> TopicPartition {
 }
 
 fn send(broker: &Broker, partition: i32, count: usize) {
-    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    // The linger never expires, so this thread writes each record and wakes its waiters before `wait` returns.
+    let producer = broker.producer(ProducerConfig::new().linger(crate::support::HOUR)).unwrap();
     for _ in 0..count {
         producer.send(ProducerRecord::new("t", &[7; 500]).partition(partition)).unwrap().wait().unwrap();
     }
@@ -245,7 +246,9 @@ fn read_only_fetch_fails_when_topic_is_recreated() {
         assert_eq!(partition.fetch(0, &wait(0)).unwrap().decode(true).unwrap().len(), 3);
         let (result_tx, result_rx) = channel();
         let thread = std::thread::spawn(move || {
-            result_tx.send(partition.fetch(3, &wait(3000)).map(|fetched| fetched.decode(true).unwrap().len())).unwrap();
+            result_tx
+                .send(partition.fetch(3, &wait(3_600_000)).map(|fetched| fetched.decode(true).unwrap().len()))
+                .unwrap();
         });
         std::thread::yield_now();
         owner.delete_topic("t").unwrap();

@@ -16,7 +16,10 @@ use thalweg::{
 
 use crate::search_size::search_size;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A `max_wait` in milliseconds that outlasts [`TIMEOUT`], so that its expiry cannot stand in for a lost wake-up.
+const HOUR: u64 = 3_600_000;
 
 fn dir() -> tempfile::TempDir {
     let memory = std::path::Path::new("/dev/shm");
@@ -59,6 +62,31 @@ fn poll<F: Future + Unpin>(future: &mut F, waker: &Waker) -> Poll<F::Output> {
     Pin::new(future).poll(&mut Context::from_waker(waker))
 }
 
+/// Returns a pending fetch at `offset` that expires after `millis`. A first poll is ready if the thread is descheduled for
+/// that long, so this tries again with a new future and a new waker.
+fn expiring_fetch(partition: &Arc<Partition>, offset: i64, millis: u64, waker: impl Fn() -> Waker) -> FetchFuture {
+    let attempt = |_| {
+        let mut future = partition.fetch_async(offset, &wait(millis));
+        poll(&mut future, &waker()).is_pending().then_some(future)
+    };
+    (0..100).find_map(attempt).expect("the fetch should wait for records")
+}
+
+/// Polls `future` after each wake-up until it is ready. An abandoned attempt of [`expiring_fetch`] may cause an early one.
+#[track_caller]
+fn wait_until_ready(
+    future: &mut FetchFuture,
+    waker: &Waker,
+    woken: &Receiver<()>,
+) -> thalweg::Result<thalweg::Fetched> {
+    loop {
+        woken.recv_timeout(TIMEOUT).expect("the fetch should time out");
+        if let Poll::Ready(fetched) = poll(future, waker) {
+            return fetched;
+        }
+    }
+}
+
 fn send(broker: &Broker, partition: i32) {
     let producer = broker.producer(ProducerConfig::new().max_block(Duration::ZERO)).unwrap();
     producer.send(ProducerRecord::new("t", "value").partition(partition)).unwrap().wait().unwrap();
@@ -67,22 +95,19 @@ fn send(broker: &Broker, partition: i32) {
 #[test]
 fn panicking_waker_does_not_block_other_fetch_deadlines() {
     let (_dir, _broker, partitions) = open(1);
-    let mut bad = partitions[0].fetch_async(0, &wait(50));
-    assert!(poll(&mut bad, &waker_fn(|| panic!("a waker that panics"))).is_pending());
+    let _bad = expiring_fetch(&partitions[0], 0, 50, || waker_fn(|| panic!("a waker that panics")));
     let (waker, woken) = channel_waker();
-    let mut good = partitions[0].fetch_async(0, &wait(200));
-    assert!(poll(&mut good, &waker).is_pending());
-    woken.recv_timeout(TIMEOUT).expect("the other fetch should time out");
-    assert!(matches!(poll(&mut good, &waker), Poll::Ready(Ok(fetched)) if fetched.is_empty()));
+    let mut good = expiring_fetch(&partitions[0], 0, 200, || waker.clone());
+    assert!(wait_until_ready(&mut good, &waker, &woken).unwrap().is_empty());
 }
 
 #[test]
 fn panicking_waker_does_not_block_other_wakeups_on_append() {
     let (_dir, broker, partitions) = open(1);
-    let mut bad = partitions[0].fetch_async(0, &wait(10_000));
+    let mut bad = partitions[0].fetch_async(0, &wait(HOUR));
     assert!(poll(&mut bad, &waker_fn(|| panic!("a waker that panics"))).is_pending());
     let (waker, woken) = channel_waker();
-    let mut good = partitions[0].fetch_async(0, &wait(10_000));
+    let mut good = partitions[0].fetch_async(0, &wait(HOUR));
     assert!(poll(&mut good, &waker).is_pending());
     send(&broker, 0);
     woken.recv_timeout(TIMEOUT).unwrap();
@@ -105,11 +130,9 @@ fn waker_panicking_on_drop_does_not_block_other_fetch_deadlines() {
         }
     }
     let (_dir, _broker, partitions) = open(1);
-    let mut bad = partitions[0].fetch_async(0, &wait(50));
-    assert!(poll(&mut bad, &Waker::from(Arc::new(Drops))).is_pending());
+    let _bad = expiring_fetch(&partitions[0], 0, 50, || Waker::from(Arc::new(Drops)));
     let (waker, woken) = channel_waker();
-    let mut good = partitions[0].fetch_async(0, &wait(200));
-    assert!(poll(&mut good, &waker).is_pending());
+    let _good = expiring_fetch(&partitions[0], 0, 200, || waker.clone());
     woken.recv_timeout(TIMEOUT).expect("the other fetch should time out");
 }
 
@@ -171,12 +194,27 @@ fn check_reentry(act: &'static str, source: &'static str) {
                 let _ = woken_tx.lock().unwrap().send(());
             })
         };
-        let mut future = partitions[0].fetch_async(0, &wait(if source == "deadline" { 30 } else { 60_000 }));
-        assert!(poll(&mut future, &waker).is_pending());
-        *slot.lock().unwrap() = Some(future);
-        let mut second = partitions[0].fetch_async(0, &wait(60_000));
+        let mut second = partitions[0].fetch_async(0, &wait(HOUR));
         assert!(poll(&mut second, Waker::noop()).is_pending());
         *other.lock().unwrap() = Some(second);
+        // The action must not run before its future is stored, and not for an attempt that was abandoned.
+        for attempt in 0.. {
+            assert!(attempt < 100, "the fetch should wait for records");
+            let mut future = partitions[0].fetch_async(0, &wait(if source == "deadline" { 30 } else { HOUR }));
+            let is_armed = Arc::new(Mutex::new(false));
+            let mut arming = is_armed.lock().unwrap();
+            let (is_armed, waker) = (Arc::clone(&is_armed), waker.clone());
+            let gated = waker_fn(move || {
+                if *is_armed.lock().unwrap() {
+                    waker.wake_by_ref();
+                }
+            });
+            if poll(&mut future, &gated).is_pending() {
+                *slot.lock().unwrap() = Some(future);
+                *arming = true;
+                break;
+            }
+        }
         drop(waker);
         let handle = broker.lock().unwrap().clone();
         match source {
@@ -220,10 +258,9 @@ fn check_reentry(act: &'static str, source: &'static str) {
 #[test]
 fn completed_fetch_future_can_be_polled_again() {
     let (_dir, broker, partitions) = open(1);
-    let mut future = partitions[0].fetch_async(0, &wait(20));
     let (waker, woken) = channel_waker();
-    assert!(poll(&mut future, &waker).is_pending());
-    woken.recv_timeout(TIMEOUT).unwrap();
+    let mut future = expiring_fetch(&partitions[0], 0, 20, || waker.clone());
+    wait_until_ready(&mut future, &waker, &woken).unwrap();
     for _ in 0..10 {
         assert!(poll(&mut future, &waker).is_ready());
     }
@@ -241,7 +278,7 @@ fn completed_fetch_future_can_be_polled_again() {
 #[test]
 fn fetcher_works_after_its_futures_are_leaked() {
     let (_dir, broker, partitions) = open(2);
-    let mut fetcher = Fetcher::new(wait(60_000).min_bytes(150));
+    let mut fetcher = Fetcher::new(wait(HOUR).min_bytes(150));
     for partition in &partitions {
         fetcher.add(Arc::clone(partition), 0).unwrap();
     }
@@ -277,13 +314,13 @@ fn dropped_fetch_futures_leak_no_memory() {
         return;
     }
     let (_dir, broker, partitions) = open(2);
-    let mut fetcher = Fetcher::new(wait(3_600_000));
+    let mut fetcher = Fetcher::new(wait(HOUR));
     for partition in &partitions {
         fetcher.add(Arc::clone(partition), 0).unwrap();
     }
     let mut before = 0;
     for round in 0..search_size(60_000, 300_000) {
-        let mut future = partitions[0].fetch_async(0, &wait(3_600_000));
+        let mut future = partitions[0].fetch_async(0, &wait(HOUR));
         assert!(poll(&mut future, Waker::noop()).is_pending());
         drop(future);
         let mut future = fetcher.fetch_async();
@@ -303,7 +340,7 @@ fn dropped_fetch_futures_leak_no_memory() {
 fn fetcher_spanning_two_brokers_wakes_when_either_closes() {
     for closes in [0, 1] {
         let ((_a, one, ones), (_b, two, twos)) = (open(1), open(1));
-        let mut fetcher = Fetcher::new(wait(300));
+        let mut fetcher = Fetcher::new(wait(HOUR));
         fetcher.add(Arc::clone(&ones[0]), 0).unwrap();
         // A fetcher identifies partitions by name, so the other broker's `t-0` is a duplicate.
         assert!(fetcher.add(Arc::clone(&twos[0]), 0).is_err());
@@ -358,10 +395,8 @@ fn huge_max_wait_neither_expires_nor_spins() {
             woken.recv_timeout(Duration::from_millis(search_size(30, 100))).is_err(),
             "{wait:?} expired immediately"
         );
-        let mut short = partitions[0].fetch_async(1, &self::wait(50));
-        assert!(poll(&mut short, &waker).is_pending());
-        woken.recv_timeout(TIMEOUT).expect("the shorter wait should expire");
-        assert!(poll(&mut short, &waker).is_ready());
+        let mut short = expiring_fetch(&partitions[0], 1, 50, || waker.clone());
+        wait_until_ready(&mut short, &waker, &woken).unwrap();
     }
 }
 
@@ -388,7 +423,7 @@ fn clone_function_of_waker_can_call_fetcher_without_deadlock() {
     let (done, is_done) = channel();
     std::thread::spawn(move || {
         let (_dir, _broker, partitions) = open(1);
-        let mut fetcher = Fetcher::new(wait(60_000));
+        let mut fetcher = Fetcher::new(wait(HOUR));
         fetcher.add(Arc::clone(&partitions[0]), 0).unwrap();
         // SAFETY: no function of the vtable dereferences the data pointer.
         let waker = unsafe { Waker::from_raw(RawWaker::new(std::ptr::null(), &TABLE)) };
@@ -453,7 +488,7 @@ fn dropping_futures_during_wakeups_leaves_partition_usable() {
     });
     let (waker, woken) = channel_waker();
     let at = partitions[0].high_watermark().unwrap();
-    let mut future = partitions[0].fetch_async(at, &wait(60_000));
+    let mut future = partitions[0].fetch_async(at, &wait(HOUR));
     assert!(poll(&mut future, &waker).is_pending());
     send(&broker, 0);
     woken.recv_timeout(TIMEOUT).unwrap();

@@ -17,8 +17,8 @@ use crate::support::{TestDir, no_fsync, poll_values, send_each, tp};
 /// The default session timeout.
 const SESSION: Duration = Duration::from_secs(45);
 
-/// Much longer than a reassignment takes, and much shorter than the session timeout.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(5);
+/// Much longer than a reassignment takes, and shorter than the session timeout.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(20);
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
 

@@ -11,7 +11,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, consumer, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
+use crate::support::{TestDir, consumer, eventually, no_fsync, open_read_only, overwrite, poll_values, send_each, tp};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -197,10 +197,9 @@ fn read_only_broker_describes_share_groups_like_the_writing_broker() {
     take().reject("no such address").wait().unwrap();
     take().accept().wait().unwrap();
     // A rejected record leaves the backlog shortly after its dead letter is written.
-    let backlog = || broker.share_group("mails").unwrap().partitions[0].backlog;
-    while broker.dead_letters("mails").unwrap().is_empty() || backlog() != Some(7) {
-        std::thread::yield_now();
-    }
+    let backlog = || reader.share_group("mails").unwrap().partitions[0].backlog;
+    eventually("the archiving of the rejected record", || backlog() == Some(7));
+    assert_eq!(broker.dead_letters("mails").unwrap().len(), 1);
 
     let own = broker.share_group("mails").unwrap();
     let found = reader.share_group("mails").unwrap();
@@ -264,9 +263,9 @@ fn read_only_broker_lists_unfinished_jobs_and_dead_letters() {
         let letters = reader.dead_letters("mails").unwrap();
         letters.into_iter().map(|letter| (letter.offset, letter.message)).collect::<Vec<_>>()
     };
-    crate::support::eventually("the dead letter", || !dead(&reader).is_empty());
+    eventually("the dead letter", || !dead(&reader).is_empty());
     assert_eq!(dead(&reader), [(3, "no such address".to_owned())]);
-    crate::support::eventually("removal of the rejected job", || left(9) == ["0", "2", "4", "5"]);
+    eventually("removal of the rejected job", || left(9) == ["0", "2", "4", "5"]);
     assert_eq!(broker.redrive("mails", |_| true, None).unwrap().sent, 1);
     assert_eq!(dead(&reader), []);
     assert_eq!(left(9).len(), 5);

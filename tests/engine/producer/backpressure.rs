@@ -113,9 +113,11 @@ fn round(seed: u64, counts: &Arc<Counts>) {
         is_over.store(true, Ordering::Release);
     });
     let _ = producer.close();
-    let stats = producer.stats();
-    assert_eq!(stats.buffer_available_bytes, stats.buffer_total_bytes, "seed {seed}: memory was not released");
-    let (registered, called) = (counts.registered.load(Ordering::Acquire), counts.called.load(Ordering::Acquire));
+    // After an early close, this one does not wait, and a background thread may still be completing a batch.
+    crate::support::assert_memory_released(&producer);
+    let registered = counts.registered.load(Ordering::Acquire);
+    crate::support::eventually("all callbacks", || registered <= counts.called.load(Ordering::Acquire));
+    let called = counts.called.load(Ordering::Acquire);
     assert_eq!(registered, called, "seed {seed}: every registered callback must run");
 }
 

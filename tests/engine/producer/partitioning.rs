@@ -12,6 +12,10 @@ use crate::support::{
     stall_writer, tp, value_for_batch_size,
 };
 
+/// The number of producers over which a test sums the choices of the sticky partitioner. Its seed is random, and one
+/// producer's choices leave the expected range about once in 1,000 runs.
+pub(crate) const STICKY_SAMPLES: usize = 4;
+
 /// A partitioner that returns a preset partition and records its calls.
 #[derive(Clone, Debug, Default)]
 struct RecordingPartitioner {
@@ -184,11 +188,13 @@ fn key_selects_partition_unless_keys_are_ignored() {
     let broker = store.open_with_topic(10, no_fsync());
     let keyed = broker.producer(config().batch_size(1000)).unwrap();
     assert_eq!(partitions_of(&keyed, 200, Some("user-1")), [8; 200], "murmur2 modulo 10");
-    let ignoring = broker.producer(config().batch_size(1000).partitioner_ignore_keys(true)).unwrap();
-    let mut partitions = partitions_of(&ignoring, 2000, Some("user-1"));
+    let ignoring = |_| broker.producer(config().batch_size(1000).partitioner_ignore_keys(true)).unwrap();
+    let producers = (0..STICKY_SAMPLES).map(ignoring);
+    let mut partitions: Vec<_> =
+        producers.flat_map(|producer| partitions_of(&producer, 2000, Some("user-1"))).collect();
     partitions.sort_unstable();
     partitions.dedup();
-    assert_eq!(partitions.len(), 10, "200 batches should reach every partition");
+    assert_eq!(partitions.len(), 10, "the batches should reach every partition");
 }
 
 /// Adaptive partitioning makes no difference when all partitions are equally fast.
@@ -196,16 +202,16 @@ fn key_selects_partition_unless_keys_are_ignored() {
 fn sticky_partitioning_fills_batches_and_uses_all_partitions() {
     for adaptive in [true, false] {
         let simulated = SimulatedBroker::with_topic(5, no_fsync());
-        let producer = simulated.broker.producer(config().batch_size(1000).partitioner_adaptive(adaptive)).unwrap();
-        let partitions = partitions_of(&producer, 4000, None);
-        let runs: Vec<_> = partitions.chunk_by(|left, right| left == right).map(<[i32]>::len).collect();
-        assert!(runs[..runs.len() - 1].iter().all(|len| *len >= 8), "{adaptive}: {runs:?}");
-        for number in 0..5 {
-            let count = partitions.iter().filter(|partition| **partition == number).count();
-            assert!((400..1400).contains(&count), "{adaptive}: partition {number} got {count} of 4000");
+        for _ in 0..STICKY_SAMPLES {
+            let producer = simulated.broker.producer(config().batch_size(1000).partitioner_adaptive(adaptive)).unwrap();
+            let partitions = partitions_of(&producer, 4000, None);
+            let runs: Vec<_> = partitions.chunk_by(|left, right| left == right).map(<[i32]>::len).collect();
+            assert!(runs[..runs.len() - 1].iter().all(|len| *len >= 8), "{adaptive}: {runs:?}");
+            let stats = producer.stats();
+            assert!(stats.records_per_request_avg > 7.5, "batches should be full: {stats}");
         }
-        let stats = producer.stats();
-        assert!(stats.records_per_request_avg > 7.5, "batches should be full: {stats}");
+        let means: Vec<_> = ends(&simulated.broker, 5).iter().map(|end| end / STICKY_SAMPLES as i64).collect();
+        assert!(means.iter().all(|mean| (400..1400).contains(mean)), "{adaptive}: {means:?} of 4000");
     }
 }
 
@@ -238,7 +244,8 @@ fn adaptive_partitioning_avoids_backlogged_partition() {
         });
         backlogged
     };
-    let (adaptive, even) = (counted(true), counted(false));
+    let mean = |adaptive| (0..STICKY_SAMPLES).map(|_| counted(adaptive)).sum::<usize>() / STICKY_SAMPLES;
+    let (adaptive, even) = (mean(true), mean(false));
     assert!(adaptive < even, "{adaptive} of 1000 records with adaptive partitioning, {even} without");
     assert!((250..750).contains(&even), "{even}");
 }

@@ -14,7 +14,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, block_on};
+use crate::support::{TestDir, block_on, eventually};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -149,6 +149,9 @@ fn jobs_with_same_key_run_in_order_one_at_a_time() {
             let mut running = running.lock().unwrap();
             assert_eq!(running.insert(key.clone(), number), None, "only one job per key may run at a time");
             most.fetch_max(running.len(), Ordering::Relaxed);
+        }
+        if number == 0 {
+            eventually("a job with another key", || most.load(Ordering::Relaxed) > 1);
         }
         thread::yield_now();
         // One job in a hundred fails once, and the jobs of key 4 always fail.

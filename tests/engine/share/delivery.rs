@@ -17,7 +17,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::TestDir;
+use crate::support::{TestDir, eventually};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
@@ -464,8 +464,10 @@ fn graceful_close_waits_for_running_jobs() {
         while started.load(Ordering::SeqCst) < 4 {
             thread::yield_now();
         }
+        let probe = take(&pool);
         let closing = scope.spawn(|| pool.close(60 * SECOND).unwrap());
-        while pool.try_take().unwrap().is_some() {} // waits until the close has started
+        eventually("the start of the close", || probe.is_cancelled());
+        probe.accept().detach();
         (0..4).for_each(|_| go.send(()).unwrap());
         assert_eq!(closing.join().unwrap(), 0);
     });
@@ -613,8 +615,8 @@ fn retention_keeps_records_until_they_are_accepted() {
 
 #[test]
 fn too_many_pending_retries_pause_delivery_of_new_records() {
-    let store = TestDir::new();
-    let broker = store.open();
+    let world = SimulatedDir::new();
+    let broker = world.open();
     fill(&broker, 200);
     let pool = jobs(&broker, config().share_partition_max_waiting_records(100));
     let mut failed = 0;
@@ -626,6 +628,7 @@ fn too_many_pending_retries_pause_delivery_of_new_records() {
     assert_eq!((failed, state.waiting, state.is_held_up), (100, 100, true));
     let records = broker.share_records("g", &partition()).unwrap();
     assert!(records.iter().all(|record| record.state == ShareRecordState::Waiting && record.reason.is_some()));
+    world.advance(&broker, 2 * SECOND);
     assert_eq!(take(&pool).delivery_count(), 2, "due retries should still be delivered");
 }
 

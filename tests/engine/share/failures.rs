@@ -189,7 +189,7 @@ fn workers_survive_topic_deletion_and_read_recreated_topic() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 2);
-    let pool = jobs(&broker, config());
+    let pool = jobs(&broker, config().share_retry_backoff(3600 * SECOND));
     let held = take(&pool);
     let mut next = Box::pin(pool.take_async());
     let wakes = WakeCounter::new();
@@ -315,7 +315,7 @@ fn key_ordered_group_can_be_joined_after_records_are_deleted() {
     for number in 0..10_u8 {
         send(&broker, ProducerRecord::new("t", &[number]).key(&[number % 2]));
     }
-    let by_key = || config().share_order(ShareOrder::Key);
+    let by_key = || config().share_order(ShareOrder::Key).share_retry_backoff(3600 * SECOND);
     let pool = jobs(&broker, by_key());
     for _ in 0..2 {
         take(&pool).fail("busy").wait().unwrap();

@@ -86,7 +86,7 @@ fn compaction_runs_in_background() {
     let broker = store.open_with(BrokerConfig::new().log_cleaner_backoff(Duration::from_millis(1)));
     broker.create_topic("t", 1, compacted()).unwrap();
     let expected = send(&broker, "t", 1000);
-    while broker.stats().compaction.records_removed < 800 {
+    while broker.stats().compaction.records_removed <= 800 {
         thread::yield_now();
     }
     let (found, count) = latest(&broker);
@@ -258,12 +258,13 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
     broker.create_topic("t", 1, config.clone()).unwrap();
     send(&broker, "t", 300);
     let (ended, rounds) = (AtomicBool::new(false), search_size(15, 40));
-    let is_running = || !ended.load(Ordering::Relaxed);
+    // Each thread completes a pass, even if it is not scheduled before the end.
+    let is_running = |passes: usize| passes == 0 || !ended.load(Ordering::Relaxed);
     let partition = broker.partition(&tp(0)).unwrap();
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let (mut held, mut reads): (Vec<Fetched>, usize) = (Vec::new(), 0);
-            while is_running() {
+            while is_running(reads) {
                 let start = partition.log_start().unwrap();
                 let Ok(fetched) = partition.fetch(start, &Default::default()) else { continue }; // deleted meanwhile
                 let from = fetched.next_offset().max(partition.log_start().unwrap());
@@ -275,23 +276,21 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
                 }
                 reads += 1;
             }
-            reads
         });
         let follower = scope.spawn(|| {
             let read_only = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
             let mut reads = 0;
-            while is_running() {
+            while is_running(reads) {
                 let end = read_only.high_watermark().unwrap();
                 // Each key has ten values after this offset. Only a reader that stalls for several rounds finds it deleted.
                 let Some((found, _)) = latest_unless_deleted(&read_only, end - 100) else { continue };
                 assert_eq!(found.len(), 10, "reading from offset {}", end - 100);
                 reads += 1;
             }
-            reads
         });
         let administrator = scope.spawn(|| {
             let mut copies = 0;
-            while is_running() {
+            while is_running(copies) {
                 let copy = tempfile::tempdir().unwrap();
                 broker.checkpoint(copy.path().join("copy")).unwrap();
                 let opened = open(copy.path().join("copy")).unwrap();
@@ -302,7 +301,6 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
                 broker.delete_topic("short").unwrap();
                 copies += 1;
             }
-            copies
         });
         for round in 0..rounds {
             let expected = send(&broker, "t", 130);
@@ -316,8 +314,9 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
             assert_eq!(latest_from(&partition, partition.log_start().unwrap()).0, expected);
         }
         ended.store(true, Ordering::Relaxed);
-        let counts = [reader, follower, administrator].map(|thread| thread.join().unwrap());
-        assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
+        for thread in [reader, follower, administrator] {
+            thread.join().unwrap();
+        }
     });
     assert!(latest_from(&partition, start_of(&broker)).1 < 400);
     broker.close().unwrap();

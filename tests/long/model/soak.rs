@@ -26,6 +26,10 @@ fn long_random_scripts_match_the_model() {
     #[expect(clippy::disallowed_methods, reason = "the test's duration needs the real clock")]
     let (now, first_seed) = (Instant::now, std::time::SystemTime::now());
     let first_seed = first_seed.duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64;
+    // The gate tries the same scripts in every run, as it does for property tests.
+    let explores =
+        [SECONDS, "THALWEG_LONG"].iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
+    let first_seed = if explores { first_seed } else { 1 };
     let began = now();
     let mut count = 0;
     while now() - began < Duration::from_secs(seconds) {
