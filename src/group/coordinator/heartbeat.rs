@@ -136,9 +136,12 @@ impl GroupCoordinator {
         let mut state = self.state();
         let (mut records, response) = event(&mut state.machine, &topics, self.now())?;
         let (mut written, mut affected_members) = (Ok(None), Vec::new());
-        while !records.is_empty() && written.is_ok() {
+        while !records.is_empty() {
             affected_members.extend(records.iter().filter_map(removed_member_id));
             written = self.append(&mut state, &partition, records, is_awaited).map(Some);
+            if written.is_err() {
+                break; // keeps the deadline of the retry
+            }
             // Read the clock again. `append` has applied the records with a later timestamp than the first reading, and
             // the group must not see time go backwards.
             let now = self.now();

@@ -57,3 +57,32 @@ impl GroupCoordinator {
         next
     }
 }
+
+#[cfg(feature = "simulation")]
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::clock::Clock;
+    use crate::config::{BrokerConfig, ConsumerConfig, GroupProtocol, TopicConfig};
+    use crate::simulation::{Background, Fault, OperationKind, SimulatedDisk};
+    use crate::wait::TimerTask;
+
+    #[test]
+    fn timer_waits_before_it_retries_a_failed_expiry() {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let broker = disk.open_broker(dir.path(), BrokerConfig::new().offsets_topic_num_partitions(1)).unwrap();
+        let config = ConsumerConfig::new().group_id("g").group_protocol(GroupProtocol::Consumer);
+        let mut consumer = broker.consumer(config).unwrap();
+        consumer.subscribe(&["t"]).unwrap();
+        consumer.poll(Duration::ZERO).unwrap();
+        Background::of(&broker).stop_heartbeats(&consumer);
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap(); // the group has more to write than the expiry
+        disk.fail(Fault::of(OperationKind::Write).for_ever());
+        disk.clock().advance(Duration::from_secs(60));
+        let now = disk.clock().instant();
+        let next = broker.engine().coordinator.run(now);
+        assert_eq!(broker.group("g").unwrap().members.len(), 1);
+        assert!(next.is_some_and(|next| now < next), "{next:?} at {now:?}");
+    }
+}
