@@ -197,7 +197,8 @@ impl WorkerPool {
             taken.iter_mut().for_each(LocalDelivery::release_on_drop); // in case the task is dropped meanwhile
             Ok(taken)
         };
-        self.engine.offload.run(acquire).await
+        let taken = self.engine.offload.run(acquire).await?;
+        Ok(taken.and_then(|mut job| self.admit(&mut job).then_some(job)))
     }
 
     /// Acquires a record for the session of another process, whose thread polls the future whenever it is woken. The first

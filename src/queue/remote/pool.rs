@@ -68,7 +68,12 @@ impl PendingTake<'_> {
     fn finish(&self, result: Result<()>) -> Result<Option<RemoteDelivery>> {
         match result {
             Err(error) if *error.kind() == ErrorKind::Wakeup => Ok(None),
-            result => result.map(|()| self.job.lock().take().map(RemoteDelivery::claim)),
+            Err(error) => Err(error),
+            Ok(()) => {
+                let job = self.job.lock().take();
+                // A close that began meanwhile may have returned already. Dropping the unclaimed job releases it.
+                Ok(job.filter(|_| !self.pool.gate.is_closing()).map(RemoteDelivery::claim))
+            }
         }
     }
 }

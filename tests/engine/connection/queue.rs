@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
@@ -144,6 +145,23 @@ fn abandoned_or_unpolled_take_keeps_no_job() {
         WakeCounter::new().poll(&mut abandoned).map(|job| job.unwrap().unwrap().postpone(Duration::ZERO)),
         abandoned,
     ));
+    assert_eq!(local.take(LONG).unwrap().unwrap().delivery_count(), 1);
+}
+
+#[test]
+fn take_that_is_polled_after_a_close_returns_no_job() {
+    let pair = Pair::new();
+    let (remote, local) = (pair.connection.queue("q").unwrap(), pair.broker.queue("q").unwrap());
+    local.push("job").unwrap().wait().unwrap();
+    let (wakes, mut take) = (WakeCounter::new(), Box::pin(remote.take_async()));
+    // The response may arrive during the first poll.
+    while let Poll::Ready(job) = wakes.poll(&mut take) {
+        job.unwrap().unwrap().postpone(Duration::ZERO).wait().unwrap();
+        take = Box::pin(remote.take_async());
+    }
+    remote.len().unwrap(); // the owner has now sent the job
+    remote.close(Duration::ZERO).unwrap();
+    assert!(block_on(take).unwrap().is_none());
     assert_eq!(local.take(LONG).unwrap().unwrap().delivery_count(), 1);
 }
 

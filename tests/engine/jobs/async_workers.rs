@@ -216,14 +216,16 @@ fn panic_fails_only_its_job() {
 #[test]
 fn close_signals_handlers_and_drops_those_that_outlast_the_grace_period() {
     let s = service(QueueConfig::new().max_attempts(1));
+    static STARTED: AtomicUsize = AtomicUsize::new(0);
     let workers = s.runtime.spawn(s.queue.work_async(8, async |job| {
+        STARTED.fetch_add(1, SeqCst);
         job.cancelled().await;
         if job.value() == b"hangs" {
             pending::<()>().await;
         }
     }));
     let ids = ["finishes", "hangs"].map(|job| s.push(job));
-    ids.iter().for_each(|id| s.wait_until_running(*id));
+    eventually("both handlers have started", || STARTED.load(SeqCst) == 2);
     let mut patient = Box::pin(s.queue.close_async(HOUR));
     assert!(crate::support::WakeCounter::new().poll(&mut patient).is_pending());
     assert_eq!(s.queue.finished(ids[0]).wait().unwrap(), DONE);

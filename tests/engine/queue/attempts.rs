@@ -11,7 +11,7 @@ use thalweg::{Broker, TopicPartition};
 
 use crate::queue::order::{push, push_keyed, take, try_take};
 use crate::share::delivery::{SECOND, SimulatedDir};
-use crate::support::eventually;
+use crate::support::{FOREVER, eventually};
 
 /// Kills the process while `jobs` are running, and opens the broker again.
 fn crash<T>(world: &SimulatedDir, broker: Broker, jobs: T) -> Broker {
@@ -162,7 +162,7 @@ fn job_acquired_during_a_close_is_released_and_not_started() {
         let held = world.disk.hold_writes();
         let taker = scope.spawn(|| queue.take(Duration::ZERO).unwrap().map(|job| job.offset()));
         held.wait_for(1);
-        let closer = scope.spawn(|| queue.close(60 * SECOND).unwrap());
+        let closer = scope.spawn(|| queue.close(FOREVER).unwrap());
         eventually("the close has started", || running.is_cancelled());
         drop(held);
         running.accept().wait().unwrap();
