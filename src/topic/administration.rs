@@ -207,6 +207,15 @@ impl Topics {
         outcome.map(drop)
     }
 
+    /// Completes a [deletion](Self::delete) that has failed after it took effect. Returns whether there was one.
+    pub(crate) fn resume_deletion(&self, name: &str, delete_topic_state: impl Fn(&str) -> Result<()>) -> Result<bool> {
+        let mut admin = self.lock_admin()?;
+        if !admin.deletions.contains_key(name) {
+            return Ok(false);
+        }
+        self.finish_deletion(&mut admin, name, &delete_topic_state).map(|_| true)
+    }
+
     /// Fails if a directory `<topic>-<n>` contains a log although the topic has no partition `n`. Deleting the topic
     /// would leave that log without a topic file, and the next open would import it as a new topic.
     fn check_no_logs_beyond_partition_count(&self, topic: &Topic, strays: &mut BTreeSet<i32>) -> Result<()> {

@@ -60,29 +60,41 @@ impl Engine {
     /// Deletes the topic `name`. If `id` is given and the topic has a different id, the call fails and deletes nothing.
     pub(crate) fn delete_topic_with_id(&self, name: &str, id: Option<uuid::Uuid>) -> Result<()> {
         self.check_topic_is_mutable(name)?;
-        let delete_topic_state = |topic: &str| {
-            self.share_groups.remove_deleted_topic(topic)?;
-            self.schedule.drop_records_of_deleted_topic(topic)?;
-            self.coordinator.delete_topic_offsets(topic)
-        };
-        let outcome = self.topics.delete(name, id, delete_topic_state);
+        let outcome = self.topics.delete(name, id, |topic| self.delete_topic_state(topic));
         self.jobs.on_topic_deleted(name);
         self.linger_timer.run_all_tasks_now(&*self.clock); // makes producers drop their references to the topic
-        outcome.and_then(|()| self.delete_priority_topics_of_deleted_queue(name))
+        match outcome {
+            // A call that failed or was killed may have deleted only the queue's own topic. This one finishes its work.
+            Err(error) if is_missing(&error) && id.is_none() && self.share_groups.has_ever_had_queue(name) => {
+                self.delete_priority_topics_of_deleted_queue(name)?.then_some(()).ok_or(error)
+            }
+            outcome => outcome.and_then(|()| self.delete_priority_topics_of_deleted_queue(name)).map(drop),
+        }
+    }
+
+    /// Removes what the groups and the schedule store for a deleted topic.
+    fn delete_topic_state(&self, topic: &str) -> Result<()> {
+        self.share_groups.remove_deleted_topic(topic)?;
+        self.schedule.drop_records_of_deleted_topic(topic)?;
+        self.coordinator.delete_topic_offsets(topic)
     }
 
     /// Deletes the topics with the jobs of high and low priority of the queue `name`, if its own topic does not exist.
-    fn delete_priority_topics_of_deleted_queue(&self, name: &str) -> Result<()> {
-        let is_missing = |error: &Error| matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. });
+    /// Returns whether anything was left of them.
+    fn delete_priority_topics_of_deleted_queue(&self, name: &str) -> Result<bool> {
+        let mut has_deleted = false;
         for priority in [Priority::High, Priority::Low] {
+            let level = priority.topic_of(name);
+            has_deleted |= self.topics.resume_deletion(&level, |topic| self.delete_topic_state(topic))?;
             // Look up the topic first, and delete it by its id. It then cannot belong to a queue that is created meanwhile.
-            let Ok(topic) = self.topics.get(&priority.topic_of(name)) else { continue };
+            let Ok(topic) = self.topics.get(&level) else { continue };
             if self.topics.get(name).is_err_and(|error| is_missing(&error)) {
                 self.delete_topic_with_id(topic.name(), Some(topic.id()))
                     .or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
+                has_deleted = true;
             }
         }
-        Ok(())
+        Ok(has_deleted)
     }
 
     /// Fails if the broker is closed or if `name` is an internal topic.
@@ -94,4 +106,8 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+fn is_missing(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
 }

@@ -255,6 +255,21 @@ mod tests {
         );
     }
 
+    #[test]
+    fn repeated_deletion_of_a_queue_removes_its_priority_topics() {
+        use crate::share::Priority;
+        fail_each_operation(
+            |broker| _ = broker.queue("q").unwrap().job("urgent").priority(Priority::High).push().wait().unwrap(),
+            |broker| broker.delete_topic("q"),
+            |broker, _, _| {
+                if let Err(error) = broker.delete_topic("q") {
+                    assert!(matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }), "{error}");
+                }
+                assert!(broker.topic("q").is_err() && broker.topic(&Priority::High.topic_of("q")).is_err());
+            },
+        );
+    }
+
     /// Defends D8.
     #[test]
     fn config_change_is_atomic_under_disk_failures() {
