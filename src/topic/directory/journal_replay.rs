@@ -158,13 +158,12 @@ pub(crate) struct JournaledEnds {
 impl JournaledEnds {
     /// Reads the journals, unless the page cache is known to hold everything that they cover.
     pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self> {
-        let mut ends = HashMap::new();
-        let journals = JournalDirectory::find_all(disk, dir)?;
-        let lost = Some(JournalDirectory::new(Arc::clone(disk), dir)).filter(is_known_to_be_lost);
-        if journals.is_empty() && lost.is_none() || RunningMarker::is_page_cache_intact(&**disk, dir) {
+        if RunningMarker::is_page_cache_intact(&**disk, dir) {
             return Ok(JournaledEnds::default());
         }
-        for journal in journals {
+        let (mut ends, last) = (HashMap::new(), JournalDirectory::new(Arc::clone(disk), dir));
+        let lost = is_lost(&last)?.then_some(last);
+        for journal in JournalDirectory::find_all(disk, dir)? {
             let content = match JournalContent::read(&journal) {
                 Err(error) if error.is_not_found() => None, // the owner has just removed it
                 content => content?,
@@ -178,7 +177,9 @@ impl JournaledEnds {
     /// Fails if the journal has records beyond the end of `log` or is lost, and no broker has dealt with that since.
     pub(super) fn check_log_is_complete(&self, log: &Log, topic_id: Uuid) -> Result<()> {
         // Check again, because a running owner can remove its journal between the two steps of one check.
-        if let Some(journal) = self.lost.as_ref().filter(|journal| is_known_to_be_lost(journal)) {
+        if let Some(journal) = &self.lost
+            && is_lost(journal)?
+        {
             let reason = format!(
                 "{LOST_JOURNAL_MESSAGE}; to read the remaining ones, open the directory with a broker or repair it"
             );
@@ -198,6 +199,10 @@ impl JournaledEnds {
     }
 }
 
-fn is_known_to_be_lost(journal: &JournalDirectory) -> bool {
-    journal.is_lost().unwrap_or(false)
+/// Like [`JournalDirectory::is_lost`], for a reader beside an owner that may be removing its journal.
+fn is_lost(journal: &JournalDirectory) -> Result<bool> {
+    match journal.is_lost() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        is_lost => is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error)),
+    }
 }
