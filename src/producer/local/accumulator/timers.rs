@@ -114,8 +114,10 @@ impl PartitionQueue {
             failed.extend(retrying);
             failed.extend(std::mem::take(&mut state.closed_batches));
             // Set the results before unlocking. A flush or commit that finds the queue empty takes its batches as complete.
-            for PendingBatch { batch, split_progress, .. } in &mut failed {
-                set_result(core, batch, split_progress.fail_remaining(error.clone().in_partition(&self.name)));
+            for PendingBatch { batch, split_progress, write_error, .. } in &mut failed {
+                // A failed write may have left the batch in the log, which `error` would deny.
+                let error = write_error.take().unwrap_or_else(|| error.clone().in_partition(&self.name));
+                set_result(core, batch, split_progress.fail_remaining(error));
             }
         }
         for PendingBatch { reservation, batch, .. } in failed {
