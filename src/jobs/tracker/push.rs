@@ -278,6 +278,10 @@ fn check_key_len(key: &[u8]) -> Result<()> {
 impl Locked<'_> {
     /// Returns the job that holds a key: an unfinished one, or one within its window.
     pub(super) fn current_holder(&mut self, hash: KeyHash) -> Result<Option<Holder>> {
+        // A worker may be about to acquire a job whose cancellation is durable. Withdraw it before its key counts as free.
+        if let Some(holder) = self.state.keys.holder(hash) {
+            self.enforce_outcome(holder.id)?;
+        }
         // A job that has just succeeded holds its window only once its event is applied.
         let is_unfinished = self.state.keys.holder(hash).map(|holder| self.is_unfinished(holder.id)).transpose()?;
         if is_unfinished == Some(false) {
