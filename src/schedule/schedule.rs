@@ -571,7 +571,10 @@ fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
     if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {
         return Ok(true); // the entry has moved, or is not durable yet
     }
-    let found = slot.fetch(id.offset(), &single_batch_fetch_options())?.decode(true)?;
+    let found = match slot.fetch(id.offset(), &single_batch_fetch_options()) {
+        Err(_) if id.offset() < slot.log_start()? => return Ok(true), // it has moved since the check
+        fetched => fetched?.decode(true)?,
+    };
     Ok(found.iter().next().is_some_and(|entry| entry.offset() == id.offset() && is_original_entry(&entry, id)))
 }
 
