@@ -551,10 +551,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = FaultyDisk::default(); // does not support hard links
         let faults = disk.faults();
-        let broker =
-            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
+        let broker = Broker::open(dir.path().join("data")).unwrap();
         broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(500)).unwrap();
         send(&broker, 30);
+        broker.close().unwrap(); // ends the sealing of segments in the background
+        let broker =
+            Broker::open_with_disk_and_clock(&dir.path().join("data"), Arc::new(disk), Arc::new(SystemClock)).unwrap();
         broker.checkpoint(dir.path().join("first")).unwrap(); // completes pending background work, which could hit the faults
         let target = dir.path().join("backup");
         for fault in

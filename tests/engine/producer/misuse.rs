@@ -12,7 +12,7 @@ use thalweg::{
     Result, SendFuture, TopicConfig,
 };
 
-use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, no_fsync, ready};
+use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, eventually, no_fsync, ready};
 
 /// The default `batch.size`, so that there is memory for exactly one batch.
 const MEMORY: u64 = 16_384;
@@ -123,6 +123,8 @@ fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
     let sending = Arc::clone(&calls);
     let send = move || send_chain(&producer, topic, count, partitions, &sending);
     thread::Builder::new().stack_size(1 << 18).spawn(send).unwrap().join().unwrap();
+    // The chain continues on the timer thread if that held a partition's lock.
+    eventually("the last callback", || count as usize <= calls.load(Ordering::SeqCst));
     broker.close().unwrap();
     calls.load(Ordering::SeqCst)
 }

@@ -260,14 +260,8 @@ fn oversized_disk_space_reserve_still_leaves_space_for_records() {
     let dir = Mounted(dir);
     let data = dir.0.path().join("data");
     let mut sizes = Vec::new();
-    for bytes in [1 << 40, 1 << 40, u64::MAX, 20 << 20, 3 << 20, 3 << 20, 0, u64::MAX] {
-        let broker = match Broker::open_with(&data, BrokerConfig::new().store_reserve_bytes(bytes)) {
-            Ok(broker) => broker,
-            Err(error) => {
-                println!("{bytes}: {error}");
-                continue;
-            }
-        };
+    for bytes in [1 << 40, 1 << 40, i64::MAX as u64, 20 << 20, 3 << 20, 3 << 20, 0] {
+        let broker = Broker::open_with(&data, BrokerConfig::new().store_reserve_bytes(bytes)).unwrap();
         if broker.topic("t").is_err() {
             broker.create_topic("t", 1, TopicConfig::new().internal_segment_bytes(300_000)).unwrap();
         }

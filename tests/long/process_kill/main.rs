@@ -147,8 +147,8 @@ fn test_directory(seed: u64, number: u64) -> KillCoverage {
         let after = random.below(latest) * if kill % 5 == 4 { 4 } else { 1 }; // occasionally leave time for the slow operations
         run_and_kill(dir.path(), run, KillTime::AfterOpen(Duration::from_micros(after)), &mut expected);
         let had_work = expected.acknowledged > before;
-        // Increase the delay on a slow machine.
-        latest = if had_work { latest_us.max(latest * 3 / 4) } else { (latest * 2).min(100 * latest_us) };
+        // Increase the delay on a slow machine. These factors settle where five of six kills follow some work.
+        latest = if had_work { latest_us.max(latest * 7 / 8) } else { (latest * 2).min(100 * latest_us) };
         counts.kills += 1;
         counts.kills_with_work += u64::from(had_work);
         if kill % 6 == 5 {

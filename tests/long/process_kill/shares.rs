@@ -117,7 +117,7 @@ fn kill_redelivers_only_unaccepted_records() {
                 _ => end = end.max(offset + 1),
             }
         }
-        if done.len() == before.len() {
+        if done.len() < before.len() + 3 {
             latest_us = (2 * latest_us).min(2_000_000); // increase the delay on a slow machine
         }
     }
