@@ -95,7 +95,8 @@ impl Broker {
     ///
     /// After an error, the topic is either unchanged, or deleted with some files left over. Leftover files block the
     /// name. Repeat the call, or reopen the broker, to remove them. If the disk keeps failing so that the outcome is
-    /// unknown, the topic rejects appends until then.
+    /// unknown, the topic rejects appends until then. A queue's jobs of high and low priority are deleted last, and only a
+    /// repeated call or a new queue of that name removes what is left of them.
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.engine().delete_topic(name)
     }

@@ -278,12 +278,9 @@ fn check_key_len(key: &[u8]) -> Result<()> {
 impl Locked<'_> {
     /// Returns the job that holds a key: an unfinished one, or one within its window.
     pub(super) fn current_holder(&mut self, hash: KeyHash) -> Result<Option<Holder>> {
-        // A worker may be about to acquire a job whose cancellation is durable. Withdraw it before its key counts as free.
-        if let Some(holder) = self.state.keys.holder(hash) {
-            self.enforce_outcome(holder.id)?;
-        }
+        let holder = self.state.keys.holder(hash);
+        let is_unfinished = holder.map(|holder| self.may_still_run(holder.id)).transpose()?;
         // A job that has just succeeded holds its window only once its event is applied.
-        let is_unfinished = self.state.keys.holder(hash).map(|holder| self.is_unfinished(holder.id)).transpose()?;
         if is_unfinished == Some(false) {
             self.apply_events();
         }
@@ -294,6 +291,18 @@ impl Locked<'_> {
         }
         let running = self.state.keys.predecessors_of(hash).find(|id| !self.state.keys.is_being_replaced(*id));
         Ok(running.map(|id| Holder { id, held_until: None }))
+    }
+
+    /// Returns whether a job is unfinished. If not, no worker can acquire it any more.
+    ///
+    /// A cancellation becomes durable without the tracker's lock, while a worker may be about to acquire the job. So the
+    /// withdrawal follows the first check, and the second one finds out whether the worker was faster.
+    fn may_still_run(&mut self, id: JobId) -> Result<bool> {
+        if self.is_unfinished(id)? {
+            return Ok(true);
+        }
+        self.enforce_outcome(id)?;
+        self.is_unfinished(id)
     }
 
     /// Decides whether a job with this key can be stored. If so, the caller must keep the lock until it has assigned the key.
