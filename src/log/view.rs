@@ -48,11 +48,17 @@ impl SegmentList {
     /// Converts a position in the segment at `base` to a byte position in the whole log. The difference between two
     /// such positions is the size of the batches in between, across any number of segments. The origin is arbitrary,
     /// but positions stay stable across rolls and deletions while the log is open.
-    #[inline]
+    #[inline(always)]
     pub(super) fn log_byte_position(&self, base: Offset, file_pos: FilePos) -> i64 {
-        let preceding = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
-        let between: i64 = preceding.map(|segment| i64::from(segment.written_end().file_pos)).sum();
+        let between = if base == self.active.base() { 0 } else { self.bytes_before_active_segment(base) };
         self.active_start_byte_position - between + i64::from(file_pos)
+    }
+
+    /// Returns the size of the segments from the one at `base` up to the active one.
+    #[inline(never)]
+    fn bytes_before_active_segment(&self, base: Offset) -> i64 {
+        let preceding = self.segments.iter().rev().skip(1).take_while(|segment| base <= segment.base());
+        preceding.map(|segment| i64::from(segment.written_end().file_pos)).sum()
     }
 
     pub(super) fn segments(&self) -> &[Arc<Segment>] {

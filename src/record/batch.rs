@@ -42,6 +42,20 @@ impl<'a> Batch<'a> {
         Some((Batch { header, bytes }, rest))
     }
 
+    /// Like [`parse_expected`](Batch::parse_expected), for a batch that must end at or below the offset `end`, which must be
+    /// less than 2^31 above the non-negative `expected`. Also returns the offset after the batch.
+    #[inline(always)]
+    pub(crate) fn parse_expected_before(
+        bytes: &'a [u8],
+        expected: Offset,
+        end: u64,
+    ) -> Option<(Self, &'a [u8], Offset)> {
+        let (size, next_offset) = BatchHeader::size_and_next_offset_before(bytes, expected.cast_unsigned(), end)?;
+        let header = BatchHeader::from_prefix_unchecked(bytes)?;
+        let (bytes, rest) = bytes.split_at_checked(size)?;
+        Some((Batch { header, bytes }, rest, next_offset.cast_signed()))
+    }
+
     /// Returns the size of the batch in bytes, including the header.
     #[inline]
     pub(crate) fn size(&self) -> usize {

@@ -303,7 +303,7 @@ impl<'a> RecordIter<'a> {
     }
 
     /// Skips up to `count` records by their length prefix, without decoding them. Returns `None` at an invalid length.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn skip_by_length(&mut self, count: usize) -> Option<()> {
         for _ in 0..count.min(self.remaining) {
             self.rest = match FastVarintReader::new(self.rest, 0)

@@ -5,7 +5,7 @@ use super::crc_cache::{self, VerifiedChunk};
 use crate::error::{Error, ErrorKind};
 use crate::log::fetch::read::Fetched;
 use crate::log::producer::aborted_txns::{TransactionOutcome, UncommittedTransactions};
-use crate::record::{Batch, Compression, Malformed};
+use crate::record::{Batch, BatchHeader, Compression, Malformed};
 use crate::segment::{bad_offsets_error, has_expected_base_offset};
 use crate::sys::prefetch_lines;
 use crate::types::Offset;
@@ -18,6 +18,8 @@ pub(in crate::log) struct BatchValidator<'a> {
     /// The offset at which the next batch must start. It is `None` for the first batch, whose offsets `Log::fetch` has
     /// already checked.
     expected: Option<Offset>,
+    /// Batches on the fast path end at or below this offset: the high watermark, unless that is 2^31 or more ahead.
+    fast_path_end: u64,
 }
 
 /// A position at a batch boundary within a fetch.
@@ -90,7 +92,8 @@ pub(in crate::log) struct Prefetcher {
 }
 
 impl Prefetcher {
-    /// Prefetches only the next record. This is for decompressed records, which are already in the CPU cache.
+    /// Prefetches only the next record. This is for records that are already in the CPU cache, because they have just
+    /// been decompressed or verified.
     pub(in crate::log) const NEXT_RECORD: Prefetcher = Prefetcher { distance: 0 };
 
     /// Creates a prefetcher for the records of `batch`, which are read in place and followed by `following`.
@@ -111,7 +114,8 @@ impl Prefetcher {
 impl<'a> BatchValidator<'a> {
     #[inline]
     pub(in crate::log) fn new(fetched: &'a Fetched, check_crcs: bool) -> Self {
-        BatchValidator { fetched, check_crcs, expected: None }
+        let fast_path_end = fetched.high_watermark().min(fetched.offset().saturating_add(i32::MAX.into()));
+        BatchValidator { fetched, check_crcs, expected: None, fast_path_end: fast_path_end.max(0).cast_unsigned() }
     }
 
     /// Returns the fetched batch at `cursor`, and the bytes that follow it in the same segment slice. Returns `None`
@@ -147,6 +151,19 @@ impl<'a> BatchValidator<'a> {
         } else {
             None
         }
+    }
+
+    /// Returns the first batch and its [verified chunk](Self::verify_chunk) if that batch fills its segment
+    /// slice, as in a point read, and passes the checks of the fast path.
+    #[inline(always)]
+    pub(in crate::log) fn validate_point_read(&self) -> Option<(Batch<'a>, VerifiedChunk)> {
+        let bytes = self.fetched.segment_slices().get(0).filter(|_| self.is_first_batch() && self.check_crcs)?.bytes();
+        let base = BatchHeader::from_prefix_unchecked(bytes)?.base_offset();
+        let (batch, rest) = Batch::parse_expected(self.fast_path_bytes(bytes, base), base)?;
+        if !rest.is_empty() || self.fetched.high_watermark() < batch.next_offset() || !batch.attributes().is_plain() {
+            return None;
+        }
+        Some((batch, crc_cache::verify_chunk(&batch, self.fetched.offset())?))
     }
 
     /// Validates the offsets, checksum and transaction outcome of `batch`, but not its individual records.
@@ -202,11 +219,9 @@ impl<'a> BatchValidator<'a> {
         bytes: &'a [u8],
         expected: Offset,
     ) -> Option<(Batch<'a>, &'a [u8], Offset)> {
-        let (batch, rest) = Batch::parse_expected(bytes, expected)?;
-        let next_offset = expected + Offset::from(batch.last_offset_delta()) + 1;
-        let is_valid = next_offset <= self.fetched.high_watermark()
-            && batch.attributes().is_plain()
-            && (!self.check_crcs || batch.verify_crc_prefetching(rest).is_ok());
+        let (batch, rest, next_offset) = Batch::parse_expected_before(bytes, expected, self.fast_path_end)?;
+        let is_valid =
+            batch.attributes().is_plain() && (!self.check_crcs || batch.verify_crc_prefetching(rest).is_ok());
         is_valid.then_some((batch, rest, next_offset))
     }
 

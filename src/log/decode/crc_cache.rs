@@ -63,7 +63,7 @@ impl CrcCacheSet {
         self.hashes.iter().position(|known| *known == hash)
     }
 
-    #[inline]
+    #[inline(always)]
     fn get(&self, hash: u32, batch: &BatchHeader) -> Option<&BatchChunks> {
         self.entries.get(self.index_of(hash)?)?.as_ref().filter(|entry| entry.header.as_bytes() == batch.as_bytes())
     }
@@ -139,7 +139,7 @@ impl BatchChunks {
     }
 
     /// Returns the start and the end of the chunk with the first record whose offset delta is at least `delta`.
-    #[inline]
+    #[inline(always)]
     fn chunk_around(&self, delta: u32) -> Option<[ChunkBoundary; 2]> {
         let offset_count = u64::try_from(self.header.last_offset_delta()).ok()? + 1;
         let chunk_count = self.boundaries.len().checked_sub(1)?;
@@ -195,7 +195,7 @@ impl VerifiedChunk {
 /// Verifies the chunk of the uncompressed `batch` that contains `offset`, and returns its records. If the batch is not
 /// cached and `offset` is in its middle, verifies the whole batch and caches it. Returns `None` if the caller must
 /// verify the batch itself, which is also the case if it is corrupt.
-#[inline]
+#[inline(always)]
 pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<VerifiedChunk> {
     let bytes = batch.records_bytes();
     if bytes.len() < CACHED_BATCH_BYTES_MIN || batch.last_offset() < offset {
@@ -203,12 +203,19 @@ pub(in crate::log) fn verify_chunk(batch: &Batch<'_>, offset: Offset) -> Option<
     }
     let delta = u32::try_from(offset - batch.base_offset()).ok()?;
     let (set, hash) = CrcCacheSet::of(batch)?;
-    let cached = set.lock().get(hash, batch).map(|entry| entry.chunk_around(delta));
+    let locked = set.lock();
+    #[expect(clippy::manual_map, reason = "the closure would not be inlined")]
+    let cached = match locked.get(hash, batch) {
+        Some(entry) => Some(entry.chunk_around(delta)),
+        None => None,
+    };
+    drop(locked);
     let chunk = match cached {
-        Some(chunk) => chunk.filter(|[start, end]| {
-            let chunk = bytes.get(start.position as usize..end.position as usize);
-            chunk.is_some_and(|chunk| crc32c_append(start.crc, chunk) == end.crc)
-        }),
+        Some(chunk) => {
+            let [start, end] = chunk?;
+            let chunk = bytes.get(start.position as usize..end.position as usize)?;
+            (crc32c_append(start.crc, chunk) == end.crc).then_some([start, end])
+        }
         None if delta == 0 => None,
         None => {
             let entry = BatchChunks::verify_and_split(batch)?;

@@ -158,6 +158,9 @@ impl<'a> RecordBatches<'a> {
     /// current batch is too large to decompress at once, advances to its next chunk of records instead.
     #[inline(never)]
     fn advance_slow(&mut self) -> Result<Option<CurrentBatch<'a>>> {
+        if let Some(current) = self.advance_to_point_read() {
+            return Ok(Some(current));
+        }
         let (batch, content, following) = loop {
             self.finish_batch()?;
             match self.validate_next_batch()? {
@@ -187,6 +190,22 @@ impl<'a> RecordBatches<'a> {
             current.records = skip_below(self.records_of(&current), current.records.previous_offset, offset);
         }
         Ok(Some(current))
+    }
+
+    /// Advances to the first batch if it is large and a point read needs only a chunk of it. Otherwise changes nothing and
+    /// returns `None`. The loop in [`advance_slow`](Self::advance_slow) has the same result, in more instructions.
+    #[inline(always)]
+    fn advance_to_point_read(&mut self) -> Option<CurrentBatch<'a>> {
+        if 0 < self.current_size_and_next_offset.0 || self.malformed.get().is_some() {
+            return None;
+        }
+        let (batch, chunk) = self.validator.validate_point_read()?;
+        if chunk.records.previous_offset + 1 < self.validator.fetched.offset() {
+            return None; // the chunk has offset gaps, so its first records must be skipped one by one
+        }
+        self.verified_chunk = Some(chunk);
+        self.set_current_batch(&batch, &[]);
+        Some(CurrentBatch { batch, is_compressed: false, records: chunk.records, prefetcher: Prefetcher::NEXT_RECORD })
     }
 
     #[inline(always)]

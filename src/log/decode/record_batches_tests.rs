@@ -149,6 +149,28 @@ fn cached_chunk_checksums_never_let_corrupt_record_through() {
     assert!(read(150).unwrap_err().contains("checksum"));
 }
 
+#[test]
+#[cfg_attr(
+    any(not(unix), thalweg_portable),
+    ignore = "on this platform a fetch copies the bytes instead of mapping them"
+)]
+fn point_read_of_a_cached_batch_detects_a_corrupt_header() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_of_a_large_batch(dir.path());
+    let fetched = log.fetch(150, FetchBudget::new(0)).unwrap();
+    let first = || fetched.batches(true).next_batch().map(|records| records?.next().map(|record| record.offset())).ok();
+    let path = dir.path().join("00000000000000000000.log");
+    let whole = std::fs::read(&path).unwrap();
+    let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap(); // in place, because it is mapped
+    for (index, mask) in (0..HEADER_LEN).flat_map(|index| [(index, 1), (index, 0x80)]) {
+        assert_eq!(first(), Some(Some(150)));
+        file.write_all_at(&[whole[index] ^ mask], index as u64).unwrap();
+        let is_leader_epoch = (12..16).contains(&index); // no checksum covers it, and decoding ignores it
+        assert_eq!(first(), is_leader_epoch.then_some(Some(150)), "byte {index}, mask {mask}");
+        file.write_all_at(&whole[index..=index], index as u64).unwrap();
+    }
+}
+
 /// A malformed record ends its batch on every read, even after the checksum cache has seen the batch.
 #[test]
 fn malformed_record_in_large_batch_is_detected_on_every_read() {
