@@ -19,6 +19,12 @@ use crate::ui::view::widgets::ROWS_PER_PAGE;
 /// The time after which a request stops reading. It always reads at least one batch, so that a search makes progress.
 const TIME_BUDGET: Duration = Duration::from_millis(40);
 
+/// The work that a request does however long it takes, in bytes, so that a busy machine does not cut a small page short.
+const WORK_BYTES_MIN: usize = 512 << 10;
+
+/// The work of opening a partition, expressed in bytes.
+const OPEN_WORK_BYTES: usize = 64 << 10;
+
 const FETCH_BYTES: usize = 256 << 10;
 
 /// The number of partitions whose newest records are merged.
@@ -72,12 +78,21 @@ pub(super) struct Search<'a> {
     topic: &'a TopicDescription,
     filter: Filter<'a>,
     deadline: Instant,
+    /// The bytes that were fetched, plus [`OPEN_WORK_BYTES`] for each partition.
+    work_bytes: usize,
     found: Found,
 }
 
 impl<'a> Search<'a> {
     pub(super) fn new(request: &'a Request, topic: &'a TopicDescription, filter: Filter<'a>) -> Self {
-        Search { request, topic, filter, deadline: Instant::now() + TIME_BUDGET, found: Found::default() }
+        Search {
+            request,
+            topic,
+            filter,
+            deadline: Instant::now() + TIME_BUDGET,
+            work_bytes: 0,
+            found: Found::default(),
+        }
     }
 
     /// Reads the partitions one after another, each from `from`. The first one starts at `resume_at` instead, if that is given.
@@ -123,14 +138,17 @@ impl<'a> Search<'a> {
             let (oldest, mut step, mut rows) = (start.max(end - depth), 8, VecDeque::new());
             // The range grows backward, so that the newest records are shown even if they use up the budget.
             let partition_deadline = Instant::now() + share;
-            while oldest < end && rows.len() < ROWS_PER_PAGE && (step == 8 || Instant::now() < partition_deadline) {
+            while oldest < end && rows.len() < ROWS_PER_PAGE && (step == 8 || !self.has_passed(partition_deadline)) {
                 let (from, mut older) = (oldest.max(end - step), VecDeque::new());
                 self.deadline = if step == 8 { Instant::now() + TIME_BUDGET } else { partition_deadline };
-                self.scan(&partition, from..end, |record| {
+                let stopped_at = self.scan(&partition, from..end, |record| {
                     older.truncate(ROWS_PER_PAGE - 1);
                     older.push_front(row(number, record));
                     ControlFlow::Continue(())
                 })?;
+                if stopped_at < end && step != 8 {
+                    break; // the rows would have a gap
+                }
                 rows.append(&mut older);
                 (end, step) = (from, 2 * step);
             }
@@ -145,11 +163,16 @@ impl<'a> Search<'a> {
     }
 
     fn is_out_of_time(&self) -> bool {
-        self.deadline < Instant::now()
+        self.has_passed(self.deadline)
+    }
+
+    fn has_passed(&self, deadline: Instant) -> bool {
+        WORK_BYTES_MIN <= self.work_bytes && deadline < Instant::now()
     }
 
     /// Opens a partition, or notes why it is skipped.
     fn open(&mut self, number: i32) -> Result<Option<std::sync::Arc<Partition>>> {
+        self.work_bytes += OPEN_WORK_BYTES;
         let opened = self.request.dashboard.directory.partition(self.request.snapshot.reader()?, self.topic, number);
         Ok(opened.map_err(|refusal| _ = self.found.damage.get_or_insert(refusal.message)).ok())
     }
@@ -167,6 +190,7 @@ impl<'a> Search<'a> {
             let before = offset;
             let mut read = || -> thalweg::Result<ControlFlow<()>> {
                 let fetched = partition.fetch(offset, &options)?;
+                self.work_bytes += fetched.len();
                 let mut batches = fetched.batches(true);
                 while let Some(records) = batches.next_batch()? {
                     for record in records.take_while(|record| record.offset() < offsets.end) {
@@ -176,7 +200,7 @@ impl<'a> Search<'a> {
                         }
                         (offset, self.found.examined) = (record.offset() + 1, self.found.examined + 1);
                     }
-                    if offsets.end <= offset || before < offset && self.deadline < Instant::now() {
+                    if offsets.end <= offset || before < offset && self.is_out_of_time() {
                         return Ok(ControlFlow::Break(()));
                     }
                 }
