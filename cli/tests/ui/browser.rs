@@ -41,6 +41,12 @@ fn failed_job_is_found_retried_and_seen_to_finish() {
     browser.click_xpath("//tr[contains(., 'to: ann')]//input");
     browser.click("Discard selected");
     browser.wait_for("h1", "Discard 1 dead letter?");
+    // The list may have changed when the user returns to it, so nothing stays selected.
+    browser.go_back();
+    browser.wait_for("main:not(:has(:checked))", "Discard selected");
+    browser.click_xpath("//tr[contains(., 'to: ann')]//input");
+    browser.click("Discard selected");
+    browser.wait_for("h1", "Discard 1 dead letter?");
     assert_eq!(broker.dead_letters("mails").unwrap().len(), 2);
     browser.click("Discard 1 dead letter");
     browser.wait_for("#report", "Discarded 1 dead letter.");

@@ -65,6 +65,10 @@ impl Browser {
         self.call("POST", "/url", &json!({"url": format!("http://{}{path}", self.ui_address)})).unwrap();
     }
 
+    pub(super) fn go_back(&self) {
+        self.call("POST", "/back", &json!({})).unwrap();
+    }
+
     pub(super) fn evaluate(&self, expression: &str) -> Value {
         self.try_evaluate(expression).unwrap()
     }

@@ -132,5 +132,12 @@ async function updateForever() {
   }
 }
 
-addEventListener("pageshow", showSelection);
+addEventListener("pageshow", ({ persisted }) => {
+  // A page that returns from the history has an old selection, which would also stop its updates.
+  if (persisted) {
+    for (const box of letterBoxes()) box.checked = false;
+    submittedAt = -Infinity;
+  }
+  showSelection();
+});
 updateForever();

@@ -119,7 +119,8 @@ fn job_list(request: &Request, queue: &QueueSummary, state: JobState) -> Result<
         } @else if page.jobs.is_empty() {
             (no_jobs(request, &queue.name, state))
         } @else if has_actions {
-            form method="post" action=(urls::queue(&queue.name)) {
+            // On Back, a browser would restore the ticks by position, although other letters may be there by then.
+            form method="post" action=(urls::queue(&queue.name)) autocomplete="off" {
                 .toolbar {
                     // Enter in a checkbox presses the first button of a form, unless that is disabled.
                     button disabled hidden {}

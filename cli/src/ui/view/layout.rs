@@ -30,11 +30,13 @@ pub(in crate::ui) struct Page {
     title: String,
     body: Markup,
     update_interval_ms: Option<u32>,
+    /// Whether a browser without scripts reloads the page. That discards any input, so only pages that wait for news do it.
+    reloads: bool,
 }
 
 impl Page {
     pub(in crate::ui) fn new(section: Section, title: impl Into<String>, body: Markup) -> Self {
-        Page { section, title: title.into(), body, update_interval_ms: Some(UPDATE_INTERVAL_MS) }
+        Page { section, title: title.into(), body, update_interval_ms: Some(UPDATE_INTERVAL_MS), reloads: false }
     }
 
     /// Keeps the browser from reloading the page, because that would repeat a search or change a preview.
@@ -43,7 +45,7 @@ impl Page {
     }
 
     pub(in crate::ui) fn with_fast_updates(self) -> Self {
-        Page { update_interval_ms: Some(UPDATE_INTERVAL_MS / 4), ..self }
+        Page { update_interval_ms: Some(UPDATE_INTERVAL_MS / 4), reloads: true, ..self }
     }
 }
 
@@ -67,6 +69,7 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/app.css";
                 script type="module" src="/assets/app.js" {}
+                @if page.reloads && page.update_interval_ms.is_some() { noscript { meta http-equiv="refresh" content="2"; } }
             }
             body data-update=[page.update_interval_ms] {
                 a.skip href="#main" { "Skip to the content" }
@@ -119,6 +122,6 @@ pub(in crate::ui) fn failure(status: StatusCode, message: &str, is_action: bool)
             .buttons { a.button href="/" { "Go to the overview" } }
         }
     };
-    let page = Page::new(Section::None, title, body);
+    let page = Page { reloads: status == StatusCode::SERVICE_UNAVAILABLE, ..Page::new(Section::None, title, body) };
     if is_action || status == StatusCode::BAD_REQUEST { page.without_updates() } else { page }
 }
