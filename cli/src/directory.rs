@@ -6,7 +6,7 @@ use thalweg::admin::TopicDescription;
 use thalweg::{Broker, BrokerConfig, Connection, ConnectionConfig, ErrorKind, ReadOnlyBroker};
 
 use crate::cli::GlobalOptions;
-use crate::failure::{Result, failed};
+use crate::failure::{CommandError, Result, failed};
 use crate::output::notice;
 use crate::stop::StopSignal;
 
@@ -84,7 +84,14 @@ impl GlobalOptions {
     fn close_after<T>(&self, broker: Connection, change: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
         let changed = change(&broker);
         let closed = self.close(broker);
-        changed.and_then(|changed| closed.map(|()| changed))
+        match (changed?, closed) {
+            (changed, Ok(())) => Ok(changed),
+            // Say that the change has run, because repeating one such as `--shift-by` would apply it twice.
+            (_, Err(CommandError::Failed(reason))) => {
+                failed(format!("the command has run, but the directory could not be closed cleanly: {reason}"))
+            }
+            (_, Err(error)) => Err(error),
+        }
     }
 
     /// Closes `broker`. An application that waits for the lock can use the directory at once.

@@ -51,12 +51,13 @@ pub(super) enum Reply {
 pub(super) struct Refusal {
     status: StatusCode,
     pub(super) message: String,
-    is_application_gone: bool,
+    /// The application has ended, and the request has changed nothing, so it can be repeated with a new snapshot.
+    needs_new_snapshot: bool,
 }
 
 impl Refusal {
     fn new(status: StatusCode, message: impl Display) -> Self {
-        Refusal { status, message: message.to_string(), is_application_gone: false }
+        Refusal { status, message: message.to_string(), needs_new_snapshot: false }
     }
 
     pub(super) fn bad_input(message: impl Display) -> Self {
@@ -76,6 +77,11 @@ impl Refusal {
         let message =
             "The application does not answer. It may be suspended or overloaded. This page returns when it answers.";
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    }
+
+    /// Keeps the request from being repeated, because its change may have taken effect.
+    pub(super) fn after_change(self) -> Self {
+        Refusal { needs_new_snapshot: false, ..self }
     }
 
     pub(super) fn because(self, cause: &thalweg::Error) -> Self {
@@ -100,7 +106,7 @@ impl From<thalweg::Error> for Refusal {
             ErrorKind::NonEmptyGroup { .. } | ErrorKind::DirectoryLocked { .. } => StatusCode::CONFLICT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Refusal { status, message: error.to_string(), is_application_gone }
+        Refusal { status, message: error.to_string(), needs_new_snapshot: is_application_gone }
     }
 }
 
@@ -216,7 +222,7 @@ fn respond(mut request: Request, handler: Handler, is_action: bool) -> Response 
     } else {
         handler(&request)
     };
-    if !is_action && reply.as_ref().is_err_and(|refusal| refusal.is_application_gone) {
+    if reply.as_ref().is_err_and(|refusal| refusal.needs_new_snapshot) {
         let directory = &request.dashboard.directory;
         directory.replace_snapshot(Some(Arc::clone(&request.snapshot)));
         request.snapshot = directory.snapshot();

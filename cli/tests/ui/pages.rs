@@ -69,6 +69,16 @@ fn closed_directory_is_shown_unchanged_and_the_application_can_start_and_stop() 
 }
 
 #[test]
+fn action_works_right_after_the_application_has_ended() {
+    let (dir, broker) = application();
+    broker.queue("mails").unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    ui.page_with("/queues/mails", "class=\"state done\"");
+    broker.close().unwrap();
+    assert!(ui.act("/queues/mails", "action=pause").starts_with("Paused."));
+}
+
+#[test]
 fn actions_ask_first_and_report_their_effect_whether_or_not_the_application_runs() {
     for is_running in [true, false] {
         let (dir, broker) = application();

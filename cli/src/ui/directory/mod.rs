@@ -20,6 +20,7 @@ use self::history::History;
 pub(super) use self::history::{Series, Subject};
 pub(super) use self::snapshot::{GroupSummary, Snapshot, TopicSummary};
 use super::http::{Refusal, Result};
+use crate::output::notice;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -188,7 +189,7 @@ impl Directory {
             Err(cause) => self.change_closed(&change, &cause),
         };
         self.replace_snapshot(None);
-        changed
+        changed.map_err(Refusal::after_change)
     }
 
     fn change_closed<T>(
@@ -209,17 +210,26 @@ impl Directory {
             }
             Ok(())
         };
-        let changed = Broker::borrow(&self.path, |broker| {
-            let changed = change(broker);
-            hand_over_new_files().and(changed)
+        let mut changed = None;
+        let borrowed = Broker::borrow(&self.path, |broker| {
+            let result = change(broker);
+            changed = Some(hand_over_new_files().and(result));
         });
         hand_over_new_files()?;
+        let Err(error) = borrowed else {
+            return changed.unwrap_or_else(|| Err(Refusal::failed("The action did not run.")));
+        };
         match changed {
-            Err(error) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
+            // An action is durable when it returns. If it were reported as failed, the user would repeat it.
+            Some(changed) => {
+                notice(format!("could not close the directory cleanly after an action: {error}"));
+                changed
+            }
+            None if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
                 Ok(application) => change(&application),
                 Err(_) => Err(Refusal::from(error).because(connect_error)),
             },
-            changed => changed?,
+            None => Err(error.into()),
         }
     }
 }
