@@ -106,6 +106,24 @@ fn every_form_of_consume_shows_the_same_records_of_transactions() {
 }
 
 #[test]
+fn consume_skips_and_reports_records_that_are_deleted_before_it_reads_them() {
+    let dir = Directory::new();
+    dir.line("produce t", format!("{}last\n", format!("{}\n", "x".repeat(900_000)).repeat(12)).as_bytes());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_thalweg"));
+    command.arg("-d").arg(dir.path().join("data")).args(["consume", "t"]);
+    let mut reader = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(reader.stdout.take().unwrap()).lines().map(Result::unwrap);
+    lines.next().unwrap(); // the command now blocks on the pipe, within its first fetch of nine records
+    dir.line("topics delete-records t --before 12 --execute", b"");
+    let rest: Vec<_> = lines.collect();
+    assert_eq!((rest.len(), rest[rest.len() - 1].as_str()), (9, "last"));
+    let output = reader.wait_with_output().unwrap();
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && errors.contains("skipped offsets 9 to 11 of t-0"), "{errors}");
+    assert_eq!(dir.outcome("consume t --from 1", b"").0, 1, "an offset that is deleted at the start is an error");
+}
+
+#[test]
 fn follow_reads_partitions_that_are_added_meanwhile() {
     let dir = Directory::new();
     dir.line("produce t", b"first\n");

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thalweg::fetch::{Fetched, Fetcher, Partition, Record};
-use thalweg::{FetchOptions, IsolationLevel, Offset, TopicPartition};
+use thalweg::{ErrorKind, FetchOptions, IsolationLevel, Offset, TopicPartition};
 
 use crate::failure::Result;
+use crate::output::notice;
 use crate::position::Position;
 
 /// Maximum bytes per fetch.
@@ -20,12 +21,15 @@ pub(super) struct Cursor {
     pub(super) offset: Offset,
     /// The offset before which reading stops.
     pub(super) limit: Offset,
+    /// The log start when the cursor was created. A lower offset was out of range from the beginning, which is an error.
+    first_log_start: Offset,
 }
 
 impl Cursor {
     /// Creates a cursor for the whole of `partition`.
     pub(super) fn new(partition: Arc<Partition>, isolation: IsolationLevel) -> Result<Self> {
-        Ok(Cursor { offset: partition.log_start()?, limit: Offset::MAX, partition, isolation })
+        let offset = partition.log_start()?;
+        Ok(Cursor { offset, limit: Offset::MAX, first_log_start: offset, partition, isolation })
     }
 
     pub(super) fn partition(&self) -> &Partition {
@@ -73,7 +77,7 @@ impl Cursor {
     }
 
     fn visit_range(&self, offset: Offset, limit: Offset, mut visit: impl FnMut(&Record<'_>)) -> Result<()> {
-        let mut range = Cursor { partition: Arc::clone(&self.partition), isolation: self.isolation, offset, limit };
+        let mut range = Cursor { partition: Arc::clone(&self.partition), offset, limit, ..*self };
         let mut visit_all = |record: &Record<'_>| {
             visit(record);
             Ok(true)
@@ -89,7 +93,20 @@ impl Cursor {
             return Ok(false);
         }
         let options = FetchOptions::new().max_bytes(MAX_FETCH_BYTES).max_partition_bytes(MAX_FETCH_BYTES);
-        let fetched = self.partition.fetch(start, &options.isolation_level(self.isolation))?;
+        let fetched = match self.partition.fetch(start, &options.isolation_level(self.isolation)) {
+            Ok(fetched) => fetched,
+            Err(error) => match *error.kind() {
+                ErrorKind::OffsetOutOfRange { log_start, .. } if (self.first_log_start..log_start).contains(&start) => {
+                    self.offset = log_start.min(self.limit);
+                    let (name, last) = (self.name(), self.offset - 1);
+                    notice(format!(
+                        "skipped offsets {start} to {last} of {name}, which were deleted before they were read"
+                    ));
+                    return Ok(true);
+                }
+                _ => return Err(error.into()),
+            },
+        };
         let mut batches = fetched.batches(true);
         while let Some(records) = batches.next_batch()? {
             for record in records {
