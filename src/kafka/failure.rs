@@ -200,7 +200,9 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
     let text = match (error_code(error), detail) {
         (Some(RDKafkaErrorCode::Fenced), _) => FENCED_MESSAGE.to_owned(),
         // librdkafka reports nothing more specific when the cluster closes the connection.
-        (_, Some(detail)) if detail.ends_with("brokers are down") => {
+        (_, Some(detail))
+            if detail.ends_with("brokers are down") || operation == "connect" && is_closed_by_peer(&detail) =>
+        {
             format!(
                 "could not {operation}: {detail}; if the brokers are running, they may require TLS or a SASL login: \
              check security.protocol"
@@ -211,6 +213,13 @@ pub(super) fn classify(operation: &str, error: &KafkaError, detail: Option<Strin
     };
     let error = cluster_error(text, !is_permanent);
     if is_permanent { ClusterFailure::Permanent(error) } else { ClusterFailure::Transient(error) }
+}
+
+/// Returns whether a connection error without any advice means that the broker closed the connection. Its text depends on
+/// whether the client was sending or receiving at that moment.
+fn is_closed_by_peer(detail: &str) -> bool {
+    let is_closed = ["Broken pipe", "reset by peer", "Disconnected"].iter().any(|text| detail.contains(text));
+    is_closed && !["SASL", "SSL", "security.protocol"].iter().any(|text| detail.contains(text))
 }
 
 /// Converts the error from creating a librdkafka client, which means that the configuration is invalid.
@@ -251,6 +260,17 @@ fn redacted_config_error(key: &str, detail: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connection_that_the_broker_closes_suggests_the_security_protocol() {
+        let error = KafkaError::MessageConsumption(RDKafkaErrorCode::BrokerTransportFailure);
+        let has_hint = |operation, detail: &str| match classify(operation, &error, Some(detail.to_owned())) {
+            ClusterFailure::Transient(error) => error.to_string().contains("check security.protocol"),
+            _ => panic!("{detail} should be transient"),
+        };
+        assert!(has_hint("connect", "1/1 brokers are down") && has_hint("connect", "h:1: Send failed: Broken pipe"));
+        assert!(!has_hint("connect", "h:1: Connection refused") && !has_hint("send", "h:1: Send failed: Broken pipe"));
+    }
 
     #[test]
     fn authentication_error_is_permanent_only_if_cluster_rejected_login() {

@@ -605,7 +605,7 @@ fn mirror_command_reports_its_changes_to_local_retention() {
     send_values(&broker, "t", &["a", &"x".repeat(3000)]);
     broker.alter_group_offsets("slow", &[(first_partition("t"), 0.into())]).unwrap();
     broker.close().unwrap();
-    let (code, _, errors) = command(&dir, &["--to", &closed.bootstrap_servers(), "--patience", "1s"]);
+    let (code, _, errors) = command(&dir, &["--to", &closed.bootstrap_servers(), "--patience", "3s"]);
     assert!(code == 1 && errors.contains("are unchanged") && errors.contains("security.protocol"), "{errors}");
 
     let (code, out, errors) =
