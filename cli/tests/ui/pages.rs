@@ -155,6 +155,25 @@ fn continued_search_finds_each_match_once() {
 }
 
 #[test]
+fn search_through_a_missing_segment_stops_within_its_budget() {
+    let (dir, broker) = application();
+    broker.create_topic("t", 1, TopicConfig::new().segment_bytes(1 << 20)).unwrap();
+    let producer = broker.producer(ProducerConfig::new()).unwrap();
+    producer.send_all((0..300_000).map(|_| ProducerRecord::new("t", "v"))).unwrap().wait().unwrap();
+    drop(producer);
+    broker.close().unwrap();
+    let files = std::fs::read_dir(dir.path().join("t-0")).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|name| name == "log")).collect();
+    segments.sort();
+    std::fs::remove_file(&segments[1]).unwrap();
+    let base = |index: usize| segments[index].file_stem().unwrap().to_str().unwrap().parse::<i64>().unwrap();
+    let ui = Ui::start(dir.path(), &[]);
+    let next = next_link(&ui.page(&format!("/topics/t?from={}", base(1)))).unwrap();
+    let at: i64 = next.rsplit('=').next().unwrap().parse().unwrap();
+    assert!((base(1) + 1..base(2)).contains(&at), "{next}");
+}
+
+#[test]
 fn large_and_binary_values_are_truncated_and_can_be_downloaded() {
     let (dir, broker) = application();
     let (text, binary) = ("é".repeat(400_000), Vec::from_iter((0..=255).cycle().take(900_000)));

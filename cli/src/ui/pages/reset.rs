@@ -104,7 +104,7 @@ pub(in crate::ui) fn preview(request: &Request) -> Result<Reply> {
         }
     };
     let page = Page::new(Section::Groups, format!("Reset {group_name}"), body);
-    Ok(Reply::Page(if pending.is_some() { page } else { page.without_updates() }))
+    Ok(Reply::Page(if pending.is_some() { page.with_fast_updates() } else { page.without_updates() }))
 }
 
 fn start_plan(request: &Request, group: &GroupDescription, position: Position) -> Result<Plan> {

@@ -25,6 +25,9 @@ const WORK_BYTES_MIN: usize = 512 << 10;
 /// The work of opening a partition, expressed in bytes.
 const OPEN_WORK_BYTES: usize = 64 << 10;
 
+/// The work of a fetch besides its bytes. It limits a search through a damaged range, in which every fetch fails.
+const FETCH_WORK_BYTES: usize = 4 << 10;
+
 const FETCH_BYTES: usize = 256 << 10;
 
 /// The number of partitions whose newest records are merged.
@@ -48,11 +51,13 @@ impl<'a> Filter<'a> {
     }
 
     fn matches(&self, record: &Record<'_>) -> bool {
-        let mut parts =
-            [record.value(), record.key()].into_iter().chain(record.headers().map(|header| header.value())).flatten();
         self.key.is_none_or(|key| record.key() == Some(key))
-            && self.text.as_ref().is_none_or(|text| parts.any(|part| text.find(part).is_some()))
+            && self.text.as_ref().is_none_or(|text| searched_parts(record).any(|part| text.find(part).is_some()))
     }
+}
+
+fn searched_parts<'a>(record: &Record<'a>) -> impl Iterator<Item = &'a [u8]> {
+    [record.value(), record.key()].into_iter().chain(record.headers().map(|header| header.value())).flatten()
 }
 
 pub(super) struct Row {
@@ -78,7 +83,7 @@ pub(super) struct Search<'a> {
     topic: &'a TopicDescription,
     filter: Filter<'a>,
     deadline: Instant,
-    /// The bytes that were fetched, plus [`OPEN_WORK_BYTES`] for each partition.
+    /// The work so far. Records count when they are fetched and again when they are examined, since they may be compressed.
     work_bytes: usize,
     found: Found,
 }
@@ -188,12 +193,14 @@ impl<'a> Search<'a> {
         let mut offset = offsets.start.max(partition.log_start()?);
         while offset < offsets.end {
             let before = offset;
+            self.work_bytes += FETCH_WORK_BYTES;
             let mut read = || -> thalweg::Result<ControlFlow<()>> {
                 let fetched = partition.fetch(offset, &options)?;
                 self.work_bytes += fetched.len();
                 let mut batches = fetched.batches(true);
                 while let Some(records) = batches.next_batch()? {
                     for record in records.take_while(|record| record.offset() < offsets.end) {
+                        self.work_bytes += searched_parts(&record).map(<[u8]>::len).sum::<usize>() + 8;
                         if self.filter.matches(&record) && visit(&record).is_break() {
                             offset = record.offset();
                             return Ok(ControlFlow::Break(()));
