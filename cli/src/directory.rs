@@ -83,14 +83,18 @@ impl GlobalOptions {
 
     fn close_after<T>(&self, broker: Connection, change: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
         let changed = change(&broker);
-        let closed = self.close(broker);
-        match (changed?, closed) {
-            (changed, Ok(())) => Ok(changed),
-            // Say that the change has run, because repeating one such as `--shift-by` would apply it twice.
-            (_, Err(CommandError::Failed(reason))) => {
-                failed(format!("the command has run, but the directory could not be closed cleanly: {reason}"))
-            }
-            (_, Err(error)) => Err(error),
+        let closed = self.close_changed(broker);
+        changed.and_then(|changed| closed.map(|()| changed))
+    }
+
+    /// Closes `broker` after a change. An error says that the change has run, because repeating it could apply it twice.
+    pub(crate) fn close_changed(&self, broker: Connection) -> Result<()> {
+        match self.close(broker) {
+            Err(CommandError::Failed(reason)) => failed(format!(
+                "the command has run, but the directory could not be closed cleanly, so writes to topics with durability \
+                 os or interval may not be on the disk: {reason}"
+            )),
+            closed => closed,
         }
     }
 

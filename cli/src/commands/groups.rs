@@ -244,7 +244,7 @@ impl ResetOffsets {
             );
             Ok(())
         });
-        let changed = changed.and(writer.map_or(Ok(()), |broker| common.close(broker)));
+        let changed = changed.and(writer.map_or(Ok(()), |broker| common.close_changed(broker)));
         let mut table = Table::new(&["TOPIC", "PARTITION", "NEW OFFSET", "OLD OFFSET", "GROUP"]);
         let printed = rows.into_iter().try_for_each(|(group, old, new, partition)| {
             let (topic, number, shown) =

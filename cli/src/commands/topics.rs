@@ -155,12 +155,18 @@ impl Topics {
             TopicsCommand::Describe(name) => describe_topic(common, name.get(), &mut out)?,
             TopicsCommand::Create { name, partitions, if_not_exists, settings, .. } => {
                 let (name, config) = (name.get(), config_from_properties(&settings.read()?)?);
-                match common.create_and_change(|broker| Ok(broker.create_topic(name, *partitions, config)))? {
+                let create = |broker: &Connection| match broker.create_topic(name, *partitions, config) {
                     Err(error) if *if_not_exists && matches!(error.kind(), ErrorKind::TopicAlreadyExists { .. }) => {
+                        Ok(None)
+                    }
+                    created => Ok(Some(created?)),
+                };
+                match common.create_and_change(create)? {
+                    None => {
                         out.report(&json!({"topic": name, "created": false}), format!("{name} is there already"))?;
                     }
-                    created => {
-                        let count = created?.partitions();
+                    Some(created) => {
+                        let count = created.partitions();
                         let text =
                             format!("created {name} with {}", pluralize(count.unsigned_abs().into(), "partition"));
                         out.report(&json!({"topic": name, "created": true, "partitions": count}), text)?;

@@ -201,35 +201,40 @@ impl Directory {
         ReadOnlyBroker::open(&self.path)?;
         #[cfg(unix)]
         let foreign = crate::ownership::ForeignDirectory::open(&self.path);
-        let hand_over_new_files = || {
+        let hand_over_new_files = || -> Result<(), String> {
             #[cfg(unix)]
             if let Some(Err(error)) = foreign.as_ref().map(|directory| directory.hand_over_new_files()) {
-                return Err(Refusal::failed(format!(
-                    "Cannot give the new files to the directory's owner: {error}. Run chown -R on it."
-                )));
+                return Err(format!(
+                    "the new files cannot be given to the directory's owner: {error}; run chown -R on it"
+                ));
             }
             Ok(())
         };
         let mut changed = None;
-        let borrowed = Broker::borrow(&self.path, |broker| {
-            let result = change(broker);
-            changed = Some(hand_over_new_files().and(result));
+        let closed = Broker::borrow(&self.path, |broker| {
+            changed = Some(change(broker));
+            let _ = hand_over_new_files(); // before a waiting application gets the lock; the next call reports an error
         });
-        hand_over_new_files()?;
-        let Err(error) = borrowed else {
-            return changed.unwrap_or_else(|| Err(Refusal::failed("The action did not run.")));
-        };
-        match changed {
-            // An action is durable when it returns. If it were reported as failed, the user would repeat it.
-            Some(changed) => {
-                notice(format!("could not close the directory cleanly after an action: {error}"));
-                changed
+        let handed_over = hand_over_new_files();
+        // If an action that has run were only reported as failed, the user would repeat it.
+        let has_run = |problem| Refusal::failed(format!("The action has run and need not be repeated, but {problem}"));
+        match (changed, closed) {
+            (Some(Err(refusal)), _) => Err(refusal),
+            (Some(Ok(_)), Err(error)) if *error.kind() != ErrorKind::StorageFull => {
+                Err(has_run(format!("the directory could not be closed: {error}")))
             }
-            None if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
+            (Some(Ok(changed)), closed) => {
+                if let Err(error) = closed {
+                    notice(format!("could not mark the directory as closed cleanly: {error}"));
+                }
+                handed_over.map(|()| changed).map_err(has_run)
+            }
+            (None, Ok(())) => Err(Refusal::failed("The action did not run.")),
+            (None, Err(error)) if matches!(error.kind(), ErrorKind::DirectoryLocked { .. }) => match self.connect() {
                 Ok(application) => change(&application),
                 Err(_) => Err(Refusal::from(error).because(connect_error)),
             },
-            None => Err(error.into()),
+            (None, Err(error)) => Err(error.into()),
         }
     }
 }
