@@ -217,7 +217,7 @@ impl Directory {
         });
         let handed_over = hand_over_new_files();
         // If an action that has run were only reported as failed, the user would repeat it.
-        let has_run = |problem| Refusal::failed(format!("The action has run and need not be repeated, but {problem}"));
+        let has_run = |problem| Refusal::failed(format!("The action has run, but {problem}"));
         match (changed, closed) {
             (Some(Err(refusal)), _) => Err(refusal),
             (Some(Ok(_)), Err(error)) if *error.kind() != ErrorKind::StorageFull => {
