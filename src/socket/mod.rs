@@ -12,6 +12,8 @@ mod connection;
 mod dead_letters;
 mod group_commit;
 mod listener;
+#[cfg(test)]
+mod released_tests;
 mod request;
 mod session;
 #[cfg(test)]

@@ -24,16 +24,16 @@ use crate::share::Priority;
 use crate::sys::{Cut, FileId, SimulatedDisk, Survival};
 use crate::types::{Compression, Durability, TopicPartition};
 
-struct RawClient(UnixStream);
+pub(super) struct RawClient(UnixStream);
 
 impl RawClient {
-    fn without_greeting(dir: &Path) -> Self {
+    pub(super) fn without_greeting(dir: &Path) -> Self {
         let stream = UnixStream::connect(dir.join("thalweg.sock")).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         RawClient(stream)
     }
 
-    fn hello(dir: &Path, version: u16) -> Hello {
+    pub(super) fn hello(dir: &Path, version: u16) -> Hello {
         let metadata = dir.metadata().unwrap();
         Hello { version, directory: FileId { device: metadata.dev(), inode: metadata.ino() } }
     }
@@ -44,7 +44,7 @@ impl RawClient {
         client
     }
 
-    fn call<C: Call>(&mut self, call: &C) -> Result<C::Response> {
+    pub(super) fn call<C: Call>(&mut self, call: &C) -> Result<C::Response> {
         self.exchange(&encode_request(1, call))
     }
 
@@ -55,7 +55,7 @@ impl RawClient {
         self.exchange(&frame)
     }
 
-    fn exchange<T: Wire>(&mut self, frame: &[u8]) -> Result<T> {
+    pub(super) fn exchange<T: Wire>(&mut self, frame: &[u8]) -> Result<T> {
         self.0.write_all(frame).unwrap();
         let frame = self.read_frame().expect("the owner has closed the connection");
         decode_response(&frame).unwrap().1.map(|mut body| body.read().unwrap())

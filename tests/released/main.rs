@@ -1,6 +1,6 @@
 //! What was released stays: programs that were written for the first released version, commit ddf2e0a, compile and find the
-//! settings and defaults that they know, and directories that it wrote open whole. `commit_3c85d3d` does the same for
-//! the second release.
+//! settings and defaults that they know, and directories that it wrote open whole. `commit_3c85d3d` and `commit_58814e4d`
+//! do the same for the later releases.
 //!
 //! A failure here means that a change breaks somebody. Add what is new beside what is there, and leave these files as they
 //! are.
@@ -8,8 +8,12 @@
 #![expect(clippy::unwrap_used, reason = "a test that fails should fail at once")]
 
 mod api;
+#[macro_use]
+mod api_macros;
 mod commit_3c85d3d;
+mod commit_58814e4d;
 mod data;
+mod opened;
 mod settings;
 #[expect(dead_code, reason = "the rest of it runs with the released version")]
 mod write;

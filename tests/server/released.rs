@@ -1,5 +1,8 @@
-//! Compatibility of the server with directories written by commit 3c85d3d. `tests/fixtures/thalweg-3c85d3d/HOW.md`
-//! describes them.
+//! Compatibility of the server with directories written by commits 3c85d3d and 58814e4d. The `HOW.md` of each in
+//! `tests/fixtures` describes them.
+
+#[path = "../released/commit_58814e4d/fixture.rs"]
+mod commit_58814e4d;
 
 use std::fs;
 use std::path::Path;
@@ -78,5 +81,20 @@ fn tls_and_topic_default_config_keys_of_earlier_release_are_still_accepted() {
         let expected = ServerConfig::new().ssl_certificate_location("a").ssl_key_location("b").ssl_ca_location("c");
         let expected = expected.ssl_client_auth(auth).topic_defaults(thalweg::TopicConfig::new().retention(None));
         assert_eq!(ServerConfig::from_properties(properties).unwrap(), expected);
+    }
+}
+
+#[test]
+fn stored_queue_settings_and_explicit_topic_settings_are_still_described() {
+    for name in commit_58814e4d::NAMES {
+        let dir = commit_58814e4d::copy(name);
+        let broker = Broker::open(dir.path()).unwrap();
+        let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+        let mut wire = WireClient::connect(server.local_addr());
+        assert_eq!(setting(&mut wire, "states", "share.delivery.count.limit"), "7", "{name}");
+        assert_eq!(setting(&mut wire, "states", "errors.deadletterqueue.topic.name"), "dlq.states", "{name}");
+        let mut set = crate::configs::set_for_topic(&mut wire, "events");
+        set.sort();
+        assert_eq!(set, ["max.message.bytes=1048588", "retention.ms=-1"], "{name}");
     }
 }

@@ -1,6 +1,9 @@
-//! The command as commit 3c85d3d released it: commands, flags, defaults, exit codes and `--json` fields.
+//! The command as commit 3c85d3d released it: commands, flags, defaults, exit codes and `--json` fields. `commit_58814e4d` has the
+//! additions of the next release.
 //!
 //! A failure here means that a change breaks scripts. New commands, flags and fields are allowed.
+
+mod commit_58814e4d;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -28,6 +31,13 @@ impl Directory {
         let output = self.run_with(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), b"k:v\n");
         assert_eq!(output.status.code(), Some(code), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs the rows of `table` in order. Each has an exit code and a command line.
+    fn expect_exit_codes(&self, table: &str) {
+        for (code, line) in table.lines().map(|row| row.split_once('\t').unwrap()) {
+            self.expect(code.parse().unwrap(), line);
+        }
     }
 
     /// Expects a line of JSON that contains `expected`.
@@ -74,11 +84,15 @@ fn json_comparison_allows_additions_only() {
     assert!(!contains(&json!({"a": 1}), &expected) && !contains(&json!({"a": "1", "b": null}), &expected));
 }
 
-/// `flags.tsv` has a row for each command: its flags, with `=` and the default where there is one.
 #[test]
 fn help_lists_every_flag_with_its_default() {
+    check_flags(include_str!("flags.tsv"));
+}
+
+/// `table` has a row for each command: its flags, with `=` and the default where there is one.
+fn check_flags(table: &str) {
     let dir = Directory::new();
-    for (command, flags) in include_str!("flags.tsv").lines().map(|row| row.split_once('\t').unwrap()) {
+    for (command, flags) in table.lines().map(|row| row.split_once('\t').unwrap()) {
         let help = dir.expect(0, format!("{command} -h").trim());
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for flag in flags.split('\t').filter(|flag| !flag.is_empty()) {
@@ -100,10 +114,7 @@ fn command_lines_keep_their_exit_codes() {
     let dir = Directory::new();
     fs::write(dir.path().join("settings"), "retention.ms=1000000\n").unwrap();
     fs::write(dir.path().join("lines"), "a\nb\n").unwrap();
-    for row in include_str!("exit_codes.tsv").lines() {
-        let (code, line) = row.split_once('\t').unwrap();
-        dir.expect(code.parse().unwrap(), line);
-    }
+    dir.expect_exit_codes(include_str!("exit_codes.tsv"));
 }
 
 #[test]

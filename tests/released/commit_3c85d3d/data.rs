@@ -7,23 +7,14 @@ use std::time::Duration;
 use thalweg::admin::{Severity, verify};
 use thalweg::consumer::ConsumedRecord;
 use thalweg::producer::ScheduledId;
-use thalweg::queue::{Delivery, Queue, QueueConfig, ShareConsumerConfig};
-use thalweg::simulation::{Background, SimulatedDisk};
-use thalweg::{
-    Broker, BrokerConfig, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, Timestamp, TopicPartition,
-};
+use thalweg::queue::{QueueConfig, ShareConsumerConfig};
+use thalweg::simulation::Background;
+use thalweg::{Broker, IsolationLevel, ProducerConfig, ProducerRecord, ReadOnlyBroker, TopicPartition};
+
+use crate::opened::{Opened, complete, take_all, values};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// A copy of a fixture, opened five minutes after it was written. Time passes only in `advance`.
-struct Opened {
-    broker: Broker,
-    disk: SimulatedDisk,
-    dir: tempfile::TempDir,
-    name: &'static str,
-    written_at: Timestamp,
-}
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/thalweg-3c85d3d").join(name)
@@ -36,68 +27,7 @@ fn copy(name: &str) -> tempfile::TempDir {
 }
 
 fn both() -> impl Iterator<Item = Opened> {
-    ["closed", "killed"].into_iter().map(|name| {
-        let written_at: Timestamp = fs::read_to_string(fixture(name).join("time.txt")).unwrap().trim().parse().unwrap();
-        let (disk, dir) = (SimulatedDisk::new(), copy(name));
-        disk.clock().set_wall_clock(written_at + 5 * 60_000 - disk.clock().timestamp());
-        let broker = disk.open_broker(dir.path(), BrokerConfig::new()).unwrap();
-        Opened { broker, disk, dir, name, written_at }
-    })
-}
-
-impl Opened {
-    /// Lets time pass, and runs the background work that is due.
-    fn advance(&self, time: Duration) {
-        self.disk.clock().advance(time);
-        for _ in 0..10 {
-            Background::of(&self.broker).run_timers();
-            Background::of(&self.broker).flush();
-            self.disk.clock().advance(Duration::from_secs(1));
-        }
-    }
-
-    fn reopen(mut self) -> Self {
-        self.broker.close().unwrap();
-        self.broker = self.disk.open_broker(self.dir.path(), BrokerConfig::new()).unwrap();
-        self
-    }
-
-    fn records(&self, topic: &str, partition: i32, level: IsolationLevel) -> Vec<ConsumedRecord> {
-        let mut consumer = self.broker.consumer(thalweg::ConsumerConfig::new().isolation_level(level)).unwrap();
-        let partitions = [TopicPartition::new(topic, partition)];
-        consumer.assign(&partitions).unwrap();
-        consumer.seek_to_beginning(&partitions).unwrap();
-        let mut records = Vec::new();
-        for _ in 0..5 {
-            records.extend(consumer.poll(Duration::from_millis(10)).unwrap().iter().map(ConsumedRecord::from));
-        }
-        records
-    }
-
-    fn committed(&self, group: &str) -> Option<i64> {
-        Some(self.broker.group(group).unwrap().offsets[0].committed.as_ref()?.offset())
-    }
-}
-
-/// Takes all jobs that can run now, sorted by their text.
-fn take_all(queue: &Queue) -> Vec<Delivery> {
-    let mut jobs: Vec<_> = std::iter::from_fn(|| queue.take(Duration::from_millis(10)).unwrap()).collect();
-    jobs.sort_by(|a, b| a.value().cmp(b.value()));
-    jobs
-}
-
-/// Completes all jobs that can run now. Returns each as `text/delivery count`.
-fn complete(queue: &Queue) -> Vec<String> {
-    let complete = |job: Delivery| {
-        let shown = format!("{}/{}", job.text(), job.delivery_count());
-        job.accept().wait().unwrap();
-        shown
-    };
-    take_all(queue).into_iter().map(complete).collect()
-}
-
-fn values<'a>(records: impl IntoIterator<Item = &'a ConsumedRecord>) -> Vec<&'a str> {
-    records.into_iter().map(|record| str::from_utf8(record.value.as_deref().unwrap_or_default()).unwrap()).collect()
+    ["closed", "killed"].into_iter().map(|name| Opened::new(name, &fixture(name), copy(name)))
 }
 
 #[track_caller]

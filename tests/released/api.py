@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
-"""Writes the files of api/, except mod.rs, from the rustdoc JSON (format 57) of a release.
+"""Writes the files of a release's api/, except mod.rs, from its rustdoc JSON (format 57).
 
 In a checkout of the release:
 
-    RUSTC_BOOTSTRAP=thalweg cargo rustdoc --lib --features async,avro,kafka,metrics,serde,server,simulation,zstd \\
+    RUSTC_BOOTSTRAP=thalweg cargo rustdoc --lib --features async,avro,cron,kafka,metrics,serde,server,simulation,zstd \\
         -- -Z unstable-options --output-format json --document-hidden-items
-    api.py target/doc/thalweg.json OUT_DIR && cargo fmt
+    api.py target/doc/thalweg.json OUT_DIR [EARLIER_JSON] && cargo fmt
+
+Leave out the features that the release does not have. With the JSON of the previous release, only the additions are written.
 """
 import collections
 import json
 import re
+import subprocess
 import sys
 import textwrap
 
@@ -22,7 +25,8 @@ AUTO = ["Send", "Sync", "Unpin", "UnwindSafe", "RefUnwindSafe"]
 UNNAMEABLE = {"Drop", "Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 IMPLIED = {"Copy": "Clone", "Eq": "PartialEq", "Ord": "PartialOrd"}
 # The tests always have the features async and simulation.
-FEATURES = {"kafka": "src/kafka", "server": "server|src/testing", "avro": "avro", "serde": "json"}
+FEATURES = {"kafka": "src/kafka", "server": "server|src/testing", "avro": "avro", "serde": "json",
+            "cron": "recurring"}
 
 
 def unpack(tagged):
@@ -197,7 +201,8 @@ def add_function(module, item, impl=None, trait=None):
         output = name_elided(output)
         generics = "['s, " + generics[1:] if generics else "['s]"
     if function["header"]["is_async"]:
-        output = f"impl Future<Output = {output}>" + ("" if "[" in head + generics else " + Send")
+        is_generic = "[" in head + generics or any("impl " in type for _, type in inputs)
+        output = f"impl Future<Output = {output}>" + ("" if is_generic else " + Send")
     arguments = ", ".join(f"{name}: {type}" for name, type in inputs)
     entry = f"fn {item['name']}{generics}({arguments})" + (f" -> {output}" if output != "()" else "") + where + ";"
     add(module, "const_functions" if function["header"]["is_const"] else "functions", head, own(entry))
@@ -225,18 +230,16 @@ def show_fields(ids):
 def add_shape(module, item):
     kind, it = unpack(item["inner"])
     begin(item)
-    lifetimes = ["'static" for param in it["generics"]["params"] if "lifetime" in param["kind"]]
-    is_generic = len(lifetimes) < len(it["generics"]["params"])
+    arguments = ["'static" if "lifetime" in param["kind"] else "u8" for param in it["generics"]["params"]]
     name, is_open = name_of(item["id"]), "non_exhaustive" in item["attrs"]
     if kind == "struct":
         shape, fields = unpack(it["kind"])
         if shape == "unit":
             add(module, "values", "", f"{name}: {name}")
         elif shape == "plain" and fields["fields"]:
-            assert not is_generic, name
-            head = name + (f"<{', '.join(lifetimes)}>" if lifetimes else "")
+            head = name + (f"<{', '.join(arguments)}>" if arguments else "")
             for field in show_fields(fields["fields"]):
-                field = re.sub(r"'[a-z]\b", "'static", field)
+                field = re.sub(r"\bT\b", "u8", re.sub(r"'[a-z]\b", "'static", field))
                 add(module, "fields" if is_open or fields["has_stripped_fields"] else "all_fields", head, field)
         else:
             assert shape == "plain" or not any(fields), name
@@ -291,6 +294,13 @@ for path in modules:
     if path[0] == "manual" and len(path) == 2:
         add("paths", "paths", "thalweg::manual", path[1])
 
+if sys.argv[2] == "--list":
+    json.dump([[*block, entry] for blocks in files.values() for block, entries in blocks.items() for entry in entries], sys.stdout)
+    sys.exit()
+earlier = set()
+for path in sys.argv[3:]:
+    earlier.update(map(tuple, json.loads(subprocess.check_output([sys.executable, __file__, path, "--list"]))))
+
 
 def wrap(entries, separator):
     glued = separator.join(entry.replace(" ", "\0") for entry in entries)
@@ -301,7 +311,10 @@ def wrap(entries, separator):
 for file, blocks in files.items():
     body = ""
     for (macro, head), entries in blocks.items():
-        separator = ", "
+        added = [entry for entry in entries if (macro, head, entry) not in earlier]
+        if not added:
+            continue
+        entries, separator = entries if macro.startswith("all_") else added, ", "
         if macro == "implements":
             entries = sorted(set(entries) - {IMPLIED.get(entry) for entry in entries})
             auto = [entry for entry in entries if entry in AUTO]
@@ -314,6 +327,8 @@ for file, blocks in files.items():
         elif len(line) > 120:
             line = f"{macro}! {{ {head}".rstrip() + f"\n{wrap(entries, separator)}\n}}"
         body += line + "\n"
+    if not body:
+        continue
     uses = collections.defaultdict(list)
     for path in sorted(file_imports[file] | {"crate::api::Plain"}):
         parent, name = path.rsplit("::", 1)
