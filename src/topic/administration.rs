@@ -364,4 +364,56 @@ mod tests {
             assert_eq!(task.runs.load(Ordering::SeqCst), 1, "change {number}");
         }
     }
+
+    /// Checks that the locks of topic changes are free when it is woken.
+    struct LockProbe {
+        topics: Arc<Topics>,
+        were_free: std::sync::OnceLock<bool>,
+    }
+
+    impl Wake for LockProbe {
+        fn wake(self: Arc<Self>) {
+            let is_free = self.topics.admin.try_lock().is_some();
+            self.were_free.set(is_free && self.topics.on_demand_creation.try_lock().is_some()).unwrap();
+        }
+    }
+
+    #[test]
+    fn no_waker_runs_under_the_locks_of_topic_changes() {
+        use crate::sys::{Fault, OperationKind, SimulatedDisk};
+
+        let changes: [fn(&Topics, &SimulatedDisk, &Waiter); 3] = [
+            // The topic file can be neither written nor restored, so the deletion fails the partition.
+            |topics, disk, _| {
+                disk.fail(Fault::of(OperationKind::Write).for_ever());
+                topics.delete("t", None, |_| Ok(())).unwrap_err();
+            },
+            // Higher layers wake their waiters when they delete a topic's state.
+            |topics, _, waiter| {
+                let delete_state = |_: &str| {
+                    waiter.wake();
+                    Ok(())
+                };
+                topics.delete("t", None, delete_state).unwrap();
+            },
+            |topics, _, waiter| {
+                let (admin, creation) = (topics.admin.lock(), topics.on_demand_creation.lock());
+                waiter.wake();
+                drop(admin);
+                drop(creation);
+            },
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+            let broker = disk.open_broker(dir.path(), crate::config::BrokerConfig::new()).unwrap();
+            let topics = &broker.engine().topics;
+            let topic = topics.create("t", 1, TopicConfig::new()).unwrap();
+            let probe = Arc::new(LockProbe { topics: Arc::clone(topics), were_free: std::sync::OnceLock::new() });
+            let waiter = Arc::<Waiter>::default();
+            topic.partitions[0].waiters().add_without_target(&waiter);
+            assert!(!waiter.poll(&Waker::from(Arc::clone(&probe))));
+            change(topics, &disk, &waiter);
+            assert_eq!(probe.were_free.get(), Some(&true), "change {number}");
+        }
+    }
 }

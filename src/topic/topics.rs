@@ -16,10 +16,10 @@ use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LastShutdown, Log, RetentionStats};
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering, RwLock};
+use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
 use crate::sys::{SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
-use crate::wait::{Deadlines, Waiters};
+use crate::wait::{Deadlines, Waiters, WakeDeferringMutex};
 
 /// The maximum number of partitions in one topic.
 pub const MAX_PARTITIONS: i32 = 10_000;
@@ -35,11 +35,11 @@ pub(crate) struct Topics {
     /// reused.
     pub(super) unreadable_topics: HashMap<String, Error>,
     /// Held while a topic is created, altered or deleted, and during a backup. On-demand creation does not take it.
-    pub(super) admin: Mutex<TopicAdminState>,
+    pub(super) admin: WakeDeferringMutex<TopicAdminState>,
     /// Held while a topic or a partition is created on first use, and while a topic is altered. It is a separate lock
     /// so that creation on first use need not wait for `admin`, which can be held for a long time. If both locks are
     /// needed, `admin` is locked first.
-    pub(super) on_demand_creation: Mutex<OnDemandCreationState>,
+    pub(super) on_demand_creation: WakeDeferringMutex<OnDemandCreationState>,
     /// Counts topic creations, alterations and deletions. It is incremented after each update of `by_name`. A stale
     /// value is harmless: it is the same as reading just before the update.
     topic_map_version: AtomicU64,
@@ -124,8 +124,8 @@ impl Topics {
             compaction,
             by_name: RwLock::new(topics),
             unreadable_topics,
-            admin: Mutex::new(TopicAdminState { closed: false, deletions, stray_partition_dirs: strays }),
-            on_demand_creation: Mutex::default(),
+            admin: WakeDeferringMutex::new(TopicAdminState { closed: false, deletions, stray_partition_dirs: strays }),
+            on_demand_creation: WakeDeferringMutex::default(),
             topic_map_version: AtomicU64::new(0),
             topic_change_waiters: Waiters::default(),
         };
@@ -193,8 +193,7 @@ impl Topics {
     /// Inserts or replaces the topic with this name, or removes it if `topic` is `None`. Then increments
     /// `topic_map_version`.
     ///
-    /// The caller holds the `admin` or `on_demand_creation` lock, and must wake `topic_change_waiters` after releasing
-    /// it, because a waker may run a task inline that changes a topic too.
+    /// The caller holds the `admin` or `on_demand_creation` lock, and must wake `topic_change_waiters` afterwards.
     pub(super) fn update_topic_map(&self, name: &str, topic: Option<&Arc<Topic>>) {
         let previous = match topic {
             Some(topic) => self.by_name.write().insert(Arc::clone(topic)),

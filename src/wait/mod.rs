@@ -7,11 +7,13 @@
 //!   [`Offload`] to run their blocking calls.
 //!
 //! The module stores nothing on disk. It holds none of its own locks while a waker or a callback runs, because that is
-//! application code and may call back into the crate. Callers are responsible for their own locks.
+//! application code and may call back into the crate. Callers are responsible for their own locks: they wake after
+//! unlocking, or use a [`WakeDeferringMutex`].
 
 mod block_on;
 mod completion;
 mod deadlines;
+mod deferral;
 mod due_queue;
 mod offload;
 mod oneshot;
@@ -27,6 +29,7 @@ mod waker;
 pub(crate) use block_on::block_on;
 pub(crate) use completion::{Completion, CompletionFuture};
 pub(crate) use deadlines::{DeadlineRegistration, Deadlines};
+pub(crate) use deferral::{WakeDeferringMutex, wake_or_defer};
 pub(crate) use due_queue::DueQueue;
 pub(crate) use offload::Offload;
 pub(crate) use oneshot::OneShot;

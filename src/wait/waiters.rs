@@ -16,6 +16,7 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use crate::sync::{Arc, AtomicI64, AtomicUsize, Condvar, Mutex, Ordering, fence};
+use crate::wait::wake_or_defer;
 
 /// A thread or an async task that waits on one or more [`Waiters`] lists.
 #[derive(Debug)]
@@ -75,7 +76,7 @@ impl Waiter {
         };
         self.woken.notify_all();
         if let Some(waker) = waker {
-            waker.wake();
+            wake_or_defer(waker);
         }
     }
 
