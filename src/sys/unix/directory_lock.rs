@@ -54,6 +54,11 @@ impl DirectoryLock {
         }
     }
 
+    /// Returns the present identity of the lock file, for [`is_lock_file_in_place`].
+    pub(super) fn current_file_id(&self) -> Option<DeviceAndInode> {
+        device_and_inode(&self.file)
+    }
+
     /// Creates and locks the lock file again if it was removed or replaced. This is done only if `meta.properties`
     /// (`files.marker`), the second file that this process has locked, is still the same file.
     ///
@@ -73,7 +78,10 @@ impl DirectoryLock {
             return Err(LockFailure::Io(io::ErrorKind::NotFound.into()));
         }
         match lock_file(dir, files.lock) {
-            Ok(file) => (self.file_id, self.file) = (device_and_inode(&file), file),
+            Ok(file) => {
+                self.file_id = device_and_inode(&file);
+                unlock_file(&std::mem::replace(&mut self.file, file)); // it may be moved back, and a child may have it open
+            }
             Err(LockFailure::Held(pid)) => return Err(LockFailure::Held(pid)),
             Err(LockFailure::Io(_)) => {} // for example a full disk; the marker is still locked
         }
@@ -87,11 +95,15 @@ impl Drop for DirectoryLock {
     /// because the lock belongs to its parent.
     fn drop(&mut self) {
         if self.fork_guard.is_current() {
-            unlock_records(&self.file);
-            let _ = self.file.unlock();
+            unlock_file(&self.file);
             let _ = self.locked_marker_file.as_ref().map(File::unlock);
         }
     }
+}
+
+fn unlock_file(file: &File) {
+    unlock_records(file);
+    let _ = file.unlock();
 }
 
 fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
@@ -130,6 +142,13 @@ fn lock_marker(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Option<File>, Lo
 fn open(dir: BorrowedFd<'_>, name: &str, flags: OFlags) -> io::Result<File> {
     let open = || openat(dir, name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
     Ok(File::from(retry_on_intr(open)?))
+}
+
+/// Returns whether the lock file still has the identity `known`. It treats errors like [`is_same_file`].
+#[allow(clippy::unnecessary_cast, reason = "the field types vary by platform")]
+pub(super) fn is_lock_file_in_place(dir: BorrowedFd<'_>, files: LockFiles, known: DeviceAndInode) -> bool {
+    statat(dir, files.lock, AtFlags::empty())
+        .map_or_else(|error| error != Errno::NOENT, |found| known == (found.st_dev as u64, found.st_ino as u64))
 }
 
 /// Returns whether `name` still refers to `file`. Errors other than `ENOENT` count as true, because the process may
@@ -184,6 +203,19 @@ mod tests {
         drop(locked);
         lock(&dir).unwrap(); // the copies simulate a child between fork and exec
         drop(copies);
+    }
+
+    #[test]
+    fn replaced_lock_file_is_unlocked_even_if_its_descriptor_was_duplicated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, moved) = (dir.path().join(".lock"), dir.path().join("moved"));
+        let mut locked = lock(&dir).unwrap();
+        let _copy_in_child = locked.file.try_clone().unwrap();
+        std::fs::rename(&path, &moved).unwrap();
+        locked.relock_if_lock_file_replaced(File::open(dir.path()).unwrap().as_fd(), FILES).unwrap();
+        drop(locked);
+        std::fs::rename(&moved, &path).unwrap();
+        lock(&dir).unwrap();
     }
 
     /// Defends D18.

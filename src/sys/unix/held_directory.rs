@@ -9,11 +9,12 @@ use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 use std::{fmt, io};
 
+use arc_swap::ArcSwapOption;
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
-use super::directory_lock::{DeviceAndInode, DirectoryLock, device_and_inode, is_other_file};
+use super::directory_lock::{DeviceAndInode, DirectoryLock, device_and_inode, is_lock_file_in_place, is_other_file};
 use super::directory_scope::DirectoryScope;
 use super::process::ForkGuard;
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -35,6 +36,10 @@ pub(crate) struct PinnedDirectory {
     files: LockFiles,
     /// The directory lock. `None` before locking and after release.
     lock: Mutex<Option<DirectoryLock>>,
+    /// The identity of the lock file, written under `lock`. The frequent checks of the ownership compare it instead of taking
+    /// `lock`, because a child that is forked while that mutex is held can never close its copies of the locked files. A stale
+    /// value only sends a check to the mutex.
+    lock_file_id: ArcSwapOption<DeviceAndInode>,
     /// The identity of each subdirectory at its first access. `None` if the file system has no stable identities.
     subdirs: Mutex<HashMap<OsString, Option<DirIdentity>>>,
     /// Set once the data directory was replaced or this process lost its lock, and describes what happened. All further
@@ -84,6 +89,7 @@ impl PinnedDirectory {
             dir,
             files,
             lock: Mutex::new(None),
+            lock_file_id: ArcSwapOption::empty(),
             subdirs: Mutex::default(),
             ownership_lost_reason: OnceLock::new(),
             fork_guard: ForkGuard::current(),
@@ -103,8 +109,13 @@ impl PinnedDirectory {
     /// Locks the directory until [`release`](PinnedDirectory::release) is called. Fails immediately if it is already
     /// locked.
     pub(crate) fn lock(&self) -> Result<(), LockFailure> {
-        *self.lock.lock() = Some(DirectoryLock::acquire(self.dir.as_fd(), self.files)?);
+        let acquired = DirectoryLock::acquire(self.dir.as_fd(), self.files)?;
+        self.publish_lock_file_id(self.lock.lock().insert(acquired));
         Ok(())
+    }
+
+    fn publish_lock_file_id(&self, lock: &DirectoryLock) {
+        self.lock_file_id.store(lock.current_file_id().map(Arc::new));
     }
 
     /// Locks `meta.properties` as a second lock on the data directory, if that file was created after the directory was
@@ -141,6 +152,11 @@ impl PinnedDirectory {
     /// the check. A lock file that was removed is created and locked again if possible.
     pub(super) fn check_ownership(&self) -> io::Result<()> {
         self.check_not_lost_or_forked()?;
+        let known = self.lock_file_id.load().as_deref().copied();
+        if known.is_some_and(|known| !self.is_replaced() && is_lock_file_in_place(self.dir.as_fd(), self.files, known))
+        {
+            return Ok(());
+        }
         let mut lock = self.lock.lock();
         let Some(lock) = lock.as_mut() else { return Ok(()) };
         let reason = if self.is_replaced() {
@@ -158,7 +174,10 @@ impl PinnedDirectory {
             }
         } else {
             match lock.relock_if_lock_file_replaced(self.dir.as_fd(), self.files) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    self.publish_lock_file_id(lock);
+                    return Ok(());
+                }
                 Err(LockFailure::Io(_)) => "the files of the data directory were removed or replaced".to_owned(),
                 Err(LockFailure::Held(pid)) => {
                     let pid = pid.map_or(String::new(), |pid| format!(" {pid}"));
@@ -314,3 +333,27 @@ fn has_stable_inodes(_dir: &File) -> bool {
 }
 
 const DIRECTORY_REPLACED_MESSAGE: &str = "another directory was put in the place of the one that was opened";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A child that is forked while the mutex is locked cannot close its copies of the locked files.
+    #[test]
+    fn ownership_check_locks_no_mutex_while_the_lock_file_is_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let pinned = PinnedDirectory::open(dir.path(), LockFiles { lock: ".lock", marker: "mark" }).unwrap();
+        pinned.lock().unwrap();
+        for _ in 0..2 {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            std::thread::scope(|scope| {
+                let _held = pinned.lock.lock();
+                scope.spawn(|| sender.send(pinned.check_ownership().is_ok()));
+                assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(20)), Ok(true));
+            });
+            fs::remove_file(dir.path().join(".lock")).unwrap();
+            pinned.check_ownership().unwrap();
+            assert!(dir.path().join(".lock").exists());
+        }
+    }
+}
