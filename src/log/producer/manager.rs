@@ -36,14 +36,14 @@ use super::aborted_txns::read_marker;
 use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name, snapshot_offset};
 pub(in crate::log) use super::state::LastProducerBatch;
 use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
 use crate::log::view::SegmentList;
 use crate::record::{Batch, BatchHeader, BatchStamp, ControlType, EndTransaction, RecordIter};
 use crate::segment::{ReadFailure, Segment, SegmentReader};
 use crate::sync::Arc;
-use crate::sys::{OpenMode, SyncPoint};
+use crate::sys::{OpenMode, SyncPoint, is_disk_full_error};
 use crate::types::{FilePos, Offset, Timestamp};
 
 /// Maximum size of a snapshot that is read, in bytes. It holds roughly ten million producers.
@@ -450,15 +450,23 @@ fn replay_producers(
 /// Makes the producer state of the segments that lie entirely below `log_start` durable. Call it before that log start
 /// offset is stored, because the next open deletes those segments even if this process does not.
 ///
-/// A failure is only logged, because a full disk must not prevent deletions.
-pub(in crate::log) fn sync_snapshot_before_deletion(log: &Log, log_start: Offset, now: Timestamp) {
+/// # Errors
+///
+/// A disk error, after which the segments must stay. A lack of space is only logged, because deletions are the way out of it.
+pub(in crate::log) fn sync_snapshot_before_deletion(log: &Log, log_start: Offset, now: Timestamp) -> Result<()> {
     let _sealing = log.checkpointer.lock_for_sealing(); // so that no snapshot is written or deleted meanwhile
     let view = log.view.load_full();
     let kept = view.segments_from(log_start);
     let deleted = view.segments().get(..view.segments().len() - kept.len()).unwrap_or_default();
-    let Some(first_base) = kept.first().map(|first| first.base()).filter(|_| !deleted.is_empty()) else { return };
-    if let Err(error) = sync_oldest_snapshot_from(log, deleted, first_base, now) {
-        tracing::warn!("a power cut can lose the state of producers whose records are being deleted: {error}");
+    let Some(first_base) = kept.first().map(|first| first.base()).filter(|_| !deleted.is_empty()) else {
+        return Ok(());
+    };
+    match sync_oldest_snapshot_from(log, deleted, first_base, now) {
+        Err(error) if *error.kind() == ErrorKind::StorageFull => {
+            tracing::warn!("a power cut can lose the state of producers whose records are being deleted: {error}");
+            Ok(())
+        }
+        synced => synced,
     }
 }
 
@@ -475,7 +483,17 @@ fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Of
         let pending = producers.pending_snapshot.as_ref().filter(|(offset, _)| *offset == first_base);
         (producers.snapshot_offsets.clone(), pending.map(|(_, states)| states.clone()))
     };
-    let existing = offsets.iter().copied().find(|offset| usable.contains(offset));
+    let mut existing = None;
+    for offset in offsets.iter().copied().filter(|offset| usable.contains(offset)) {
+        if log.writer.lock().producers().synced_snapshot_offset == Some(offset) {
+            return Ok(());
+        }
+        // A snapshot whose pages were dropped after a failed write-back is unreadable, and is rebuilt below.
+        if log.context.read_snapshot(offset, now)?.is_ok() {
+            existing = Some(offset);
+            break;
+        }
+    }
     let offset = existing.unwrap_or(first_base);
     let LogContext { disk, dir, .. } = &log.context;
     let path = dir.join(snapshot_name(offset));
@@ -488,7 +506,15 @@ fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Of
         log.context.write_snapshot_file(offset, &encode_snapshot(&states)).map_err(io_error)?;
         log.writer.lock().producers().add_snapshot_offset(offset);
     }
-    disk.open(&path, OpenMode::Write).and_then(|file| file.sync(SyncPoint::ProducerSnapshot)).map_err(io_error)?;
+    let file = disk.open(&path, OpenMode::Write).map_err(io_error)?;
+    if existing.is_some() {
+        // A failed sync leaves the pages clean, so that the next one would succeed without writing them.
+        match log.context.snapshot_bytes(offset).and_then(|content| file.write_at(&content, 0)) {
+            Err(error) if is_disk_full_error(&error) => {} // on a copy-on-write file system; the sync may still succeed
+            rewritten => rewritten.map_err(io_error)?,
+        }
+    }
+    file.sync(SyncPoint::ProducerSnapshot).map_err(io_error)?;
     disk.sync_dir(dir, SyncPoint::ProducerSnapshot).map_err(io_error)?;
     log.writer.lock().producers().synced_snapshot_offset = Some(offset);
     Ok(())

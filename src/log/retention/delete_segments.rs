@@ -327,7 +327,7 @@ fn remove_records_below(log: &Log, to: Offset, now: Timestamp) -> Result<Retenti
         Err(error) if error.is_retriable() => false, // the start still advances, and the next run deletes the file
         has_rolled => has_rolled?,
     };
-    sync_snapshot_before_deletion(log, to, now);
+    sync_snapshot_before_deletion(log, to, now)?;
     let is_segment_base = log.view.load().segments().iter().any(|segment| segment.base() == to);
     if moves_start && is_segment_base {
         log.unverified_tail.verify_on_disk(log)?;

@@ -636,6 +636,39 @@ fn retry_is_deduplicated_after_record_deletion_and_power_cut() {
     }
 }
 
+/// The deletion is repeated after a failure at each of its disk operations.
+#[test]
+#[cfg(feature = "simulation")]
+fn retry_is_deduplicated_after_a_disk_error_during_record_deletion() {
+    use crate::simulation::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
+
+    let kinds = [OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir];
+    for (kind, skipped) in kinds.into_iter().flat_map(|kind| [(kind, 0), (kind, 1)]) {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let (data, after) = (dir.path().join("data"), dir.path().join("after"));
+        std::fs::create_dir(&data).unwrap();
+        let config = small_segments().durability(crate::types::Durability::Os);
+        let context = LogContext { disk: Arc::new(disk.clone()), ..log_context(&data, config.clone()) };
+        let (log, _) = Log::open(context, LastShutdown::Crash).unwrap();
+        fill(&log, 2);
+        for sequence in 0..9 {
+            append_from(&log, 8, 0, sequence * 4, 4).unwrap();
+        }
+        log.sync_to(log.log_end()).unwrap();
+        log.seal_rolled_segments().unwrap();
+        let last_base = log.view.load().active().base();
+
+        disk.fail(Fault::of(kind).after(skipped));
+        if log.delete_records(last_base, NOW).is_err() {
+            let _ = log.delete_records(last_base, NOW); // the first error may have failed the log
+        }
+        let cut = Cut { at: disk.operations(), survival: Survival::Nothing, seed: 0 };
+        assert!(disk.cut(&cut).write(&data, &after).unwrap());
+        let retry = append(&open_with(&after, config, LastShutdown::Crash), 2).unwrap();
+        assert!(retry.is_duplicate, "{kind:?} failed after {skipped}");
+    }
+}
+
 #[cfg(feature = "simulation")]
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
