@@ -6,6 +6,8 @@
 
 pub(super) mod compaction;
 pub(super) mod groups;
+#[cfg(test)]
+mod repeated_deletion_tests;
 mod scheduled;
 pub(super) mod share_groups;
 mod topic_changes;

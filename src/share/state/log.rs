@@ -419,12 +419,14 @@ impl StateLog {
         self.topic.partition_for(&key.partitioning_key())
     }
 
-    /// Syncs every writable partition of the state topic. A deletion needs this, because it writes no tombstone for state that
-    /// a killed process has deleted, although that process may not have synced its own.
+    /// Syncs the state topic. A deletion needs this, because it writes no tombstone for state that a killed process has deleted,
+    /// although that process may not have synced its own. A failed partition is an error if it may hold such a tombstone.
     pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
         let Ok(Some(topic)) = self.existing_topic() else { return Ok(()) }; // nothing was replayed from an unreadable topic
-        let is_writable = |partition: &&Arc<Partition>| partition.log().is_ok_and(|log| log.check_not_failed().is_ok());
-        topic.partitions().iter().filter(is_writable).try_for_each(|partition| partition.sync_to(partition.log_end()?))
+        let is_needed = |partition: &&Arc<Partition>| {
+            partition.log().is_ok_and(|log| log.check_not_failed().is_ok() || log.has_unverified_tail())
+        };
+        topic.partitions().iter().filter(is_needed).try_for_each(|partition| partition.sync_to(partition.log_end()?))
     }
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {
