@@ -237,6 +237,11 @@ impl Log {
         self.fatal_error.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
+    /// Returns the error of the first range of offsets that recovery found unreadable, if there is one.
+    pub(crate) fn check_not_damaged(&self) -> Result<()> {
+        self.view.damaged_ranges().first().map_or(Ok(()), |damaged| Err(damaged.error.clone()))
+    }
+
     /// Marks the log as failed, so that it rejects all further appends. Keeps and returns the first such error.
     pub(crate) fn mark_failed(&self, error: Error) -> Error {
         self.context.open_files.running_marker.remove(); // forces full recovery at the next open

@@ -16,6 +16,7 @@
 //! topic with default settings and unlimited retention.
 
 mod administration;
+mod availability;
 mod background;
 mod directory;
 mod fetch;
@@ -28,6 +29,7 @@ mod topic_map;
 mod topic_name;
 mod topics;
 
+pub(crate) use availability::{Availability, none_if_unknown};
 pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome};
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
