@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
-use crate::commands::{bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users};
+use crate::commands::{backup, bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users};
 use crate::output::Output;
 #[cfg(unix)]
 use crate::ownership::ForeignDirectory;
@@ -70,7 +70,7 @@ pub(crate) enum Command {
     Groups(groups::Groups),
     Queue(queue::Queue),
     Log(log::Log),
-    Backup(log::Backup),
+    Backup(backup::Backup),
     Verify(log::Verify),
     #[cfg(feature = "mirror")]
     Mirror(mirror::Mirror),

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use thalweg::ErrorKind;
 use thalweg::admin::{
-    DumpOptions, RecoveryReport, RepairOptions, RepairStep, Severity, Verification, dump, repair, verify, verify_live,
+    DumpOptions, RepairOptions, RepairStep, Severity, Verification, dump, repair, verify, verify_live,
 };
-use thalweg::{Broker, ErrorKind};
 
+use super::backup::Backup;
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
 use crate::output::{Output, notice};
@@ -70,13 +71,6 @@ enum LogCommand {
 #[derive(Args, Debug)]
 pub(crate) struct Verify {}
 
-/// Write a consistent backup of the data directory
-#[derive(Args, Debug)]
-pub(crate) struct Backup {
-    /// The directory for the backup, which must be empty or not exist
-    target: PathBuf,
-}
-
 /// Returns whether the directory could not be locked, because an application has it open or because this user cannot
 /// write to it.
 fn is_directory_in_use_error(error: &thalweg::Error) -> bool {
@@ -86,12 +80,6 @@ fn is_directory_in_use_error(error: &thalweg::Error) -> bool {
 
 fn io_error_kind(error: &thalweg::Error) -> Option<io::ErrorKind> {
     std::error::Error::source(error)?.downcast_ref::<io::Error>().map(io::Error::kind)
-}
-
-fn has_lost_records(recovery: &RecoveryReport) -> bool {
-    recovery.partitions.iter().any(|partition| {
-        partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
-    })
 }
 
 impl Log {
@@ -220,28 +208,5 @@ impl Verify {
         let totals = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
             "records": found.records, "bytes": found.bytes, "findings": found.findings.len()});
         out.report(&totals, found).and_then(|()| out.flush())
-    }
-}
-
-impl Backup {
-    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        let (copied, loss) = common.change(|broker| {
-            // A running application has made its recovery itself.
-            let loss = broker.broker().map(Broker::recovery).filter(|recovery| has_lost_records(recovery)).map(|recovery| {
-                format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
-            });
-            let copied = broker.checkpoint(&self.target).map_err(|error| {
-                let is_denied = broker.broker().is_none() && io_error_kind(&error) == Some(io::ErrorKind::PermissionDenied);
-                let hint = if is_denied { "; the running application writes the backup, so its user needs access to the target" } else { "" };
-                CommandError::from(error).append_to_message(hint)
-            })?;
-            Ok((copied, loss))
-        })?;
-        let (mut out, bytes) = (common.output(), copied.copied_bytes + copied.linked_bytes);
-        let object = json!({"target": self.target.to_string_lossy(), "topics": copied.topics, "bytes": bytes, "complete": loss.is_none()});
-        let printed = out
-            .report(&object, format!("{} topics, {}, in {}", copied.topics, bytes_text(bytes), self.target.display()))
-            .and_then(|()| out.flush());
-        if loss.is_some() { Err(CommandError::Damage(loss)) } else { Ok(printed?) }
     }
 }

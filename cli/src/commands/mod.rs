@@ -1,5 +1,6 @@
 //! The subcommands, one per file.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod consume;
 pub(crate) mod groups;
