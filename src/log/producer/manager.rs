@@ -396,8 +396,13 @@ impl LogContext {
     ///
     /// A retriable I/O error, such as a lack of file descriptors. The snapshot may then still be valid.
     fn read_snapshot(&self, offset: Offset, now: Timestamp) -> Result<std::result::Result<ProducerStates, String>> {
+        Ok(self.read_snapshot_content(offset)?.and_then(|bytes| parse_producer_states(&bytes, offset, now)))
+    }
+
+    /// Like [`read_snapshot`](Self::read_snapshot), without parsing the content.
+    fn read_snapshot_content(&self, offset: Offset) -> Result<std::result::Result<Vec<u8>, String>> {
         match self.snapshot_bytes(offset) {
-            Ok(bytes) => Ok(parse_producer_states(&bytes, offset, now)),
+            Ok(bytes) => Ok(Ok(bytes)),
             Err(error) => {
                 let reason = error.to_string();
                 let path = self.dir.join(snapshot_name(offset));
@@ -489,12 +494,14 @@ fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Of
             return Ok(());
         }
         // A snapshot whose pages were dropped after a failed write-back is unreadable, and is rebuilt below.
-        if log.context.read_snapshot(offset, now)?.is_ok() {
-            existing = Some(offset);
+        if let Ok(content) = log.context.read_snapshot_content(offset)?
+            && parse_producer_states(&content, offset, now).is_ok()
+        {
+            existing = Some((offset, content));
             break;
         }
     }
-    let offset = existing.unwrap_or(first_base);
+    let offset = existing.as_ref().map_or(first_base, |(offset, _)| *offset);
     let LogContext { disk, dir, .. } = &log.context;
     let path = dir.join(snapshot_name(offset));
     let io_error = |error| Error::io("write the producer snapshot", &path, error).in_partition(log.partition());
@@ -507,15 +514,14 @@ fn sync_oldest_snapshot_from(log: &Log, deleted: &[Arc<Segment>], first_base: Of
         log.writer.lock().producers().add_snapshot_offset(offset);
     }
     let file = disk.open(&path, OpenMode::Write).map_err(io_error)?;
-    if existing.is_some() {
-        // A failed sync leaves the pages clean, so that the next one would succeed without writing them.
-        match log.context.snapshot_bytes(offset).and_then(|content| file.write_at(&content, 0)) {
-            Err(error) if is_disk_full_error(&error) => {} // on a copy-on-write file system; the sync may still succeed
-            rewritten => rewritten.map_err(io_error)?,
-        }
-    }
+    // A failed sync leaves the pages clean, so that the next one would succeed without writing them.
+    let rewritten = match existing.map_or(Ok(()), |(_, content)| file.write_at(&content, 0)) {
+        Err(error) if !is_disk_full_error(&error) => return Err(io_error(error)),
+        rewritten => rewritten, // on a full copy-on-write file system, the sync may still help, but proves nothing
+    };
     file.sync(SyncPoint::ProducerSnapshot).map_err(io_error)?;
     disk.sync_dir(dir, SyncPoint::ProducerSnapshot).map_err(io_error)?;
+    rewritten.map_err(io_error)?;
     log.writer.lock().producers().synced_snapshot_offset = Some(offset);
     Ok(())
 }

@@ -676,3 +676,26 @@ fn copy(from: &Path, to: &Path) {
         std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
     }
 }
+
+/// After a failed sync, only a rewrite brings the snapshot to the device.
+#[test]
+#[cfg(all(unix, feature = "simulation"))]
+fn snapshot_whose_rewrite_found_no_space_is_synced_again() {
+    use crate::log::producer::manager::sync_snapshot_before_deletion;
+    use crate::simulation::{Fault, OperationKind, SimulatedDisk, SyncPoint};
+
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let context = LogContext { disk: Arc::new(disk.clone()), ..log_context(dir.path(), small_segments()) };
+    let (log, _) = Log::open(context, LastShutdown::Crash).unwrap();
+    for sequence in 0..12 {
+        append_from(&log, 8, 0, sequence * 4, 4).unwrap();
+    }
+    log.sync_to(log.log_end()).unwrap();
+    log.seal_rolled_segments().unwrap();
+    disk.fail(Fault::of(OperationKind::Write).errno(libc::ENOSPC));
+    let syncs = [(); 3].map(|()| {
+        sync_snapshot_before_deletion(&log, log.active_segment_base_offset(), NOW).unwrap();
+        disk.count(SyncPoint::ProducerSnapshot)
+    });
+    assert_eq!(syncs, [2, 4, 4]);
+}
