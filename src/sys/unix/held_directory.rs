@@ -157,6 +157,7 @@ impl PinnedDirectory {
         {
             return Ok(());
         }
+        let _no_fork = self.fork_guard.delay_forks(); // a child could close neither the old nor the new lock file
         let mut lock = self.lock.lock();
         let Some(lock) = lock.as_mut() else { return Ok(()) };
         let reason = if self.is_replaced() {

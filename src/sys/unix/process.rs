@@ -1,6 +1,6 @@
 //! Detection of forked child processes.
 
-use crate::sync::{AtomicU64, OnceLock, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, OnceLock, Ordering};
 
 /// Identifies the process that created this value, in order to detect use after `fork`.
 ///
@@ -24,6 +24,29 @@ unsafe extern "C" {
 
 extern "C" fn on_fork() {
     FORKS.fetch_add(1, Ordering::Relaxed);
+    unlock_forks();
+}
+
+/// The lock that a thread holds while it forks or has a [`ForkDelay`]. It is a plain flag, so that a child can release it.
+static IS_FORK_LOCKED: AtomicBool = AtomicBool::new(false);
+
+extern "C" fn lock_forks() {
+    while IS_FORK_LOCKED.swap(true, Ordering::Acquire) {
+        std::thread::sleep(std::time::Duration::from_micros(100));
+    }
+}
+
+extern "C" fn unlock_forks() {
+    IS_FORK_LOCKED.store(false, Ordering::Release);
+}
+
+/// Makes `fork` in other threads wait until this value is dropped. It is meant for a few system calls on a rare path.
+pub(super) struct ForkDelay(());
+
+impl Drop for ForkDelay {
+    fn drop(&mut self) {
+        unlock_forks();
+    }
 }
 
 impl ForkGuard {
@@ -31,12 +54,18 @@ impl ForkGuard {
     pub(crate) fn current() -> Self {
         static HANDLER_REGISTERED: OnceLock<()> = OnceLock::new();
         HANDLER_REGISTERED.get_or_init(|| {
-            // SAFETY: the handler takes no arguments and exists for the life of the program. It only increments an
-            // atomic, which is allowed in a forked child regardless of what the parent's threads were doing. The call
-            // fails only if memory is exhausted, and forks then remain undetected.
-            let _ = unsafe { pthread_atfork(None, None, Some(on_fork)) };
+            // SAFETY: the handlers take no arguments and exist for the life of the program. The child's only changes
+            // atomics, which is allowed regardless of what the parent's threads were doing. The call fails only if memory
+            // is exhausted, and forks then remain undetected.
+            let _ = unsafe { pthread_atfork(Some(lock_forks), Some(unlock_forks), Some(on_fork)) };
         });
         ForkGuard(FORKS.load(Ordering::Relaxed))
+    }
+
+    /// Waits for a fork that is in progress, and delays further ones.
+    pub(super) fn delay_forks(self) -> ForkDelay {
+        lock_forks();
+        ForkDelay(())
     }
 
     /// Returns whether the caller runs in the process that created this value. Costs one atomic load.
@@ -58,6 +87,30 @@ const FORKED_MESSAGE: &str = "the broker cannot be used in a forked child proces
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn child_is_never_forked_while_forks_are_delayed() {
+        let (is_inside, started) = (AtomicBool::new(true), std::sync::Barrier::new(2));
+        let delay = ForkGuard::current().delay_forks();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                started.wait();
+                let mut status = -1;
+                // SAFETY: the child only reads an atomic and calls `_exit`, and `status` outlives the wait.
+                unsafe {
+                    match libc::fork() {
+                        0 => libc::_exit(i32::from(is_inside.load(Ordering::SeqCst))),
+                        child => libc::waitpid(child, &raw mut status, 0),
+                    }
+                };
+                assert_eq!(status, 0);
+            });
+            started.wait();
+            (0..100).for_each(|_| std::thread::yield_now());
+            is_inside.store(false, Ordering::SeqCst);
+            drop(delay);
+        });
+    }
 
     #[test]
     fn forked_child_is_detected() {
