@@ -80,8 +80,12 @@ impl ClockHistoryFile {
         Some(if is_same_boot { history } else { history.rebase_uptimes_after_reboot(now) })
     }
 
-    /// Replaces the file, durably if `should_sync` is set. A failure is only logged.
-    pub(in crate::topic) fn store(&self, ClockHistory { last, jumps, last_forward }: &ClockHistory, should_sync: bool) {
+    /// Replaces the file, durably if `should_sync` is set. Returns whether that has succeeded, and logs a failure.
+    pub(in crate::topic) fn store(
+        &self,
+        ClockHistory { last, jumps, last_forward }: &ClockHistory,
+        should_sync: bool,
+    ) -> bool {
         let boot = self.boot.as_deref().unwrap_or_default();
         let mut text =
             format!("version=1\nboot={boot}\nwall-ms={}\nuptime-ms={}\n", last.wall, last.uptime.as_millis());
@@ -105,11 +109,13 @@ impl ClockHistoryFile {
             self.disk.rename(&temp_path, &self.dir.join(WALL_CLOCK_FILE))?;
             if should_sync { self.disk.sync_dir(&self.dir, SyncPoint::ClocksName) } else { Ok(()) }
         };
-        if let Err(error) = store() {
+        let stored = store();
+        if let Err(error) = &stored {
             tracing::warn!(
                 "could not write the wall-clock file, so the next process may not detect a clock jump: {error}"
             );
         }
+        stored.is_ok()
     }
 }
 

@@ -30,6 +30,8 @@ use crate::types::Timestamp;
 pub(in crate::topic) struct ClockJumpDetector {
     history: Mutex<ClockHistory>,
     file: ClockHistoryFile,
+    /// The uptime at which a failed write of a jump is repeated. It is locked after `history`.
+    retry_at: Mutex<Option<Duration>>,
 }
 
 #[derive(Clone, Debug)]
@@ -167,21 +169,27 @@ impl ClockJumpDetector {
             found => (ClockHistory::new(now), found.and_then(Result::err)),
         };
         history.update(now);
-        file.store(&history, history.last_forward.is_some() || !history.jumps.is_empty()); // sync if it replaces a file that may record a jump
-        (ClockJumpDetector { history: Mutex::new(history), file }, damaged)
+        let is_stored = file.store(&history, history.last_forward.is_some() || !history.jumps.is_empty()); // sync if it replaces a file that may record a jump
+        let retry_at = Mutex::new((!is_stored && !history.jumps.is_empty()).then_some(now.uptime));
+        (ClockJumpDetector { history: Mutex::new(history), file, retry_at }, damaged)
     }
 
     /// Checks whether the wall clock has jumped, and returns the times that retention and expiry must use. A new jump
-    /// is written to the `wall-clock` file and synced before this returns. If that write fails, the error is only
-    /// logged.
+    /// is written to the `wall-clock` file and synced before this returns. If that write fails, later calls repeat it,
+    /// because a reboot would otherwise end the probation.
     pub(in crate::topic) fn check(&self, clock: &dyn Clock) -> ClockCheckResult {
         let mut history = self.history.lock();
-        if history.update(ClockReading::read(clock)) {
-            self.file.store(&history, true); // durable before any decision uses the new time, so the next process agrees
+        let (now, mut retry_at) = (ClockReading::read(clock), self.retry_at.lock());
+        if history.update(now) || retry_at.is_some_and(|at| at <= now.uptime) {
+            let is_stored = self.file.store(&history, true); // durable before any decision uses the new time, so the next process agrees
+            *retry_at = (!is_stored).then(|| now.uptime + STORE_RETRY_DELAY);
         }
         history.check_result()
     }
 }
+
+/// The shortest time between two attempts to store the same jump.
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// How much uptime must pass after a jump of the wall clock before retention and expiry use the new time.
 const UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED: Duration = Duration::from_secs(24 * 3600);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thalweg::simulation::{Background, SimulatedDisk};
+use thalweg::simulation::{Background, Fault, OperationKind, SimulatedDisk};
 use thalweg::{Broker, BrokerConfig, CleanupPolicy, FetchOptions, ProducerRecord, TopicPartition};
 
 use crate::support::{TestDir, consumer, no_fsync, producer, send_each, tp};
@@ -73,4 +73,19 @@ fn ten_year_wall_clock_jump_expires_no_data() {
         disk.clock().advance(awake * HOUR);
         assert_eq!(survivors(&broker), [true; 3]);
     }
+}
+
+#[test]
+fn clock_jump_that_could_not_be_stored_is_stored_later() {
+    let (disk, store) = (SimulatedDisk::new(), TestDir::new());
+    let broker = open(&disk, &store);
+    let is_stored = || {
+        broker.enforce_retention().unwrap();
+        std::fs::read_to_string(store.dir.path().join("wall-clock")).unwrap().contains("jump=")
+    };
+    disk.clock().set_wall_clock(1000 * HOUR_MS);
+    disk.fail(Fault::of(OperationKind::Sync));
+    assert!(!is_stored());
+    disk.clock().advance(Duration::from_secs(10));
+    assert!(is_stored());
 }
