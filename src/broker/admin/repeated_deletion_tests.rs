@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::broker::Broker;
 use crate::config::{BrokerConfig, TopicConfig};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::sys::{Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use crate::topic::SHARE_STATE_TOPIC;
 use crate::types::TopicPartition;
@@ -61,8 +61,13 @@ fn append_tombstone(broker: &Broker, partition: &TopicPartition, key: &[u8]) {
     broker.engine().topics.partition(partition).unwrap().append(batch, crate::types::Durability::Os, false).unwrap();
 }
 
+/// Returns the group, or `None` if it does not exist. Any other error fails the test.
+fn existing<T>(group: Result<T>) -> Option<T> {
+    group.inspect_err(|error| assert!(matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }), "{error}")).ok()
+}
+
 fn has_offsets(broker: &Broker) -> bool {
-    broker.group("g").is_ok_and(|group| !group.offsets.is_empty())
+    existing(broker.group("g")).is_some_and(|group| !group.offsets.is_empty())
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn deletion_that_succeeds_after_a_failed_sync_survives_a_power_cut() {
         (|broker| broker.delete_topic("t"), has_offsets),
         (|broker| broker.delete_group("g"), has_offsets),
         (|broker| broker.delete_group_offsets("g", &[TopicPartition::new("t", 0)]), has_offsets),
-        (|broker| broker.delete_group("q"), |broker| broker.share_group("q").is_ok()),
+        (|broker| broker.delete_group("q"), |broker| existing(broker.share_group("q")).is_some()),
         (
             |broker| broker.delete_share_group_offsets("q", "q"),
             |broker| !broker.share_group("q").unwrap().partitions.is_empty(),
@@ -101,15 +106,22 @@ fn deletion_that_succeeds_after_a_failed_sync_survives_a_power_cut() {
         for skipped in 0.. {
             let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
             let data = dir.path().join("data");
-            let broker = prepare(&disk, &data);
+            let mut broker = prepare(&disk, &data);
             assert!(exists(&broker));
             disk.fail(Fault::of(OperationKind::Sync).after(skipped));
             let has_failed = delete(&broker).is_err();
-            if !has_failed || delete(&broker).is_ok() {
-                let after = open_after_power_cut(&disk, &data, &dir.path().join("after"));
-                assert!(!exists(&after), "case {number}, sync {skipped}");
+            if has_failed && delete(&broker).is_err() {
+                // The partition has failed, so the deletion must succeed after a restart, unless it is complete by then.
+                disk.kill_broker(broker);
+                broker = disk.open_broker(&data, config()).unwrap();
+                if exists(&broker) {
+                    delete(&broker).unwrap();
+                }
             }
+            let after = open_after_power_cut(&disk, &data, &dir.path().join("after"));
+            assert!(!exists(&after), "case {number}, sync {skipped}");
             if !has_failed {
+                assert!(0 < skipped, "case {number} needs no sync");
                 break;
             }
         }
