@@ -104,6 +104,7 @@ impl MetricsSnapshot {
             let (mut records, mut bytes) = (0, 0);
             for number in 0..topic.partitions() {
                 let partition = broker.partition(&TopicPartition::new(topic.name(), number))?;
+                partition.check_end()?;
                 records += partition.high_watermark()?;
                 bytes += partition.size()?;
             }

@@ -137,6 +137,14 @@ impl TopView {
                 format!("{} offline; run `thalweg log verify` for the reason", pluralize(closed as u64, "partition"));
             lines.push(Line::styled(text, self.alert_style));
         }
+        let unavailable: Vec<_> = metrics
+            .samples_named("thalweg_unavailable")
+            .map(|sample| format!("{} {}", sample.label("kind"), sample.label("name")))
+            .collect();
+        if !unavailable.is_empty() {
+            let text = format!("unavailable: {}", escape_for_terminal(&unavailable.join(", ")));
+            lines.push(Line::styled(text, self.alert_style));
+        }
         let records: f64 = self.record_rates_by_topic.values().sum();
         let mut rate = format!("{} records/s in", count_text(records));
         if let Some(bytes) = self.byte_rate {

@@ -20,8 +20,8 @@ use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
 use crate::sys::{Disk, DiskSpaceReserve, ForkGuard, OpenFiles};
 use crate::topic::{
-    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition, RecoveryReport,
-    TopicDescription, Topics, replay_journals,
+    CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher, JOBS_TOPIC, Partition, RecoveredEnds,
+    RecoveryReport, TopicDescription, Topics, replay_journals,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::TopicPartition;
@@ -147,18 +147,21 @@ impl Broker {
             remove_backup_marker(&directory)?;
         }
         let resumed = transactions.producer_ids_with_resumed_transaction();
+        let (ends, damaged_ends) = RecoveredEnds::load(&topics, may_have_lost)?;
+        recovery.damaged_files.extend(damaged_ends);
         // The group coordinator's timer tasks write group metadata to disk. It therefore gets `linger_timer`, the timer
         // for tasks that may block on I/O.
-        let (coordinator, clamped) =
-            GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, may_have_lost)?;
+        let (coordinator, clamped) = GroupCoordinator::open(&topics, &clock, &linger_timer, &config, &resumed, &ends)?;
         transactions.start(&coordinator);
-        let (shares, clamped_shares) =
-            ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, may_have_lost)?;
-        for (name, error) in shares.corrupt_state_partitions() {
+        let (shares, clamped_shares) = ShareGroups::open(&topics, &coordinator, &clock, &linger_timer, &config, &ends)?;
+        let mut unavailable = shares.unavailable_state_partitions();
+        unavailable.extend(coordinator.unavailable_partitions().map(|(name, _)| name));
+        ends.keep_for(&topics, &unavailable, &mut recovery)?;
+        let unreadable = coordinator.unavailable_partitions().chain(transactions.unavailable_partitions());
+        for (name, error) in unreadable.chain(shares.corrupt_state_partitions()) {
             // If log recovery found this partition corrupt, it has already added the partition to the recovery report.
             // Do not report it twice.
-            let is_reported = topics.partition(&name).is_ok_and(|found| found.check_can_receive_records().is_err());
-            if !is_reported {
+            if topics.check_loaded_or_absent(&name).is_ok() {
                 recovery.failed.push(error);
             }
         }
@@ -252,8 +255,20 @@ impl Broker {
     }
 
     /// Describes all topics, including internal ones, sorted by name.
+    ///
+    /// A topic whose settings cannot be read is left out. [`try_topics`](Broker::try_topics) fails instead.
     pub fn topics(&self) -> Vec<TopicDescription> {
         self.engine.topics.all().iter().map(|topic| topic.describe()).collect()
+    }
+
+    /// Describes all topics like [`topics`](Broker::topics), but never returns an incomplete list.
+    ///
+    /// # Errors
+    ///
+    /// The error from reading a topic's settings, or [`Closed`](crate::ErrorKind::Closed).
+    pub fn try_topics(&self) -> Result<Vec<TopicDescription>> {
+        self.engine.check_open()?;
+        self.engine.topics.check_readable(|_| true).map(|()| self.topics())
     }
 
     /// Returns a partition for reading by offset.

@@ -10,11 +10,11 @@ use super::broker::Broker;
 use super::engine::Engine;
 use super::read_only::ReadOnlyBroker;
 use crate::config::{CleanupPolicy, TopicConfig};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{DirectoryLayout, InternalTopic, Partition, Replay, SCHEMAS_TOPIC, replay};
+use crate::topic::{DirectoryLayout, InternalTopic, Partition, Replay, SCHEMAS_TOPIC, none_if_unknown, replay};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The segment size of the schemas topic in bytes. It is small because the topic holds little data.
@@ -89,6 +89,15 @@ impl SchemaCache {
         result
     }
 
+    /// Returns the schema with this id. `None` requires that the whole topic is readable.
+    fn find(&mut self, partition: &Partition, id: &[u8]) -> Result<Option<Arc<str>>> {
+        self.catch_up(partition)?;
+        match self.by_id.get(id) {
+            Some(schema) => Ok(Some(Arc::clone(schema))),
+            None => partition.availability().loaded().map(|_| None),
+        }
+    }
+
     fn insert(&mut self, id: &[u8], schema: &str) {
         let schema: Arc<str> = schema.into();
         if self.by_id.insert(id.to_vec(), Arc::clone(&schema)).is_none() {
@@ -126,22 +135,11 @@ fn schemas_topic_partition() -> TopicPartition {
     TopicPartition::new(SCHEMAS_TOPIC, 0)
 }
 
-fn none_if_unknown_topic<T>(found: Result<T>) -> Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// The schemas of the directory that the broker has open.
 impl Schemas for Engine {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
-        let mut cache = self.schemas.lock();
-        if let Some(topic) = self.schemas_topic().get_if_exists()? {
-            cache.catch_up(topic.partition(0)?)?;
-        }
-        Ok(cache.by_id.get(id).cloned())
+        let Some(topic) = self.schemas_topic().get_if_exists()? else { return Ok(None) };
+        Ok(self.schemas.lock().find(topic.partition(0)?, id)?)
     }
 
     fn add(&self, id: &[u8], schema: &str, allow: &Allow<'_>) -> std::result::Result<(), SerializerError> {
@@ -192,13 +190,10 @@ impl Schemas for ReadOnlySchemas {
     fn find(&self, id: &[u8]) -> std::result::Result<Option<Arc<str>>, DeserializerError> {
         let mut partition = self.partition.lock();
         if partition.is_none() {
-            *partition = none_if_unknown_topic(self.layout.open_read_only(&schemas_topic_partition()))?;
+            *partition = none_if_unknown(self.layout.open_read_only(&schemas_topic_partition()))?;
         }
-        let mut cache = self.cache.lock();
-        if let Some(partition) = &*partition {
-            cache.catch_up(partition)?;
-        }
-        Ok(cache.by_id.get(id).cloned())
+        let Some(partition) = &*partition else { return Ok(None) };
+        Ok(self.cache.lock().find(partition, id)?)
     }
 
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {

@@ -116,7 +116,7 @@ pub struct GroupOffset {
     pub committed: Option<OffsetAndMetadata>,
     /// The log start offset. `None` if the partition does not exist or is offline.
     pub start: Option<Offset>,
-    /// The offset after the last readable record. `None` if the partition does not exist or is offline.
+    /// The offset after the last readable record. `None` if the partition does not exist, is offline or is damaged.
     pub end: Option<Offset>,
     /// The number of offsets that were deleted, by retention or on request, before the group had committed them.
     /// Counted since the broker was opened.
@@ -125,7 +125,7 @@ pub struct GroupOffset {
 
 impl GroupOffset {
     /// Returns the number of offsets from the committed offset to the end. This includes gaps left by compaction, but
-    /// not deleted records at the start of the log. `None` if there is no committed offset.
+    /// not deleted records at the start of the log. `None` if there is no committed offset, or if the end is unknown.
     pub fn lag(&self) -> Option<i64> {
         Some((self.end? - self.committed.as_ref()?.offset().max(self.start?)).max(0))
     }

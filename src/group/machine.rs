@@ -542,7 +542,7 @@ impl GroupStateMachine {
     /// Partitions for which `log_end` returns `None` are skipped.
     pub(super) fn records_clamping_offsets_to_log_end(
         &self,
-        log_end: impl Fn(&TopicPartition) -> Option<Offset>,
+        log_end: impl Fn(&str, &TopicPartition) -> Option<Offset>,
         now: Timestamp,
     ) -> Vec<(String, CoordinatorRecord)> {
         let offsets = self.groups.iter().flat_map(|(name, group)| {
@@ -550,7 +550,7 @@ impl GroupStateMachine {
         });
         offsets
             .filter_map(|(name, partition, committed)| {
-                let end = log_end(partition).filter(|end| *end < committed.offset)?;
+                let end = log_end(name, partition).filter(|end| *end < committed.offset)?;
                 let committed = CommittedOffset { offset: end, commit_timestamp: now, ..committed.clone() };
                 Some((name.clone(), offset_record(name, partition, Some(committed))))
             })

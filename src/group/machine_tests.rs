@@ -286,12 +286,12 @@ fn restart_removes_only_in_process_members_from_classic_groups() {
 fn only_committed_offsets_past_the_log_end_are_lowered() {
     let mut harness = TestMachine::new();
     harness.commit(None, 0, 0).unwrap();
-    assert!(harness.machine.records_clamping_offsets_to_log_end(|_| Some(7), 0).is_empty());
+    assert!(harness.machine.records_clamping_offsets_to_log_end(|_, _| Some(7), 0).is_empty());
     assert!(
-        harness.machine.records_clamping_offsets_to_log_end(|_| None, 0).is_empty(),
+        harness.machine.records_clamping_offsets_to_log_end(|_, _| None, 0).is_empty(),
         "offsets of a missing partition must not be clamped"
     );
-    let records = harness.machine.records_clamping_offsets_to_log_end(|_| Some(4), 0);
+    let records = harness.machine.records_clamping_offsets_to_log_end(|_, _| Some(4), 0);
     assert_eq!(records.len(), 1);
     harness.apply(records.into_iter().map(|(_, record)| record).collect(), 0);
     assert_eq!(harness.machine.committed("g", &partition(0)).unwrap().offset(), 4);

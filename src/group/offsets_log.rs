@@ -1,6 +1,6 @@
 //! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
@@ -10,8 +10,11 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched};
 use crate::record::{BatchBuilder, Compression, ProducerIdAndEpoch, Record};
 use crate::sync::Arc;
-use crate::topic::{self, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics, partition_for_group};
-use crate::types::{Durability, Offset, Timestamp};
+use crate::topic::{
+    self, ALL_PARTITIONS, Availability, InternalTopic, OFFSETS_TOPIC, Partition, Replay, Topic, Topics,
+    partition_for_group,
+};
+use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The segment size of `__consumer_offsets`. It is the smallest allowed size (Kafka uses 100 MiB), because the active
 /// segment is never compacted and is read in full at every broker start.
@@ -35,7 +38,7 @@ pub(super) struct OffsetsLog {
     topic: InternalTopic,
     durability: Durability,
     /// The partitions that could not be replayed. Their groups fail with the stored error.
-    replay_errors_by_partition: HashMap<i32, Error>,
+    replay_errors_by_partition: BTreeMap<i32, Error>,
 }
 
 impl OffsetsLog {
@@ -44,54 +47,68 @@ impl OffsetsLog {
         let (partitions, config) =
             (settings.get_offsets_topic_num_partitions(), topic_config(durability, SEGMENT_BYTES));
         let topic = InternalTopic::with_on_demand_partitions(&topics, OFFSETS_TOPIC, partitions, config);
-        OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: HashMap::new() }
+        OffsetsLog { topics, clock, topic, durability, replay_errors_by_partition: BTreeMap::new() }
     }
 
     /// Reads `__consumer_offsets`, and passes each record and its timestamp to `apply`, in log order within each
     /// partition. Records of aborted and open transactions are skipped. Returns the offset commits in the open
     /// transactions of the producers in `resumed_producer_ids`.
     ///
-    /// If a partition is corrupt, only the groups that are stored in it become unavailable.
+    /// If a partition cannot be read completely, only the groups that are stored in it become unavailable. None of its records is
+    /// in the returned state, which `new_state` creates.
     ///
     /// # Errors
     ///
-    /// Fails on a read error that may be transient. The broker must accept no appends until a replay has succeeded. A
-    /// crash may have truncated a log below a committed offset, and new appends would hide that.
-    pub(super) fn replay(
+    /// A transient read error, which the next open may not meet.
+    pub(super) fn replay<S>(
         &mut self,
         resumed_producer_ids: &HashSet<i64>,
-        mut apply: impl FnMut(CoordinatorRecord, Timestamp),
-    ) -> Result<PendingTxnOffsets> {
-        let mut pending = PendingTxnOffsets::default();
-        let Some(topic) = self.topic.get_for_replay_if_readable()? else { return Ok(pending) };
-        for partition in topic.partitions() {
-            if partition
-                .log()
-                .is_ok_and(|log| log.producers_holding_back_lso().iter().any(|id| !resumed_producer_ids.contains(id)))
-            {
-                let reason = "a transaction with offset commits could not be ended when the broker was opened, so it is \
-                 unknown whether they are valid: fix the error that was logged, and reopen the broker";
-                self.replay_errors_by_partition
-                    .insert(partition.name().partition(), Error::storage(reason).in_partition(partition.name()));
+        new_state: impl Fn() -> S,
+        apply: impl Fn(&mut S, CoordinatorRecord, Timestamp),
+    ) -> Result<(S, PendingTxnOffsets)> {
+        let errors = &mut self.replay_errors_by_partition;
+        let topic = match self.topic.get_if_exists() {
+            Ok(topic) => topic,
+            Err(error) => {
+                errors.insert(ALL_PARTITIONS, error);
+                None
             }
-            let replayed = replay(partition, &mut apply)
-                .and_then(|()| replay_pending_txn_offsets(partition, resumed_producer_ids, &mut pending));
-            let Err(error) = replayed else { continue };
-            if partition.log().is_ok() && !matches!(error.kind(), ErrorKind::CorruptRecord { .. }) {
-                return Err(error);
+        };
+        loop {
+            let (mut state, mut pending, known_errors) = (new_state(), PendingTxnOffsets::default(), errors.len());
+            for (partition, log) in topic.iter().flat_map(|topic| topic.logs()) {
+                let name = partition.name();
+                if errors.contains_key(&name.partition()) {
+                    continue;
+                }
+                let is_loaded = matches!(log, Availability::Loaded(_));
+                let replayed = log.loaded().and_then(|log| {
+                    if log.producers_holding_back_lso().iter().any(|id| !resumed_producer_ids.contains(id)) {
+                        let reason = "a transaction with offset commits could not be ended when the broker was opened, so it \
+                         is unknown whether they are valid: fix the error that was logged, and reopen the broker";
+                        return Err(Error::storage(reason).in_partition(name));
+                    }
+                    replay(partition, &mut |record, timestamp| apply(&mut state, record, timestamp))?;
+                    replay_pending_txn_offsets(partition, resumed_producer_ids, &mut pending)
+                });
+                let Err(error) = replayed else { continue };
+                if is_loaded && error.is_retriable() {
+                    return Err(error);
+                }
+                tracing::error!("the groups in {name} are unavailable, because their state is unreadable: {error}");
+                errors.insert(name.partition(), error);
             }
-            tracing::error!(
-                "the groups in {} are unavailable, because their state is unreadable: {error}",
-                partition.name()
-            );
-            self.replay_errors_by_partition.insert(partition.name().partition(), error);
+            // After a new error, the state may hold a part of that partition, so it is built again without it.
+            if errors.len() == known_errors {
+                return Ok((state, pending));
+            }
         }
-        Ok(pending)
     }
 
-    /// Returns whether every partition could be replayed.
-    pub(super) fn is_fully_loaded(&self) -> bool {
-        self.replay_errors_by_partition.is_empty() && self.topic.get_if_exists().is_ok()
+    /// Returns each partition that could not be replayed, with its error.
+    pub(super) fn unavailable_partitions(&self) -> impl Iterator<Item = (TopicPartition, Error)> {
+        let errors = self.replay_errors_by_partition.iter();
+        errors.map(|(number, error)| (TopicPartition::new(OFFSETS_TOPIC, *number), error.clone()))
     }
 
     /// Resets the configuration of `__consumer_offsets` to the one that this release uses for a new topic, because
@@ -255,7 +272,7 @@ pub(super) fn replay(partition: &Partition, apply: &mut impl FnMut(CoordinatorRe
             &mut CommittedRecordVisitor(|decoded, record: &Record<'_>| apply(decoded, record.timestamp())),
         )?;
         if offset < end {
-            return Ok(()); // No visible record is left.
+            return partition.check_end(); // No visible record is left.
         }
     }
 }
@@ -322,7 +339,6 @@ fn decode(partition: &Partition, record: &Record<'_>) -> Result<CoordinatorRecor
 mod tests {
     use super::*;
     use crate::broker::{Broker, ReadOnlyBroker};
-    use crate::types::TopicPartition;
 
     /// Without the extra pass, a reader would find neither the compacted commit nor the one that replaced it.
     #[test]

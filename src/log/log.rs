@@ -242,6 +242,13 @@ impl Log {
         self.view.damaged_ranges().first().map_or(Ok(()), |damaged| Err(damaged.error.clone()))
     }
 
+    /// Returns whether `offset` lies between the batches of two segments, as it does if its segment file is missing or empty.
+    pub(crate) fn is_after_last_batch_of_its_segment(&self, offset: Offset) -> bool {
+        self.view.load().segments_from(offset).first().is_none_or(|segment| {
+            segment.reader().map_or(true, |reader| matches!(reader.find_batch(offset, segment.written_end()), Ok(None)))
+        })
+    }
+
     /// Marks the log as failed, so that it rejects all further appends. Keeps and returns the first such error.
     pub(crate) fn mark_failed(&self, error: Error) -> Error {
         self.context.open_files.running_marker.remove(); // forces full recovery at the next open

@@ -46,7 +46,7 @@ pub struct SharePartitionDescription {
     /// The share-partition end offset: no record at or above it has been acquired yet.
     pub end: Offset,
     /// The number of unfinished records, delivered or not. Gaps left by compaction are counted too. `None` if the
-    /// partition is not open.
+    /// partition is not open or is damaged.
     pub backlog: Option<i64>,
     /// Same as [`locked_records`](Self::locked_records).
     pub in_hand: i64,
@@ -193,7 +193,7 @@ fn describe_partition(share: &Arc<SharePartition>) -> SharePartitionDescription 
     let mut description = SharePartitionDescription {
         is_held_up: state.is_at_capacity(share.group.rules().as_deref()),
         dead_letter_error: state.dead_letter_failure.as_ref().map(|(error, _)| error.to_string()),
-        backlog: share.partition.high_watermark().ok().map(|log_end| share.backlog_below(&state, log_end)),
+        backlog: share.partition.known_high_watermark().ok().map(|log_end| share.backlog_below(&state, log_end)),
         lost: state.deleted_unfinished_count,
         acquired,
         accepted,
@@ -217,7 +217,7 @@ pub(super) fn describe_state(
     now: Micros,
 ) -> SharePartitionDescription {
     let (start, end) = (in_flight.start(), in_flight.end());
-    let log_end = partition.high_watermark().ok();
+    let log_end = partition.known_high_watermark().ok();
     let next_due = if in_flight.has_due_retry() { Some(0) } else { in_flight.next_retry_time() };
     SharePartitionDescription {
         partition: partition.name().clone(),

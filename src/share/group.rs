@@ -23,7 +23,7 @@ use crate::log::OffsetSpec;
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, AtomicI64, AtomicU32, AtomicU64, Guard, Mutex, Ordering, RwLock};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::{Offset, Timestamp};
-use crate::wait::{Timer, Waiters};
+use crate::wait::{Timer, Waiters, WakeDeferringMutex};
 
 /// Services and state that all share groups of a broker use.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub(crate) struct ShareGroup {
     job_timeout: AtomicU64,
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
-    partition_creation_lock: Mutex<()>,
+    partition_creation_lock: WakeDeferringMutex<()>,
     /// The share-partitions whose deletion has failed. They are terminated, but their state may still be stored.
     undeleted_partitions: Mutex<Vec<Arc<SharePartition>>>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
@@ -180,7 +180,7 @@ impl ShareGroup {
             job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
             undeleted_partitions: Mutex::default(),
-            partition_creation_lock: Mutex::default(),
+            partition_creation_lock: WakeDeferringMutex::default(),
             has_suspected_poison_record_in_flight: AtomicBool::new(false),
             records_available_counter: AtomicI64::new(0),
             waiters: Waiters::default(),
@@ -422,13 +422,15 @@ impl ShareGroup {
         StateKey { group, topic_id, partition: partition.name().partition() }
     }
 
-    /// Records in `__consumer_offsets` which partitions the group has state for. Does not wait for a sync.
+    /// Records in `__consumer_offsets` which partitions the group has state for. Durable on return.
     pub(super) fn write_topics_with_share_state(&self) -> Result<()> {
-        let mut topics: Vec<TopicWithShareState> = Vec::new();
+        let mut topics = self.context.coordinator.topics_with_share_state(&self.name)?;
+        topics.retain(|topic| self.context.state_log.has_preserved_state(&self.name, topic.topic_id));
         for share in self.share_partitions() {
             let (topic_id, name) = (share.partition.topic_id(), share.partition.name());
-            match topics.last_mut().filter(|last| last.topic_id == topic_id) {
-                Some(last) => last.partitions.push(name.partition()),
+            match topics.iter_mut().rfind(|topic| topic.topic_id == topic_id) {
+                Some(topic) if topic.partitions.last() >= Some(&name.partition()) => {} // listed with preserved state
+                Some(topic) => topic.partitions.push(name.partition()),
                 None => topics.push(TopicWithShareState {
                     topic_id,
                     name: name.topic().to_owned(),
@@ -521,7 +523,7 @@ pub(super) fn initial_start_offset(
 ) -> Result<Offset> {
     match reset_policy {
         AutoOffsetReset::Earliest | AutoOffsetReset::None => partition.log_start(),
-        AutoOffsetReset::Latest => partition.high_watermark(),
+        AutoOffsetReset::Latest => partition.known_high_watermark(),
         AutoOffsetReset::ByDuration(age) => {
             let subscribed_at_version =
                 now.saturating_sub(Timestamp::try_from(age.as_millis()).unwrap_or(Timestamp::MAX));

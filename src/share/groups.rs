@@ -18,7 +18,7 @@ use crate::config::{BrokerConfig, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, GroupState};
 use crate::sync::{Arc, Mutex};
-use crate::topic::{Partition, Topics, check_topic_name};
+use crate::topic::{Partition, RecoveredEnds, Topics, check_topic_name};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Timer;
 
@@ -34,8 +34,8 @@ impl ShareGroups {
     /// Loads the state of all groups, and returns it with the number of share-partitions whose state was truncated.
     ///
     /// After a power failure, state can refer to offsets beyond the end of its partition. Such state is truncated,
-    /// because records appended at those offsets would otherwise count as finished. `may_have_lost_records` identifies the
-    /// partitions that may have lost records.
+    /// because records appended at those offsets would otherwise count as finished. `recovered_ends` has the ends
+    /// of the partitions that may have lost records.
     ///
     /// # Errors
     ///
@@ -46,9 +46,9 @@ impl ShareGroups {
         clock: &Arc<dyn Clock>,
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
-        may_have_lost_records: impl Fn(&TopicPartition) -> bool,
+        recovered_ends: &RecoveredEnds,
     ) -> Result<(Arc<Self>, usize)> {
-        let mut log = StateLog::new(topics, settings);
+        let mut log = StateLog::new(topics, coordinator, settings);
         let states = log.replay()?;
         let context = Arc::new(ShareContext {
             topics: Arc::clone(topics),
@@ -73,12 +73,11 @@ impl ShareGroups {
             let partition = by_id.get(&key.topic_id).and_then(|topic| topic.partition(key.partition).ok());
             match partition {
                 Some(partition) => {
-                    let may_have_lost_records = may_have_lost_records(partition.name());
                     let is_clamped =
-                        groups.restore_share_partition(key, stored, partition, may_have_lost_records, &mut written)?;
+                        groups.restore_share_partition(key, stored, partition, recovered_ends, &mut written)?;
                     clamped += usize::from(is_clamped);
                 }
-                None if has_unreadable_topics => {
+                None if !topics.is_being_deleted(key.topic_id) => {
                     groups.context.state_log.preserve_state_of_unreadable_topic(key, stored)
                 }
                 None => {
@@ -104,7 +103,7 @@ impl ShareGroups {
         key: StateKey,
         stored: StoredState,
         partition: &Arc<Partition>,
-        may_have_lost_records: bool,
+        recovered_ends: &RecoveredEnds,
         written: &mut Vec<(Arc<Partition>, Offset)>,
     ) -> Result<bool> {
         let group = self.get_or_create(&key.group);
@@ -112,7 +111,7 @@ impl ShareGroups {
         let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
         let log = self.context.state_log.partition(&key)?;
         let mut writer = StateWriter::new(key, log, stored.progress);
-        let lost_from = partition.log_end().ok().filter(|end| may_have_lost_records && *end < in_flight.end());
+        let lost_from = recovered_ends.limit(writer.log.name(), partition.name()).filter(|end| *end < in_flight.end());
         if let Some(end) = lost_from {
             in_flight = stored.to_in_flight_records(partition, end, now);
             let end = writer.append_snapshot(SnapshotContent::capture(&in_flight, now), false, now.wall)?;
@@ -175,10 +174,11 @@ impl ShareGroups {
 
     pub(crate) fn describe(&self, name: &str) -> Result<ShareGroupDescription> {
         let group = self.existing_group(name)?;
-        for lost in
-            self.partitions_with_lost_state(name).iter().filter_map(|lost| self.context.topics.partition(lost).ok())
-        {
-            self.check_state_not_lost(name, &lost)?;
+        for topic in self.context.coordinator.topics_with_share_state(name)? {
+            self.context.topics.find(&topic.name)?; // the description would lack an unreadable topic
+        }
+        for lost in self.partitions_with_lost_state(name) {
+            self.context.topics.find_partition(&lost)?.map_or(Ok(()), |lost| self.check_state_not_lost(name, &lost))?;
         }
         Ok(describe(&group, self.state(name)))
     }
@@ -202,7 +202,7 @@ impl ShareGroups {
                 // first record, so all of its records belong to the backlog.
                 None => self
                     .check_state_not_lost(&group.name, partition)
-                    .and_then(|()| Ok(partition.high_watermark()? - partition.log_start()?)),
+                    .and_then(|()| Ok(partition.known_high_watermark()? - partition.log_start()?)),
             };
             match len {
                 Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
@@ -227,6 +227,7 @@ impl ShareGroups {
 
     pub(crate) fn existing_group(&self, name: &str) -> Result<Arc<ShareGroup>> {
         if !self.context.coordinator.is_share_group(name) {
+            self.context.coordinator.check_group_loaded(name)?;
             return Err(Error::new(ErrorKind::GroupIdNotFound { group: name.to_owned() }));
         }
         Ok(self.get_or_create(name))
@@ -300,14 +301,18 @@ impl ShareGroups {
 
     /// Returns the partitions for which a group has lost its state.
     fn partitions_with_lost_state(&self, name: &str) -> Vec<TopicPartition> {
-        let lost =
-            self.context.state_log.lost_states().unwrap_or_default().into_iter().filter(|(key, _)| key.group == name);
+        let lost = self.context.state_log.lost_states().into_iter().filter(|(key, _)| key.group == name);
         lost.map(|(key, topic)| TopicPartition::new(topic, key.partition)).collect()
     }
 
     /// Returns the corruption that was found in the state, with the partition of the state topic that has it.
     pub(crate) fn corrupt_state_partitions(&self) -> Vec<(TopicPartition, Error)> {
         self.context.state_log.corrupt_state_partitions()
+    }
+
+    /// Returns the partitions of the state topic from which no state was loaded.
+    pub(crate) fn unavailable_state_partitions(&self) -> Vec<TopicPartition> {
+        self.context.state_log.unavailable_partitions()
     }
 
     /// Returns the dead-letter topic of a group from its members' settings, or else from the stored settings.
@@ -324,7 +329,13 @@ impl ShareGroups {
     /// that loss to be reported again.
     pub(crate) fn delete_offsets(&self, name: &str, topic: &str) -> Result<()> {
         let guard = self.lock_empty_group(name)?;
-        self.context.state_log.clear_lost_states(|key, lost| key.group == name && lost == topic);
+        let matches = |key: &StateKey, lost: &str| key.group == name && lost == topic;
+        self.context.state_log.check_deletable(matches)?;
+        let listed = self.context.coordinator.topics_with_share_state(name)?;
+        let is_of_topic =
+            |key: &StateKey| listed.iter().any(|it| it.topic_id == key.topic_id && matches(key, &it.name));
+        self.context.state_log.delete_preserved_states(is_of_topic, self.context.clock.now())?;
+        self.context.state_log.clear_lost_states(matches);
         self.delete_share_partitions(&guard.group, |share| share.partition.name().topic() == topic)?;
         self.context.state_log.sync_replayed_records()?;
         guard.group.write_topics_with_share_state() // always, because a failed call may have cleared the lost states
@@ -333,6 +344,8 @@ impl ShareGroups {
     /// Deletes an empty group. The deletion is durable on return.
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
         let mut guard = self.lock_empty_group(name)?;
+        self.context.state_log.check_deletable(|key, _| key.group == name)?;
+        self.context.state_log.delete_preserved_states(|key| key.group == name, self.context.clock.now())?;
         self.delete_share_partitions(&guard.group, |_| true)?;
         self.context.state_log.sync_replayed_records()?;
         self.context.coordinator.delete_share_group(name)?;

@@ -14,7 +14,7 @@ use super::state::record::StateKey;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, Partition, SHARE_STATE_TOPIC, partition_for_group};
+use crate::topic::{DirectoryLayout, Partition, SHARE_STATE_TOPIC, none_if_unknown, partition_for_group};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Describes a share group from its stored state. A record whose delivery has no recorded end counts as acquired.
@@ -27,7 +27,7 @@ pub(crate) fn describe_stored_group(layout: &DirectoryLayout, group: &str) -> Re
     let shared = recorded.topics_with_share_state(group)?;
     let mut states = StoredStates::read(layout, |key| key.group == group)?;
     states.check_state_not_lost(group, shared)?;
-    describe(layout, group, states.take(group), &layout.topic_names_by_id()?)
+    describe(layout, group, shared, states.take(group), &layout.topic_names_by_id()?)
 }
 
 /// Describes all share groups with a single pass over the stored state.
@@ -39,8 +39,9 @@ pub(crate) fn describe_all_stored_groups(layout: &DirectoryLayout) -> Result<Vec
     let recorded = GroupsSnapshot::read_all(layout)?;
     let (mut states, names) = (StoredStates::read(layout, |_| true)?, layout.topic_names_by_id()?);
     let describe = |group: String| {
-        states.check_state_not_lost(&group, recorded.topics_with_share_state(&group)?)?;
-        describe(layout, &group, states.take(&group), &names)
+        let shared = recorded.topics_with_share_state(&group)?;
+        states.check_state_not_lost(&group, shared)?;
+        describe(layout, &group, shared, states.take(&group), &names)
     };
     recorded.share_groups().into_iter().map(describe).collect()
 }
@@ -48,9 +49,13 @@ pub(crate) fn describe_all_stored_groups(layout: &DirectoryLayout) -> Result<Vec
 fn describe(
     layout: &DirectoryLayout,
     group: &str,
+    topics: &[TopicWithShareState],
     states: Vec<(StateKey, StoredState)>,
     names: &HashMap<Uuid, Arc<str>>,
 ) -> Result<ShareGroupDescription> {
+    for topic in topics.iter().filter(|topic| !names.contains_key(&topic.topic_id)) {
+        none_if_unknown(layout.describe(&topic.name))?; // `names` lacks unreadable topics as well as deleted ones
+    }
     let mut partitions = Vec::new();
     for (key, stored) in states {
         let Some(topic) = names.get(&key.topic_id) else { continue }; // the topic was deleted
@@ -173,8 +178,9 @@ impl StoredStates {
             Err(error) => return Err(error),
         };
         for number in 0..states.partition_count {
-            let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number))?;
-            let (found, damage) = replay(&partition)?;
+            let partition = layout.open_read_only(&TopicPartition::new(SHARE_STATE_TOPIC, number));
+            let replayed = partition.and_then(|partition| replay(&partition));
+            let (found, damage) = replayed.unwrap_or_else(|error| (BTreeMap::new(), Some(error)));
             for (key, stored) in
                 found.into_iter().filter(|(key, stored)| filter(key) && !stored.has_no_start_offset_or_ranges())
             {

@@ -19,6 +19,7 @@ use crate::log::{SpaceReclaimUrgency, UnfinishedJobOffsets};
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Mutex, Ordering, Weak};
 use crate::topic::Partition;
 use crate::types::Offset;
+use crate::wait::WakeDeferringMutex;
 
 /// While the disk is full, the share state log is checked for pruning each time this many bytes have been appended.
 const BYTES_BETWEEN_STATE_PRUNE_CHECKS: u64 = 64 << 10;
@@ -38,14 +39,14 @@ const MAX_RANGES_SCANNED_PER_PRODUCER_RECLAIM: usize = 10_000;
 pub(super) struct ShareRetention {
     /// The total bytes that had been appended to all logs when a producer last tried to free disk space. This mutex is
     /// also held while finished records are deleted.
-    bytes_appended_at_last_reclaim: Mutex<Option<u64>>,
+    bytes_appended_at_last_reclaim: WakeDeferringMutex<Option<u64>>,
     /// The number of live [`RetainRecordsGuard`]s. Read and written only while the mutex `bytes_appended_at_last_reclaim` is
     /// held.
     retaining_guard_count: AtomicUsize,
     /// The records that must stay although they may be finished. No other lock is taken while this one is held.
     retained_records: Mutex<Vec<Weak<RetainedRecord>>>,
     /// Held while obsolete records are deleted from `__share_group_state`.
-    state_prune_lock: Mutex<()>,
+    state_prune_lock: WakeDeferringMutex<()>,
     /// The total bytes that had been appended to all logs when a worker last pruned `__share_group_state`. Written
     /// while `state_prune_lock` is held. A stale read only causes one unnecessary check of whether to prune.
     bytes_appended_at_last_prune: AtomicU64,
@@ -231,8 +232,10 @@ impl ShareGroups {
         // Read the list of states that were lost to corruption first, and the groups' share-partitions second.
         // Resetting a group's offsets adds the share-partition first, and only then removes it from that list. So
         // during a concurrent reset, the group is found in at least one of the two places.
-        let Some(lost) = self.context.state_log.lost_states() else { return groups_by_topic };
-        for key in lost.into_keys() {
+        if !self.context.state_log.are_all_lost_states_known() {
+            return groups_by_topic;
+        }
+        for key in self.context.state_log.lost_states().into_keys() {
             groups_by_topic.groups.entry(key.topic_id).or_default().insert(key.group.into());
         }
         for share in self.all().iter().flat_map(|group| group.share_partitions()) {

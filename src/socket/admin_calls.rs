@@ -16,7 +16,7 @@ use crate::types::{Offset, TopicPartition};
 type Offsets = Vec<(TopicPartition, Offset)>;
 
 calls! {
-    60 Idempotent ListTopics {} -> Vec<TopicDescription> = |broker: &Broker| Ok(broker.topics());
+    60 Idempotent ListTopics {} -> Vec<TopicDescription> = |broker: &Broker| broker.try_topics();
     61 AtMostOnce CreateTopic { name: String, partitions: i32, config: Properties } -> TopicDescription = |broker: &Broker| {
         broker.create_topic(&name, partitions, TopicConfig::from_stored_properties(with_borrowed_properties(&config))?)
     };
@@ -30,7 +30,7 @@ calls! {
     65 AtMostOnce DeleteRecords { partition: TopicPartition, before: Offset } -> Offset = |broker: &Broker| {
         broker.partition(&partition)?.delete_records(before)
     };
-    66 Idempotent ListGroups {} -> Vec<GroupListing> = |broker: &Broker| Ok(broker.groups());
+    66 Idempotent ListGroups {} -> Vec<GroupListing> = |broker: &Broker| broker.try_groups();
     67 Idempotent DescribeGroup { group: String } -> GroupDescription = |broker: &Broker| broker.group(&group);
     68 Idempotent PlanGroupOffsets { group: String, partitions: Vec<TopicPartition>, to: OffsetReset } -> Offsets = |broker: &Broker| {
         broker.plan_group_offsets(&group, &partitions, to)

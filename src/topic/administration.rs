@@ -207,6 +207,11 @@ impl Topics {
         outcome.map(drop)
     }
 
+    /// Returns whether the topic with this id is deleted, and its cleanup is unfinished.
+    pub(crate) fn is_being_deleted(&self, id: Uuid) -> bool {
+        self.admin.lock().deletions.values().any(|deletion| deletion.file.id == id)
+    }
+
     /// Completes a [deletion](Self::delete) that has failed after it took effect. Returns whether there was one.
     pub(crate) fn resume_deletion(&self, name: &str, delete_topic_state: impl Fn(&str) -> Result<()>) -> Result<bool> {
         let mut admin = self.lock_admin()?;

@@ -8,7 +8,7 @@ use super::{Partition, Topic, Topics};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::sync::Arc;
-use crate::types::TopicPartition;
+use crate::types::{Offset, TopicPartition};
 
 /// Whether stored state could be read completely.
 ///
@@ -51,6 +51,20 @@ impl Partition {
             Err(error) => Availability::Unavailable(error),
         }
     }
+
+    /// Returns the high watermark of a loaded log. That of any other log may be too low for computing a lag.
+    pub(crate) fn known_high_watermark(&self) -> Result<Offset> {
+        Ok(self.availability().loaded()?.high_watermark())
+    }
+
+    /// Returns whether the record at `offset`, which cannot be read, is corrupt in an otherwise complete log. If not, it may be
+    /// in a file that is missing for now, and must not be given up.
+    pub(crate) fn is_corrupt_in_place(&self, offset: Offset) -> bool {
+        match self.availability() {
+            Availability::Loaded(log) => !log.is_after_last_batch_of_its_segment(offset),
+            Availability::Unavailable(_) | Availability::Lost(_) => false,
+        }
+    }
 }
 
 impl Topic {
@@ -75,6 +89,22 @@ impl Topics {
     /// Returns the partition, or `None` if it does not exist. Fails if its topic file is unreadable.
     pub(crate) fn find_partition(&self, name: &TopicPartition) -> Result<Option<Arc<Partition>>> {
         none_if_unknown(self.partition(name))
+    }
+
+    /// Returns the topics whose names match, sorted by name. Fails if one of them is unreadable.
+    pub(crate) fn matching(&self, matches: impl Fn(&str) -> bool) -> Result<Vec<Arc<Topic>>> {
+        self.check_readable(&matches)?;
+        Ok(self.all().into_iter().filter(|topic| matches(topic.name())).collect())
+    }
+
+    /// Fails with the error of the first unreadable topic whose name matches.
+    pub(crate) fn check_readable(&self, matches: impl Fn(&str) -> bool) -> Result<()> {
+        self.unreadable().into_iter().find(|(name, _)| matches(name)).map_or(Ok(()), |(_, error)| Err(error.clone()))
+    }
+
+    /// Fails if the partition may exist, but is not loaded.
+    pub(crate) fn check_loaded_or_absent(&self, name: &TopicPartition) -> Result<()> {
+        self.find_partition(name)?.map_or(Ok(()), |partition| partition.availability().loaded().map(drop))
     }
 
     /// Returns the name and error of each topic whose topic file is unreadable, sorted by name.

@@ -34,6 +34,7 @@ pub(crate) use background::cleaner_signal::{CleanerSignal, ThrottleSleepOutcome}
 pub(crate) use background::compaction::CompactionManager;
 pub use background::compaction::{CompactionStats, FailedCompaction};
 pub(crate) use background::flusher::Flusher;
+pub(crate) use directory::file_names::RECOVERED_ENDS;
 pub(crate) use directory::file_names::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP,
     ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME,
@@ -52,7 +53,7 @@ pub(crate) use fetch::delayed_fetch::{DelayedFetch, FetchAttempt, FetchLimits};
 pub use fetch::fetcher::{Fetcher, FetcherFuture};
 pub use fetch::future::FetchFuture;
 pub use fetch::options::FetchOptions;
-pub(crate) use internal::{InternalTopic, Replay, partition_for_group, replay};
+pub(crate) use internal::{ALL_PARTITIONS, InternalTopic, RecoveredEnds, Replay, partition_for_group, replay};
 pub use partition::Partition;
 pub use partition::append_batch::AppendedBatch;
 pub(crate) use partition::read_marks::{ConsumerReadPosition, DeletedUnreadRanges};

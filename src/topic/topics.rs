@@ -172,7 +172,8 @@ impl Topics {
         self.get(name.topic())?.partition(name.partition()).cloned()
     }
 
-    /// Returns all topics, sorted by name.
+    /// Returns the readable topics, sorted by name. An answer or a decision that depends on all topics needs
+    /// [`matching`](Topics::matching) instead.
     pub(crate) fn all(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.by_name.read().values().cloned().collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));

@@ -47,7 +47,8 @@ impl TransactionCoordinator {
             (Ongoing, true) if self.try_staged_commit(&operation)? => {}
             (Ongoing, true) => {
                 let partitions = operation.lock().metadata.partitions.clone();
-                self.sync_partitions(&operation, partitions, |partition| partition.log_end()).1?;
+                let end = |partition: &Arc<Partition>| Ok(partition.availability().loaded()?.log_end());
+                self.sync_partitions(&operation, partitions, end).1?;
                 self.prepare(&operation, |metadata| metadata.state = PrepareCommit)?;
             }
             (Ongoing, false) => self.prepare(&operation, |metadata| metadata.state = PrepareAbort)?,

@@ -13,7 +13,7 @@ use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock};
-use crate::topic::Topics;
+use crate::topic::{TRANSACTION_STATE_TOPIC, Topics, partition_for_group};
 use crate::types::TopicPartition;
 use crate::wait::{Timer, TimerTask};
 
@@ -122,8 +122,8 @@ impl TransactionCoordinator {
         }
         // Reject a partition whose log has failed, because no transaction marker can be appended to it. The transaction
         // could then never end, and its transactional id could never start another one.
-        for partition in partitions.iter().filter_map(|name| self.topics.partition(name).ok()) {
-            partition.log()?.check_not_failed()?;
+        for name in partitions {
+            self.topics.find_partition(name)?.map_or(Ok(()), |partition| partition.log()?.check_not_failed())?;
         }
         entry.state_log_partition().log()?.check_not_failed()?;
         let is_first = guard.metadata.state != TransactionState::Ongoing;
@@ -209,8 +209,23 @@ impl TransactionCoordinator {
     }
 
     pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {
-        let unknown = || Error::new(ErrorKind::InvalidProducerIdMapping { transactional_id: id.to_owned() });
-        self.entries.lock().get(id).cloned().ok_or_else(unknown)
+        if let Some(entry) = self.entries.lock().get(id) {
+            return Ok(Arc::clone(entry));
+        }
+        self.check_id_loaded(id)?;
+        Err(Error::new(ErrorKind::InvalidProducerIdMapping { transactional_id: id.to_owned() }))
+    }
+
+    /// Fails if the partition that stores the state of `id` could not be replayed.
+    pub(crate) fn check_id_loaded(&self, id: &str) -> Result<()> {
+        let Some(topic) = self.topics.find(TRANSACTION_STATE_TOPIC)? else { return Ok(()) };
+        self.failed_partitions.get(&partition_for_group(id, topic.partition_count())).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Returns each partition of `__transaction_state` whose ids are unknown, with its error.
+    pub(crate) fn unavailable_partitions(&self) -> impl Iterator<Item = (TopicPartition, Error)> {
+        let errors = self.failed_partitions.iter();
+        errors.map(|(number, error)| (TopicPartition::new(TRANSACTION_STATE_TOPIC, *number), error.clone()))
     }
 
     pub(super) fn all_entries(&self) -> Vec<Arc<TransactionEntry>> {
@@ -223,10 +238,8 @@ impl TransactionCoordinator {
                 format!("transactional.id must be 1 to {STRING_LEN_MAX} bytes long, but has {} bytes", id.len());
             return Err(Error::illegal_argument(reason));
         }
+        self.check_id_loaded(id)?;
         let log = state_log::partition_of(&self.topics, id)?;
-        if let Some(error) = self.failed_partitions.get(&log.name().partition()) {
-            return Err(error.clone());
-        }
         let uninitialized = ProducerIdAndEpoch { id: new_producer_id()?, epoch: -1 };
         let entry =
             TransactionEntry::new(id.to_owned(), log, TransactionMetadata::empty(uninitialized, 0, self.clock.now()));

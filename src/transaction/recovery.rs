@@ -22,11 +22,12 @@ use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::group::GroupCoordinator;
+use crate::log::Log;
 use crate::record::ProducerIdAndEpoch;
 use crate::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
-use crate::topic::{Partition, TRANSACTION_STATE_TOPIC, Topics};
+use crate::topic::{ALL_PARTITIONS, Availability, Partition, TRANSACTION_STATE_TOPIC, Topics};
 use crate::wait::Timer;
 
 impl TransactionCoordinator {
@@ -57,14 +58,12 @@ impl TransactionCoordinator {
             failed_partitions: HashMap::new(),
             commit_backup_exclusion_lock: RwLock::default(),
         };
-        match topics.get(TRANSACTION_STATE_TOPIC) {
-            Ok(topic) => {
-                topic.partitions().iter().try_for_each(|partition| coordinator.replay(partition))?;
-                coordinator.recover(coordinator.failed_partitions.is_empty(), is_backup)?;
-            }
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
-            Err(_) => coordinator.recover(false, is_backup)?,
+        match topics.find(TRANSACTION_STATE_TOPIC) {
+            Ok(None) => return Ok(Arc::new(coordinator)),
+            Ok(Some(topic)) => topic.logs().try_for_each(|(partition, log)| coordinator.replay(partition, log))?,
+            Err(error) => _ = coordinator.failed_partitions.insert(ALL_PARTITIONS, error),
         }
+        coordinator.recover(coordinator.failed_partitions.is_empty(), is_backup)?;
         Ok(Arc::new(coordinator))
     }
 
@@ -84,9 +83,9 @@ impl TransactionCoordinator {
         self.producer_ids_with_open_transaction(true).collect()
     }
 
-    /// Returns whether a transaction must be aborted but that decision could not be recorded.
+    /// Returns whether a transaction may have to be aborted, but that decision could not be recorded.
     pub(crate) fn has_abort_missing_from_state_log(&self) -> bool {
-        self.producer_ids_with_open_transaction(false).next().is_some()
+        !self.failed_partitions.is_empty() || self.producer_ids_with_open_transaction(false).next().is_some()
     }
 
     fn producer_ids_with_open_transaction(&self, can_commit: bool) -> impl Iterator<Item = i64> {
@@ -97,9 +96,9 @@ impl TransactionCoordinator {
         })
     }
 
-    fn replay(&mut self, partition: &Arc<Partition>) -> Result<()> {
-        match state_log::replay(partition) {
-            Ok(replayed) => {
+    fn replay(&mut self, partition: &Arc<Partition>, log: Availability<&Log>) -> Result<()> {
+        match log.loaded().map(|_| state_log::replay(partition)) {
+            Ok(Ok(replayed)) => {
                 for (id, metadata) in
                     replayed.into_iter().filter(|(_, metadata)| metadata.state != TransactionState::Dead)
                 {
@@ -108,8 +107,8 @@ impl TransactionCoordinator {
                         .insert(id.clone(), TransactionEntry::new(id, Arc::clone(partition), metadata));
                 }
             }
-            Err(error) if partition.log().is_ok() && matches!(error.kind(), ErrorKind::Io { .. }) => return Err(error),
-            Err(error) => {
+            Ok(Err(error)) if error.is_retriable() => return Err(error),
+            Ok(Err(error)) | Err(error) => {
                 log_recovery_failure(&error);
                 self.failed_partitions.insert(partition.name().partition(), error);
             }

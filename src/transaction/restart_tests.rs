@@ -153,3 +153,22 @@ fn resumed_transaction_does_not_override_a_later_offset_commit() {
     commit(&broker, producer).unwrap();
     assert_eq!(committed_offset(&broker), Some(3));
 }
+
+#[test]
+fn transaction_waits_while_its_state_partition_is_unavailable() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let (data, aside) = (dir.path().join("data"), dir.path().join("aside"));
+    let broker = open(&disk, &data);
+    let producer = begin(&broker, Durability::Fsync);
+    produce(&broker, producer, 0);
+    let state = data.join(broker.engine().transactions.entry("id").unwrap().state_log_partition().name().to_string());
+    broker.close().unwrap();
+
+    std::fs::rename(&state, &aside).unwrap();
+    let broker = open(&disk, &data);
+    assert!(commit(&broker, producer).unwrap_err().is_storage());
+    assert!(broker.engine().transactions.has_abort_missing_from_state_log(), "a backup must keep its marker");
+    broker.close().unwrap();
+    std::fs::rename(&aside, &state).unwrap();
+    commit(&open(&disk, &data), producer).unwrap();
+}

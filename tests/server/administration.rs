@@ -198,3 +198,27 @@ fn describe_topic_partitions_pages_list_each_partition_once() {
         assert_eq!((seen.join(" "), request.cursor), ("t0 t1 u0 u1 u2".into(), None));
     }
 }
+
+#[test]
+fn unavailable_groups_and_topics_are_reported_as_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = thalweg::BrokerConfig::new().offsets_topic_num_partitions(1);
+    let broker = thalweg::Broker::open_with(dir.path(), config).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    broker.alter_group_offsets("g", &[(thalweg::TopicPartition::new("t", 0), 0.into())]).unwrap();
+    broker.close().unwrap();
+    std::fs::remove_dir_all(dir.path().join("__consumer_offsets-0")).unwrap();
+    for name in ["t.topic", "t-0/thalweg-topic.copy"] {
+        std::fs::write(dir.path().join(name), "").unwrap();
+    }
+    let broker = thalweg::Broker::open(dir.path()).unwrap();
+    let server = thalweg::server::Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let mut wire = WireClient::connect(server.local_addr());
+    let listed = wire.round_trip(4, &m!(ListGroupsRequestData {}));
+    let described = wire.round_trip(4, &m!(DescribeGroupsRequestData { groups: vec![s("g")] }));
+    for code in [listed.error_code, described.groups[0].error_code] {
+        assert_eq!(Code::from(code), Code::CoordinatorNotAvailable);
+    }
+    let topic = wire.round_trip(9, &m!(MetadataRequestData { topics: None })).topics.pop().unwrap();
+    assert_eq!((topic.name, Code::from(topic.error_code)), (Some(s("t")), Code::KafkaStorageError));
+}

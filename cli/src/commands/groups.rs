@@ -344,11 +344,12 @@ fn describe_group(broker: &ReadOnlyBroker, name: &str, out: &mut Output) -> Resu
         table.add_row([topic.to_owned(), number.to_string(), shown(committed), shown(offset.end), shown(offset.lag())]);
     }
     out.table(&table)?;
-    // A partition has no end offset if its topic was deleted, or if corruption hides the end of its log. Only
-    // corruption is reported as an error.
-    let without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
-    for partition in without_end.filter_map(|offset| broker.partition(&offset.partition).ok()) {
-        partition.check_end()?;
+    // A partition has no end offset if its topic was deleted, which is not an error, or if it cannot be read.
+    for offset in group.offsets.iter().filter(|offset| offset.end.is_none()) {
+        match broker.partition(&offset.partition) {
+            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {}
+            partition => partition?.check_end()?,
+        }
     }
     Ok(())
 }

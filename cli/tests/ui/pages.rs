@@ -338,3 +338,20 @@ fn later_page_of_a_preview_shows_and_applies_the_same_plan() {
     ui.act("/groups/g/reset", &format!("plan={plan}"));
     assert_eq!(committed(&broker, "g"), [0; 60]);
 }
+
+#[test]
+fn lag_in_an_unavailable_partition_is_shown_as_unknown() {
+    let (dir, broker) = application();
+    broker.create_topic("orders", 1, TopicConfig::new()).unwrap();
+    broker.alter_group_offsets("billing", &[(thalweg::TopicPartition::new("orders", 0), 0.into())]).unwrap();
+    broker.close().unwrap();
+    std::fs::remove_dir_all(dir.path().join("orders-0")).unwrap();
+    for is_running in [false, true] {
+        let _broker = is_running.then(|| Broker::open(dir.path()).unwrap());
+        let ui = Ui::start(dir.path(), &[]);
+        for path in ["/", "/groups", "/groups/billing", "/topics"] {
+            let page = ui.page(path);
+            assert!(page.contains(">unknown<"), "{path}: {page}");
+        }
+    }
+}

@@ -61,12 +61,17 @@ impl OffsetReset {
                 first_offset_since(now.saturating_sub(age))?
             }
         };
+        if end < offset {
+            partition.availability().loaded()?; // the real end of a damaged log may be higher
+        }
         Ok(offset.clamp(start, end))
     }
 }
 
 impl Broker {
     /// Lists all groups, sorted by id. These are the groups with members or committed offsets, and the share groups.
+    ///
+    /// Groups whose records cannot be read are left out. [`try_groups`](Broker::try_groups) fails instead.
     pub fn groups(&self) -> Vec<GroupListing> {
         // Return early in a forked child process: listing groups takes locks that a thread of the parent may have held
         // at the fork, and those are never released.
@@ -74,6 +79,16 @@ impl Broker {
             return Vec::new();
         }
         self.engine().groups()
+    }
+
+    /// Lists all groups like [`groups`](Broker::groups), but never returns an incomplete list.
+    ///
+    /// # Errors
+    ///
+    /// The error of a partition of `__consumer_offsets` that cannot be read, or [`Closed`](crate::ErrorKind::Closed).
+    pub fn try_groups(&self) -> Result<Vec<GroupListing>> {
+        self.engine().check_open()?;
+        self.engine().coordinator.check_all_groups_loaded().map(|()| self.groups())
     }
 
     /// Describes a group: its members, committed offsets and lag. The result implements `Display`.
@@ -223,7 +238,7 @@ impl Broker {
 impl Engine {
     /// Implements [`Broker::groups`].
     pub(crate) fn groups(&self) -> Vec<GroupListing> {
-        let mut groups = self.coordinator.list();
+        let mut groups = self.coordinator.list_loaded();
         for group in groups.iter_mut().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
             group.state = self.share_groups.state(&group.group);
         }

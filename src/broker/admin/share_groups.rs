@@ -18,7 +18,7 @@ impl Engine {
         // first count to the second, so the opposite order could miss a record that is delivered in between.
         let mut overdue = HashMap::new();
         let first = self.share_groups.describe(group)?;
-        if self.topics.get(SCHEDULE_TOPIC).is_err() {
+        if self.topics.find(SCHEDULE_TOPIC)?.is_none() {
             return Ok(first);
         }
         for share in first.partitions.iter().filter(|share| share.partition.partition() == 0) {

@@ -87,8 +87,9 @@ impl Engine {
             let level = priority.topic_of(name);
             has_deleted |= self.topics.resume_deletion(&level, |topic| self.delete_topic_state(topic))?;
             // Look up the topic first, and delete it by its id. It then cannot belong to a queue that is created meanwhile.
-            let Ok(topic) = self.topics.get(&level) else { continue };
+            let Some(topic) = self.topics.find(&level).transpose() else { continue };
             if self.topics.get(name).is_err_and(|error| is_missing(&error)) {
+                let topic = topic?;
                 self.delete_topic_with_id(topic.name(), Some(topic.id()))
                     .or_else(|error| if is_missing(&error) { Ok(()) } else { Err(error) })?;
                 has_deleted = true;

@@ -2,13 +2,15 @@
 //!
 //! Metrics that Kafka also has use the names of its JMX exporter, and consumer group metrics use those of
 //! `kafka_exporter`, so that existing dashboards work. Values are summed per topic, because a directory can have
-//! 100,000 partitions.
+//! 100,000 partitions. A sum that would lack an unavailable partition is left out, and `thalweg_unavailable` names its subject.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 
 use crate::broker::engine::{Engine, MirrorMetrics};
+use crate::error::ErrorKind;
 use crate::group::SHARE_PROTOCOL_TYPE;
-use crate::log::LogCounts;
+use crate::log::{Log, LogCounts};
 use crate::topic::RecoveryReport;
 
 /// The Prometheus type of a metric.
@@ -46,9 +48,17 @@ pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> 
     collector.add_storage_metrics(engine);
     collector.add_sync_metrics(engine);
     collector.add_cleaner_metrics(engine);
-    collector.add_topic_metrics(engine);
-    collector.add_group_metrics(engine);
-    collector.add_queue_metrics(engine);
+    let mut unavailable = Unavailable::new();
+    collector.add_topic_metrics(engine, &mut unavailable);
+    collector.add_group_metrics(engine, &mut unavailable);
+    collector.add_queue_metrics(engine, &mut unavailable);
+    collector.add(
+        "thalweg_unavailable",
+        MetricKind::Gauge,
+        &["kind", "name"],
+        "1 for each `topic` or `group` that cannot be read completely, so that some of its metrics are left out",
+        unavailable.into_iter().map(|(kind, name)| (vec![kind.to_owned(), name], 1.0)).collect(),
+    );
     collector.add_mirror_metrics(engine);
     let schedule = engine.schedule.stats();
     collector.counter(
@@ -95,6 +105,9 @@ pub(in crate::broker) fn to_text(metrics: &[Metric]) -> String {
 struct MetricCollector(Vec<Metric>);
 
 type Samples = Vec<(Vec<String>, f64)>;
+
+/// The kind and name of each topic and group that cannot be read completely.
+type Unavailable = BTreeSet<(&'static str, String)>;
 
 impl MetricCollector {
     fn gauge(&mut self, name: &'static str, help: &'static str, value: f64) {
@@ -193,10 +206,18 @@ impl MetricCollector {
         self.counter("thalweg_cleaner_removed_bytes_total", "Bytes removed by compaction", stats.bytes_removed);
     }
 
-    fn add_topic_metrics(&mut self, engine: &Engine) {
+    fn add_topic_metrics(&mut self, engine: &Engine, unavailable: &mut Unavailable) {
         let [mut records, mut bytes, mut segments] = [const { Vec::new() }; 3];
+        unavailable.extend(engine.topics.unreadable().into_iter().map(|(name, _)| ("topic", name.to_owned())));
+        let unreplayed =
+            engine.coordinator.unavailable_partitions().chain(engine.transactions.unavailable_partitions());
+        unavailable.extend(unreplayed.map(|(name, _)| ("topic", name.topic().to_owned())));
         for topic in engine.topics.all() {
-            let counts: Vec<_> = topic.partitions().iter().filter_map(|partition| partition.log_counts()).collect();
+            let counts: Result<Vec<_>, _> = topic.logs().map(|(_, log)| log.loaded().map(Log::counts)).collect();
+            let Ok(counts) = counts else {
+                unavailable.extend((!topic.is_deleted()).then(|| ("topic", topic.name().to_string())));
+                continue;
+            };
             let add = |samples: &mut Samples, count: fn(&LogCounts) -> f64| {
                 samples.push((vec![topic.name().to_string()], counts.iter().map(count).sum()));
             };
@@ -221,14 +242,21 @@ impl MetricCollector {
         );
     }
 
-    fn add_group_metrics(&mut self, engine: &Engine) {
+    fn add_group_metrics(&mut self, engine: &Engine, unavailable: &mut Unavailable) {
         let name = "kafka_coordinator_group_groupmetadatamanager_numgroups";
-        self.gauge(name, "Number of groups, including queues", engine.coordinator.list().len() as f64);
+        let count = (Vec::new(), engine.coordinator.list_loaded().len() as f64);
+        let count = if engine.coordinator.check_all_groups_loaded().is_ok() { vec![count] } else { Vec::new() };
+        self.add(name, MetricKind::Gauge, &[], "Number of groups, including queues", count);
         let (mut members, mut lags) = (Vec::new(), Vec::new());
-        for group in engine.coordinator.describe_all() {
+        for group in engine.coordinator.describe_loaded() {
             let name = &group.listing.group;
             members.push((vec![name.clone()], group.members.len() as f64));
             for topic_partitions in group.offsets.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
+                let mut without_end = topic_partitions.iter().filter(|offset| offset.end.is_none());
+                if without_end.any(|offset| engine.topics.check_loaded_or_absent(&offset.partition).is_err()) {
+                    unavailable.insert(("group", name.clone()));
+                    continue;
+                }
                 let lag: i64 = topic_partitions.iter().filter_map(|offset| offset.lag()).sum();
                 let topic = topic_partitions.first().map(|first| first.partition.topic().to_owned());
                 lags.extend(topic.map(|topic| (vec![name.clone(), topic], lag as f64)));
@@ -298,11 +326,20 @@ impl MetricCollector {
         self.add("thalweg_mirror_last_error_seconds", MetricKind::Gauge, &["mirror", "error"], help, errors.collect());
     }
 
-    fn add_queue_metrics(&mut self, engine: &Engine) {
+    fn add_queue_metrics(&mut self, engine: &Engine, unavailable: &mut Unavailable) {
         let now = engine.clock.now();
         let [mut backlog, mut acquired, mut oldest, mut accepted, mut dead] = [const { Vec::new() }; 5];
-        let groups = engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
-        for group in groups.filter_map(|listing| engine.describe_share_group(&listing.group).ok()) {
+        let groups =
+            engine.coordinator.list_loaded().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE);
+        for listing in groups {
+            let group = match engine.describe_share_group(&listing.group) {
+                Ok(group) if group.partitions.iter().all(|share| share.backlog.is_some()) => group,
+                Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => continue, // deleted meanwhile
+                Ok(_) | Err(_) => {
+                    unavailable.insert(("group", listing.group));
+                    continue;
+                }
+            };
             for topic_partitions in group.partitions.chunk_by(|a, b| a.partition.topic() == b.partition.topic()) {
                 let Some(first) = topic_partitions.first() else { continue };
                 let labels = || vec![group.listing.group.clone(), first.partition.topic().to_owned()];

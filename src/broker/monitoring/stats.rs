@@ -15,7 +15,8 @@ use crate::topic::CompactionStats;
 pub struct BrokerStats {
     /// Number of topics, including internal ones.
     pub topics: usize,
-    /// Number of partitions in all topics, including partitions that failed to open.
+    /// Number of partitions in all topics, including partitions that failed to open. A topic whose settings cannot be read
+    /// counts as one such partition.
     pub partitions: usize,
     /// Number of partitions that reject appends, because they failed to open, are corrupt, or had a disk failure.
     pub read_only_partitions: usize,
@@ -86,6 +87,8 @@ impl Engine {
                 + self.linger_timer.panics.count(),
             ..BrokerStats::default()
         };
+        let unreadable = self.topics.unreadable().len();
+        (stats.topics, stats.partitions, stats.read_only_partitions) = (unreadable, unreadable, unreadable);
         for topic in self.topics.all() {
             stats.topics += 1;
             stats.partitions += topic.partitions().len();

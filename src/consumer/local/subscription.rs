@@ -6,6 +6,7 @@ use std::mem::discriminant;
 
 use self::start_time::SubscriptionStartTimes;
 use super::context::ConsumerContext;
+use crate::client::TopicPattern;
 use crate::consumer::mode::{SubscriptionMode, mode_conflict_error};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
@@ -113,7 +114,8 @@ impl Subscription {
     /// # Errors
     ///
     /// `InvalidTopic` if a topic name is invalid. `subscribe` accepts a mix of valid and invalid names. Existing
-    /// applications expect one poll to return this error, and the next poll to read the valid topics.
+    /// applications expect one poll to return this error, and the next poll to read the valid topics. The error of a
+    /// subscribed topic that is unreadable is reported in the same way.
     pub(super) fn refresh_topics(&mut self, context: &ConsumerContext) -> Result<()> {
         if let SubscriptionMode::Pattern(pattern) = &self.mode {
             let exclude_internal = context.config().get_exclude_internal_topics();
@@ -121,6 +123,11 @@ impl Subscription {
             self.topics =
                 names.filter(|name| !(exclude_internal && is_internal(name)) && pattern.matches(name)).collect();
         }
-        self.topics.iter().try_for_each(|name| check_topic_name(name))
+        self.topics.iter().try_for_each(|name| check_topic_name(name))?;
+        context.engine().topics.check_readable(|name| match (&self.mode, self.group_pattern()) {
+            (SubscriptionMode::Pattern(pattern), _) => !is_internal(name) && pattern.matches(name),
+            (_, Some(pattern)) => !is_internal(name) && TopicPattern::new(pattern).is_ok_and(|it| it.matches(name)),
+            _ => self.topics.iter().any(|topic| **topic == *name),
+        })
     }
 }

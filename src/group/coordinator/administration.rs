@@ -21,8 +21,8 @@ use crate::topic::Partition;
 use crate::types::TopicPartition;
 
 impl GroupCoordinator {
-    /// Returns all groups, sorted by name.
-    pub(crate) fn list(&self) -> Vec<GroupListing> {
+    /// Returns the groups, sorted by name, without those in [unavailable partitions](Self::check_all_groups_loaded).
+    pub(crate) fn list_loaded(&self) -> Vec<GroupListing> {
         let state = self.state();
         let names = state.machine.group_names();
         names.iter().filter_map(|name| Some(listing(name, state.machine.group(name)?))).collect()
@@ -42,12 +42,18 @@ impl GroupCoordinator {
         Ok(description)
     }
 
-    /// Describes all groups except share groups. The lock is taken separately for each group, so that describing
+    /// Describes all groups except share groups, or fails if some are unavailable.
+    #[cfg(feature = "kafka")]
+    pub(crate) fn describe_all(&self) -> Result<Vec<GroupDescription>> {
+        self.check_all_groups_loaded().map(|()| self.describe_loaded())
+    }
+
+    /// Describes the loaded groups except share groups. The lock is taken separately for each group, so that describing
     /// thousands of groups does not block members.
-    pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
+    pub(crate) fn describe_loaded(&self) -> Vec<GroupDescription> {
         self.report_records_deleted_before_consumed();
         let names = LazyCell::new(|| self.topic_names());
-        let mut groups = self.list();
+        let mut groups = self.list_loaded();
         groups.retain(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = groups.into_iter().filter_map(|GroupListing { group: name, .. }| {
             let mut group = describe(&name, self.state().machine.group(&name)?, &names);
@@ -207,7 +213,7 @@ pub(in crate::group) fn fill_log_start_and_end_offsets(offset: &mut GroupOffset,
         .take_if(|committed| committed.check_topic_not_recreated(&offset.partition, partition.topic_id()).is_err());
     // If the end of the log is corrupt, its real end offset is unknown. Report `None` instead of an offset that is too
     // small.
-    let end = partition.check_end().and_then(|()| partition.high_watermark());
+    let end = partition.known_high_watermark();
     (offset.start, offset.end) = (partition.log_start().ok(), end.ok());
 }
 

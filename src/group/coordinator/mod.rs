@@ -49,9 +49,9 @@ use crate::client::OffsetAndMetadata;
 use crate::client::PartitionAssignor;
 use crate::clock::Clock;
 use crate::config::BrokerConfig;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Weak};
-use crate::topic::{Partition, PendingWrite, Topics};
+use crate::topic::{Partition, PendingWrite, RecoveredEnds, Topics};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, Waiter};
 
@@ -92,9 +92,8 @@ impl GroupCoordinator {
     /// Creates the coordinator and loads the groups from `__consumer_offsets`, if that topic exists.
     /// `resumed_producer_ids` lists the producers whose open transactions continue after this restart.
     ///
-    /// `may_have_lost_records` tells whether a crash may have truncated a partition. In such a partition, a committed
-    /// offset beyond the log end is lowered to the log end. In other partitions, such an offset was committed on
-    /// purpose and is kept. The second return value is the number of lowered offsets.
+    /// A committed offset beyond one of `recovered_ends` is lowered to it. In other partitions, an offset beyond the log end was
+    /// committed on purpose and is kept. The second return value is the number of lowered offsets.
     ///
     /// # Errors
     ///
@@ -106,15 +105,17 @@ impl GroupCoordinator {
         timer: &Arc<Timer>,
         settings: &BrokerConfig,
         resumed_producer_ids: &HashSet<i64>,
-        may_have_lost_records: impl Fn(&TopicPartition) -> bool,
+        recovered_ends: &RecoveredEnds,
     ) -> Result<(Arc<Self>, usize)> {
         let mut log = OffsetsLog::new(Arc::clone(topics), Arc::clone(clock), settings);
-        let mut machine = GroupStateMachine::new(settings.clone());
         let instant = clock.instant();
         let mut pending_commits = CommitsAwaitingDurability::default();
-        pending_commits.transactional = log.replay(resumed_producer_ids, |record, timestamp| {
-            machine.apply(record, EventTime { instant, timestamp })
-        })?;
+        let (machine, transactional) = log.replay(
+            resumed_producer_ids,
+            || GroupStateMachine::new(settings.clone()),
+            |machine, record, timestamp| machine.apply(record, EventTime { instant, timestamp }),
+        )?;
+        pending_commits.transactional = transactional;
         let coordinator = Arc::new(GroupCoordinator {
             topics: Arc::clone(topics),
             clock: Arc::clone(clock),
@@ -132,7 +133,7 @@ impl GroupCoordinator {
         });
         let task: Weak<GroupCoordinator> = Arc::downgrade(&coordinator);
         timer.add(task);
-        let clamped = coordinator.clamp_offsets_to_log_end(may_have_lost_records)?;
+        let clamped = coordinator.clamp_offsets_to_log_end(recovered_ends)?;
         coordinator.log.reset_topic_config();
         let now = coordinator.now();
         coordinator.state.lock().machine.finish_replay(now);
@@ -146,9 +147,10 @@ impl GroupCoordinator {
         Ok((coordinator, clamped))
     }
 
-    fn clamp_offsets_to_log_end(&self, may_have_lost_records: impl Fn(&TopicPartition) -> bool) -> Result<usize> {
-        let log_end = |partition: &TopicPartition| {
-            may_have_lost_records(partition).then(|| self.topics.partition(partition).ok()?.log_end().ok())?
+    fn clamp_offsets_to_log_end(&self, recovered_ends: &RecoveredEnds) -> Result<usize> {
+        let log_end = |group: &str, partition: &TopicPartition| match self.log.existing_partition(group) {
+            Ok(Some(state_partition)) => recovered_ends.limit(state_partition.name(), partition),
+            Ok(None) | Err(_) => None, // the ends are kept for an open that can read the group
         };
         let records = self.state().machine.records_clamping_offsets_to_log_end(log_end, self.clock.now());
         let count = records.len();
@@ -156,8 +158,24 @@ impl GroupCoordinator {
             .into_iter()
             .map(|(group, record)| self.build_and_append_records(&group, true, |_, _| Ok(vec![record])));
         let written: Vec<_> = written.collect::<Result<_>>()?; // append all before waiting, so that each partition needs only one sync
-        written.iter().try_for_each(|written| written.wait())?;
+        // Sync in every mode. If another power cut lost these records, the logs might have grown past the old offsets.
+        written.iter().try_for_each(|written| written.partition().sync_to(Offset::MAX))?;
         Ok(count + self.clamp_pending_offsets_to_log_end(log_end)?)
+    }
+
+    /// Returns each partition of `__consumer_offsets` whose groups are unknown, with its error.
+    pub(crate) fn unavailable_partitions(&self) -> impl Iterator<Item = (TopicPartition, Error)> {
+        self.log.unavailable_partitions()
+    }
+
+    /// Fails if any group may be unknown.
+    pub(crate) fn check_all_groups_loaded(&self) -> Result<()> {
+        self.unavailable_partitions().next().map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    /// Fails if it is unknown whether `group` exists, and what its state is.
+    pub(crate) fn check_group_loaded(&self, group: &str) -> Result<()> {
+        self.log.existing_partition(group).map(drop)
     }
 
     /// Creates an in-process member that has not joined yet. `waiter` is woken when the member must act or a response

@@ -80,7 +80,13 @@ impl GroupCoordinator {
         let (expiry_time, jumped_at) = (self.topics.current_time_for_retention(), self.topics.clock_jumped_at());
         let names = self.state().machine.group_names();
         self.append_records_for_each_group(&names, |state, name, now| match jumped_at {
-            None => state.expiry_tombstones(name, now.min(expiry_time), retention),
+            None => {
+                // A group cannot read an unavailable partition, so it is not idle by choice.
+                let records = state.expiry_tombstones(name, now.min(expiry_time), retention);
+                let mut commits = records.iter().filter_map(CoordinatorRecord::group_and_partition_of_commit);
+                let is_blocked = commits.any(|(_, partition)| self.topics.check_loaded_or_absent(&partition).is_err());
+                if is_blocked { Vec::new() } else { records }
+            }
             Some(jumped_at) => state.recommit_records_after_clock_jump(name, jumped_at, now),
         })
     }

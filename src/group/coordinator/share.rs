@@ -99,7 +99,8 @@ impl GroupCoordinator {
         pending_write.wait_under_lock() // opening a queue holds the settings lock
     }
 
-    /// Writes to `__consumer_offsets` which partitions the share group has state for. Does not wait for an fsync.
+    /// Writes to `__consumer_offsets` which partitions the share group has state for. Durable on return,
+    /// because only this list distinguishes unavailable state from state that never existed.
     pub(crate) fn write_topics_with_share_state(
         &self,
         name: &str,
@@ -110,7 +111,7 @@ impl GroupCoordinator {
             ..ShareStatePartitionMetadata::default()
         }));
         let record = CoordinatorRecord::ShareGroup { group: name.to_owned(), record };
-        self.build_and_append_records(name, false, |_, _| Ok(vec![record])).map(drop)
+        self.build_and_append_records(name, true, |_, _| Ok(vec![record]))?.wait_under_lock()
     }
 
     /// Returns every share group with the topics for which it has state.
@@ -123,12 +124,21 @@ impl GroupCoordinator {
         state.machine.group_names().into_iter().filter_map(topics).collect()
     }
 
-    /// Returns whether the records of all groups could be read.
-    pub(crate) fn are_all_groups_loaded(&self) -> bool {
-        self.log.is_fully_loaded()
+    /// Returns the topics for which a share group has state.
+    pub(crate) fn topics_with_share_state(&self, name: &str) -> Result<Vec<TopicWithShareState>> {
+        self.check_group_loaded(name)?;
+        Ok(match self.state().machine.group(name).map(|group| &group.kind) {
+            Some(GroupKind::Share(group)) => group.topics_with_share_state().to_vec(),
+            _ => Vec::new(),
+        })
     }
 
-    /// Returns whether `name` is a share group.
+    /// Returns whether `name` is a share group, or is unavailable and may be one.
+    pub(crate) fn may_be_share_group(&self, name: &str) -> bool {
+        self.is_share_group(name) || self.check_group_loaded(name).is_err()
+    }
+
+    /// Returns whether `name` is known to be a share group. That is false for an [unavailable](Self::check_group_loaded) one.
     pub(crate) fn is_share_group(&self, name: &str) -> bool {
         self.state().machine.group(name).is_some_and(|group| matches!(group.kind, GroupKind::Share(_)))
     }

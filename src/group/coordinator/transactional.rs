@@ -73,7 +73,7 @@ impl GroupCoordinator {
     /// Returns the number of offsets that were lowered.
     pub(in crate::group) fn clamp_pending_offsets_to_log_end(
         &self,
-        log_end: impl Fn(&TopicPartition) -> Option<Offset>,
+        log_end: impl Fn(&str, &TopicPartition) -> Option<Offset>,
     ) -> Result<usize> {
         let pending: Vec<_> = self.state().pending_commits.transactional.records().cloned().collect();
         let mut count = 0;
@@ -81,9 +81,9 @@ impl GroupCoordinator {
             let Some((group, name)) = record.group_and_partition_of_commit() else { continue };
             let group = group.to_owned();
             let CoordinatorRecord::OffsetCommit { committed: Some(committed), .. } = &mut record else { continue };
-            let Some(end) = log_end(&name).filter(|end| *end < committed.offset) else { continue };
+            let Some(end) = log_end(&group, &name).filter(|end| *end < committed.offset) else { continue };
             committed.offset = end;
-            let Ok(partition) = self.log.partition(&group) else { continue }; // corrupt: the group cannot be used
+            let partition = self.log.partition(&group)?;
             self.log
                 .append_in_optional_transaction(Some(producer), &partition, std::slice::from_ref(&record), true)
                 .1?;

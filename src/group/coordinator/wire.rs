@@ -214,13 +214,15 @@ impl GroupCoordinator {
     }
 
     /// Returns the members of a group, or `None` if it does not exist or is a share group.
-    pub(crate) fn members(&self, group: &str) -> Option<GroupMembership> {
-        self.with_group_kind(group, |kind| match kind {
+    pub(crate) fn members(&self, group: &str) -> Result<Option<GroupMembership>, GroupError> {
+        self.check_group_loaded(group).map_err(GroupError::Unwritten)?;
+        let members = self.with_group_kind(group, |kind| match kind {
             GroupKind::Simple => Some(GroupMembership::OffsetsOnly),
             GroupKind::Classic(group) => Some(GroupMembership::Classic(group.state().into(), group.metadata())),
             GroupKind::Modern(group) => Some(GroupMembership::Modern(group.describe())),
             GroupKind::Share(_) => None,
-        })?
+        });
+        Ok(members.flatten())
     }
 
     fn with_group_kind<T>(&self, group: &str, inspect: impl FnOnce(&GroupKind) -> T) -> Option<T> {

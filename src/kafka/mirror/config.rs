@@ -156,12 +156,8 @@ impl MirrorConfig {
     /// Returns the local topics to replicate. Dead-letter topics are excluded, because their rejected records would be
     /// sent again.
     pub(super) fn local_topics(&self, engine: &Engine) -> Result<Vec<Arc<Topic>>> {
-        let (pattern, mut topics) = (self.pattern()?, engine.topics.all());
-        topics.retain(|topic| {
-            let name = topic.name();
-            !is_internal(name) && !name.starts_with("dlq.") && pattern.matches(name)
-        });
-        Ok(topics)
+        let pattern = self.pattern()?;
+        engine.topics.matching(|name| !is_internal(name) && !name.starts_with("dlq.") && pattern.matches(name))
     }
 
     pub(super) fn target_topic(&self, topic: &str) -> String {

@@ -42,9 +42,8 @@ pub(super) fn translate_group_offsets_to_cluster(
     source: &MirrorSource,
 ) -> ClusterResult<GroupOffsetTranslationSummary> {
     let mut translated = GroupOffsetTranslationSummary::default();
-    for group in
-        engine.coordinator.describe_all().iter().filter(|group| !group.listing.group.starts_with(MIRROR_PREFIX))
-    {
+    let groups = engine.coordinator.describe_all().map_err(ClusterFailure::Permanent)?;
+    for group in groups.iter().filter(|group| !group.listing.group.starts_with(MIRROR_PREFIX)) {
         let (cluster, name, mut offsets) = (session.cluster(), &group.listing.group, TopicPartitionList::new());
         let to_failure = |error: KafkaError| match error.rdkafka_error_code() {
             Some(RDKafkaErrorCode::UnknownMemberId | RDKafkaErrorCode::IllegalGeneration) => active_members_error(name),

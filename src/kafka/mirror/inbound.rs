@@ -188,7 +188,8 @@ impl<'a> InboundSession<'a> {
     /// Returns the resume offset stored in the directory (`None` for a new copy), and the last copied record if it
     /// still exists.
     fn stored_resume_offset(&self, partition: &Arc<Partition>) -> Result<(Option<Offset>, Option<Records>)> {
-        let end = partition.log_end()?;
+        self.engine.coordinator.check_group_loaded(&self.group)?;
+        let end = partition.availability().loaded()?.log_end();
         partition.sync_to(end)?; // the last batch of a failed session may not be visible yet
         let name = partition.name();
         let committed = self.engine.coordinator.describe(&self.group).ok().and_then(|group| {

@@ -56,10 +56,11 @@ pub(super) fn delete_replicated_records(
 /// A group's name and its offset in each partition of one topic.
 type GroupPositions = (String, BTreeMap<i32, Offset>);
 
-/// Returns the groups that read each topic, except the group `mirror_group`.
+/// Returns the groups that read each topic, except the group `mirror_group`. Fails if any group is unavailable, because it may
+/// need any record.
 fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashMap<String, Vec<GroupPositions>>> {
     let mut groups: Vec<(String, Vec<(TopicPartition, Offset)>)> = Vec::new();
-    for group in engine.coordinator.describe_all().into_iter().filter(|group| group.listing.group != mirror_group) {
+    for group in engine.coordinator.describe_all()?.into_iter().filter(|group| group.listing.group != mirror_group) {
         // If this group belongs to another mirror, treat every topic that matches its pattern as unread from offset 0,
         // because that mirror may not have seen the topic yet. The group's committed offsets, inserted below, override
         // these zeros.
@@ -77,7 +78,9 @@ fn group_positions_by_topic(engine: &Engine, mirror_group: &str) -> Result<HashM
             subscribed.into_iter().chain(group.offsets.into_iter().map(committed)).collect(),
         ));
     }
-    for listing in engine.coordinator.list().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE) {
+    for listing in
+        engine.coordinator.list_loaded().into_iter().filter(|group| group.protocol_type == SHARE_PROTOCOL_TYPE)
+    {
         let starts = engine.share_groups.start_offsets(&listing.group);
         groups.push((listing.group, starts));
     }

@@ -238,6 +238,7 @@ impl MirrorSource {
         let has_diverged = end < checkpoint
             || last.is_some_and(|last| fingerprint_at(partition, last.offset).is_some_and(|here| here != last));
         if has_diverged {
+            partition.availability().loaded()?; // the records may only be missing for now
             let text = format!(
                 "the records that were replicated below offset {checkpoint} do not match the local log: the \
                  data directory is an older copy, or a power cut truncated the log. {}",

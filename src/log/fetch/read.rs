@@ -282,6 +282,9 @@ impl Log {
         // the end offset of `view` can be below `log_start`.
         let log_end = self.skip_past_damaged_ranges(view.log_end()).max(log_start);
         if offset < log_start || log_end < offset {
+            if log_end < offset {
+                self.check_not_damaged()?; // the real end may be higher, so a consumer must not reset its position
+            }
             let high_watermark = self.skip_past_damaged_ranges(end_offset).max(log_start);
             let kind = ErrorKind::OffsetOutOfRange { requested: offset, log_start, high_watermark, log_end };
             return Err(Error::new(kind).in_partition(self.partition()));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::broker_configs::broker_settings;
 use super::group_configs;
-use super::metadata::{find_topic, visible_topics};
+use super::metadata::{find_topic, visible_topic_names};
 use crate::config::{BrokerConfig, ServerConfig, TopicConfig};
 use crate::server::access::{Operation, Resource};
 use crate::server::client::Client;
@@ -325,19 +325,11 @@ pub(super) fn list_config_resources(
             .then(|| resource(RESOURCE_TYPE_BROKER, &client.server_context.node_id.to_string())),
     );
     if is_requested(RESOURCE_TYPE_TOPIC) {
-        config_resources.extend(visible_topics(client).map(|topic| resource(RESOURCE_TYPE_TOPIC, topic.name())));
+        config_resources.extend(visible_topic_names(client).iter().map(|name| resource(RESOURCE_TYPE_TOPIC, name)));
     }
-    if is_requested(RESOURCE_TYPE_GROUP) {
-        config_resources.extend(
-            client
-                .engine()
-                .share_groups
-                .groups_with_settings()
-                .iter()
-                .flatten()
-                .map(|group| resource(RESOURCE_TYPE_GROUP, group)),
-        );
-    }
-    let error_code = ApiError::from_result(allowed).error_code;
+    let share_groups = &client.engine().share_groups;
+    let groups = if is_requested(RESOURCE_TYPE_GROUP) { share_groups.groups_with_settings() } else { Ok(Vec::new()) };
+    config_resources.extend(groups.iter().flatten().map(|group| resource(RESOURCE_TYPE_GROUP, group)));
+    let error_code = ApiError::from_result(allowed.and(groups.map_err(ApiError::from))).error_code;
     Ok(wire::ListConfigResourcesResponseData { error_code, config_resources, ..Default::default() })
 }

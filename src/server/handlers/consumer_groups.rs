@@ -147,7 +147,7 @@ pub(super) fn consumer_group_describe(
 
 fn describe(client: &Client, name: &str) -> Result<described::DescribedGroup, ApiError> {
     client.authorize(Operation::Describe, Resource::Group(name))?;
-    let Some(GroupMembership::Modern(group)) = client.engine().coordinator.members(name) else {
+    let Some(GroupMembership::Modern(group)) = client.engine().coordinator.members(name)? else {
         return Err(ApiError::new(
             ErrorCode::GroupIdNotFound,
             format!("group {name} does not exist, or is not of type consumer"),

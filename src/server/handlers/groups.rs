@@ -19,6 +19,10 @@ pub(super) fn list_groups(
     let passes = |filter: &[KafkaString], value: &str| {
         filter.is_empty() || filter.iter().any(|entry| entry.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
     };
+    if client.engine().coordinator.check_all_groups_loaded().is_err() {
+        let error_code = ErrorCode::CoordinatorNotAvailable.code();
+        return Ok(wire::ListGroupsResponseData { error_code, ..Default::default() });
+    }
     let sees_all = client.is_authorized(Operation::Describe, Resource::Cluster);
     let groups = client.engine().groups().into_iter().filter_map(|group| {
         let (state, kind) = (group.state.to_string(), client.engine().coordinator.group_type(&group.group)?);
@@ -56,7 +60,7 @@ pub(super) fn describe_groups(
 
 fn describe(client: &Client, header: &RequestHeader, name: &str) -> Result<DescribedGroup, ApiError> {
     client.authorize(Operation::Describe, Resource::Group(name))?;
-    match client.engine().coordinator.members(name) {
+    match client.engine().coordinator.members(name)? {
         Some(GroupMembership::Classic(state, group)) => Ok(describe_classic(state, group)),
         Some(GroupMembership::OffsetsOnly) => Ok(described_group_with_state(GroupState::Empty)),
         _ if header.version < 6 => Ok(described_group_with_state(GroupState::Dead)),

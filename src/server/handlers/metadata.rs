@@ -37,10 +37,14 @@ pub(super) fn find_topic_by_id(client: &Client, operation: Operation, id: KafkaU
     client.authorize(operation, Resource::Topic(topic.name())).map(|()| topic)
 }
 
-/// Returns all topics that the client may describe, sorted by name.
-pub(super) fn visible_topics(client: &Client) -> impl Iterator<Item = Arc<Topic>> {
-    let all = client.engine().topics.all();
-    all.into_iter().filter(|topic| client.is_authorized(Operation::Describe, Resource::Topic(topic.name())))
+/// Returns the sorted names of all topics that the client may describe, including unreadable ones.
+pub(super) fn visible_topic_names(client: &Client) -> Vec<Arc<str>> {
+    let topics = &client.engine().topics;
+    let mut names: Vec<_> = topics.all().iter().map(|topic| Arc::clone(topic.name())).collect();
+    names.extend(topics.unreadable().into_iter().map(|(name, _)| Arc::from(name)));
+    names.retain(|name| client.is_authorized(Operation::Describe, Resource::Topic(name)));
+    names.sort();
+    names
 }
 
 /// Returns the partition's current leader epoch.
@@ -94,7 +98,17 @@ fn build_metadata_response(
             };
             check_count_and_deduplicate(requested, key)?.into_iter().map(find).collect()
         }
-        None => visible_topics(client).map(describe).collect(),
+        None => {
+            let describe_existing = |name: Arc<str>| match client.engine().topics.find(&name) {
+                Ok(topic) => topic.map(describe),
+                Err(error) => Some(wire::MetadataResponseTopic {
+                    error_code: error.kafka_code(),
+                    name: Some(text(&*name)),
+                    ..Default::default()
+                }),
+            };
+            visible_topic_names(client).into_iter().filter_map(describe_existing).collect()
+        }
     };
     let (node_id, host, port) = node_id_host_and_port(client);
     Ok(wire::MetadataResponseData {
@@ -111,7 +125,7 @@ fn build_metadata_response(
 fn should_auto_create(client: &Client, name: &str) -> bool {
     client.server_context.config.get_auto_create_topics_enable()
         && !is_internal(name)
-        && client.engine().topics.get(name).is_err()
+        && matches!(client.engine().topics.find(name), Ok(None))
 }
 
 /// Looks up a topic, and auto-creates it if that is allowed. `creation_budget` counts how many more topics the request may
@@ -167,7 +181,7 @@ pub(super) fn describe_topic_partitions(
     check_item_count([request.topics.len()])?;
     let mut names: std::collections::BTreeSet<_> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
     if names.is_empty() {
-        names.extend(visible_topics(client).map(|topic| topic.name().to_string()));
+        names.extend(visible_topic_names(client).iter().map(ToString::to_string));
     }
     let cursor = request.cursor.unwrap_or_default();
     let mut remaining = request.response_partition_limit.clamp(1, MAX_PARTITIONS_PER_PAGE);

@@ -84,6 +84,7 @@ pub(super) fn describe_transactions(
 
 fn describe(client: &Client, id: &str) -> Result<described::TransactionState, ApiError> {
     client.authorize(Operation::Describe, Resource::TransactionalId(id))?;
+    client.engine().transactions.check_id_loaded(id).map_err(ApiError::from_coordinator)?;
     let known = client.engine().transactions.describe(id).ok_or(ErrorCode::TransactionalIdNotFound)?;
     let topics = known
         .topics()
@@ -116,6 +117,10 @@ pub(super) fn list_transactions(
         let error_code = ErrorCode::InvalidRegularExpression.code();
         return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
     };
+    if client.engine().transactions.unavailable_partitions().next().is_some() {
+        let error_code = ErrorCode::CoordinatorNotAvailable.code();
+        return Ok(wire::ListTransactionsResponseData { error_code, ..Default::default() });
+    }
     let states: HashSet<_> = request.state_filters.into_iter().collect();
     let producers: HashSet<_> = request.producer_id_filters.into_iter().collect();
     let now = client.engine().clock.now();

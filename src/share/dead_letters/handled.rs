@@ -47,7 +47,7 @@ impl ShareGroups {
     ) -> Result<impl Fn(Offset) -> Offset + use<>> {
         let group = redrive_tracking_group_id(partition.name().topic());
         let share = self.find(&group).and_then(|group| group.find(partition));
-        if share.is_none() && self.context.coordinator.is_share_group(&group) {
+        if share.is_none() && self.context.coordinator.may_be_share_group(&group) {
             self.check_state_not_lost(&group, partition)?;
         }
         Ok(move |from| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from)))
@@ -84,7 +84,7 @@ impl ShareGroups {
             let Some(share) = group.find(partition) else { continue }; // the topic was deleted
             outcome = outcome.and(end.and_then(|end| share.handle_dead_letters(end, &mut select, &mut handle)));
             // Letters were skipped if another call has marked them. That call may have failed to sync, or still be syncing.
-            outcome = outcome.and(share.sync_state());
+            outcome = outcome.and(share.sync_state()).and(partition.availability().loaded().map(drop));
         }
         outcome
     }
@@ -102,12 +102,18 @@ impl ShareGroups {
             };
             has("group", queue) && Priority::ALL.iter().any(|priority| has("topic", &priority.topic_of(queue)))
         };
+        if !is_deleted() {
+            return Ok(());
+        }
         let default = format!("dlq.{queue}");
-        let configured = self.dead_letter_topic(queue).unwrap_or_default(); // corrupt settings were logged
+        let configured = match self.dead_letter_topic(queue) {
+            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => None, // it was logged
+            configured => configured?,
+        };
         for name in configured.filter(|name| *name != default).into_iter().chain([default]) {
-            let Some(letters) = topics.get(&name).ok().filter(|_| is_deleted()) else { continue };
+            let Some(letters) = topics.find(&name)?.filter(|_| is_deleted()) else { continue };
             let mut has_letters = false;
-            for partition in letters.partitions() {
+            for partition in letters.loaded_partitions()? {
                 let end = partition.log_end()?;
                 partition.sync_to(end)?;
                 has_letters |= partition.log_start()? < end;

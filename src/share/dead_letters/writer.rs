@@ -169,7 +169,12 @@ impl SharePartition {
         let plan = InFlightRecords::read_only_plan(failed.offset, failed.offset);
         let records = match reader.read(&self.partition, &plan, 1, false, &FetchOptions::new().max_bytes(1)) {
             Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => return Ok(None), // already deleted
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => None,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::CorruptRecord { .. })
+                    && self.partition.is_corrupt_in_place(failed.offset) =>
+            {
+                None
+            }
             Ok(records) if records.is_empty() => return Ok(None),
             records => Some(records?),
         };

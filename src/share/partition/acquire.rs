@@ -427,6 +427,9 @@ impl SharePartition {
     fn archive_unreadable(&self, rules: &GroupRules, plan: &ReadPlan, error: Error) -> Result<Arc<BatchedStateWrite>> {
         let ErrorKind::CorruptRecord { offset, .. } = error.kind() else { return Err(error) };
         let offset = (*offset).clamp(plan.first, plan.last);
+        if !self.partition.is_corrupt_in_place(offset) {
+            return Err(error);
+        }
         let mut state = self.lock_state_if_open()?;
         if state.in_flight.is_plan_still_valid(plan) {
             tracing::error!(group = &*self.group.name, "archiving a record that cannot be read: {error}");

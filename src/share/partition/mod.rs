@@ -344,7 +344,7 @@ impl SharePartition {
     pub(super) fn backlog(&self) -> Result<i64> {
         let mut state = self.state.lock();
         self.advance_to_log_start(&mut state)?;
-        Ok(self.backlog_below(&state, self.partition.high_watermark()?))
+        Ok(self.backlog_below(&state, self.partition.known_high_watermark()?))
     }
 
     /// Returns the number of unfinished offsets below `log_end`. Without a dead-letter topic, a rejected record counts as

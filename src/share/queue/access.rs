@@ -45,10 +45,14 @@ impl ShareGroups {
 
     /// Returns the offsets of `partition` that `group` has not finished. A group that does not exist has finished none.
     pub(crate) fn unfinished_offsets(&self, group: &str, partition: &Partition) -> Result<UnfinishedOffsets> {
-        let share = if self.is_share_group(group) { self.share_partition(group, partition)? } else { None };
+        let share = if self.context.coordinator.may_be_share_group(group) {
+            self.share_partition(group, partition)?
+        } else {
+            None
+        };
         match share {
             Some(share) => share.unfinished_offsets(),
-            None => Ok(UnfinishedOffsets::all(partition.log_start()?, partition.high_watermark()?)),
+            None => Ok(UnfinishedOffsets::all(partition.log_start()?, partition.known_high_watermark()?)),
         }
     }
 
@@ -62,13 +66,17 @@ impl ShareGroups {
         self.context.coordinator.is_share_group(name)
     }
 
-    /// Returns the limits in the settings of a queue. They are the defaults if the stored settings cannot be read.
+    /// Returns the limits in the settings of a queue. If the stored settings cannot be read, no outcome expires, and the other
+    /// limits are the defaults.
     pub(crate) fn job_limits(&self, queue: &str) -> JobLimits {
         if let Some(rules) = self.find(queue).and_then(|group| group.rules()) {
             return rules.job_limits;
         }
         let stored = self.context.settings.for_group(&self.context, queue).and_then(|stored| decode(queue, &stored));
-        JobLimits::new(&stored.ok().flatten().unwrap_or_default())
+        match stored {
+            Ok(stored) => JobLimits::new(&stored.unwrap_or_default()),
+            Err(_) => JobLimits { outcome_retention: std::time::Duration::MAX, ..JobLimits::new(&Default::default()) },
+        }
     }
 
     /// Wakes the idle workers and the running async handlers of a queue when `wakeups` is dropped.

@@ -159,6 +159,25 @@ mod tests {
         }
     }
 
+    /// The first queue of a directory creates internal topics under that lock, which wakes subscribed consumers.
+    #[test]
+    fn creating_internal_topics_wakes_tasks_outside_the_settings_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open(dir.path()).unwrap();
+        let mut consumer = broker.share_consumer(ShareConsumerConfig::new().group_id("g")).unwrap();
+        consumer.subscribe(&["later"]).unwrap();
+        let groups = Arc::clone(&broker.engine().share_groups);
+        let probe = Arc::new(LockProbe { groups, was_locked: Mutex::default() });
+        let waker = Waker::from(Arc::clone(&probe));
+        let mut poll = pin!(consumer.poll_async(std::time::Duration::from_secs(3600)));
+        for _ in 0..2 {
+            assert!(poll.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        }
+        probe.was_locked.lock().clear();
+        probe.groups.join_queue("mails", None).unwrap();
+        assert_eq!(*probe.was_locked.lock(), [false]);
+    }
+
     /// A waker that opened a queue under that lock would deadlock.
     #[test]
     fn opening_a_queue_wakes_workers_outside_the_settings_lock() {

@@ -12,6 +12,7 @@ use crate::share::group::ShareContext;
 use crate::sync::{Mutex, MutexGuard};
 use crate::topic::{FetchOptions, GROUP_CONFIGS_TOPIC, InternalTopic, Partition, Replay, replay};
 use crate::types::{Durability, Offset};
+use crate::wait::WakeDeferringMutex;
 
 pub(in crate::share) type SettingsMap = BTreeMap<String, String>;
 
@@ -19,7 +20,7 @@ pub(in crate::share) type SettingsMap = BTreeMap<String, String>;
 #[derive(Debug, Default)]
 pub(in crate::share) struct StoredSettings {
     /// Held from reading a group's settings until the new ones are durable. Locked before `cache`.
-    pub(in crate::share) alter_lock: Mutex<()>,
+    pub(in crate::share) alter_lock: WakeDeferringMutex<()>,
     cache: Mutex<SettingsCache>,
     /// The groups whose last change is appended, but not known to be synced.
     unsynced_groups: Mutex<BTreeSet<String>>,
@@ -110,6 +111,7 @@ impl Replay for SettingsCache {
 impl SettingsCache {
     /// Reads the records that were appended since the last call.
     pub(in crate::share) fn read_to_end(&mut self, partition: &Partition) -> Result<()> {
+        partition.availability().loaded()?; // the missing records may hold newer settings of any group
         let mut next_offset = self.next_offset;
         let result = replay(partition, &mut next_offset, self);
         self.next_offset = next_offset;

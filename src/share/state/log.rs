@@ -21,7 +21,10 @@ use crate::share::groups::ShareGroups;
 use crate::share::in_flight::{ClockReading, InFlightRecords};
 use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::sync::{Arc, Mutex, OnceLock, Weak};
-use crate::topic::{self, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics, partition_for_group};
+use crate::topic::{
+    self, ALL_PARTITIONS, Availability, InternalTopic, Partition, Replay, SHARE_STATE_TOPIC, Topic, Topics,
+    partition_for_group,
+};
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 
 /// The minimum number of update bytes after a snapshot before the next snapshot is written.
@@ -45,11 +48,12 @@ pub(in crate::share) struct StateLog {
     /// `share.auto.offset.reset` decides where they start.
     unused: HashMap<StateKey, SnapshotEpochsAndSizes>,
     /// The share-partitions whose state was lost to corruption, each with its topic name. They are known because
-    /// `__consumer_offsets` lists them. `None` if both that topic and `__share_group_state` are corrupt, so that any
-    /// state may be lost.
-    lost_states: Mutex<Option<BTreeMap<StateKey, String>>>,
-    /// The share states that may belong to topics whose metadata files cannot be read. They are kept so that they still
-    /// apply once those files are repaired.
+    /// `__consumer_offsets` lists them.
+    lost_states: Mutex<BTreeMap<StateKey, String>>,
+    /// Whether `__consumer_offsets` could be read completely. If not, any state in a corrupt partition may be lost.
+    are_all_groups_loaded: bool,
+    /// The share states of topics that are unreadable or missing, and not known to be deleted. They are kept so that they still
+    /// apply once those files are back.
     orphans: Mutex<Vec<(StateKey, StoredState)>>,
     share_groups: OnceLock<Weak<ShareGroups>>,
 }
@@ -58,6 +62,9 @@ pub(in crate::share) struct StateLog {
 #[derive(Debug)]
 struct CorruptStatePartition {
     error: Error,
+    /// Whether nothing is read from the partition or written to it, because its records may come back. Otherwise single batches
+    /// are corrupt, and the lost states can be reset or deleted.
+    is_unavailable: bool,
     /// The share-partitions that have a snapshot after the corrupt data, so that their state is known. All other state
     /// in this partition of the state topic is lost.
     intact_states: BTreeSet<StateKey>,
@@ -201,7 +208,7 @@ impl StoredState {
 }
 
 impl StateLog {
-    pub(in crate::share) fn new(topics: &Arc<Topics>, settings: &BrokerConfig) -> Self {
+    pub(in crate::share) fn new(topics: &Arc<Topics>, coordinator: &GroupCoordinator, settings: &BrokerConfig) -> Self {
         let durability = settings.get_share_coordinator_state_topic_durability();
         // Callers that wait for durability request their own fsync. Otherwise the topic is synced once a second, or not
         // at all with `Durability::Os`.
@@ -216,7 +223,8 @@ impl StateLog {
             durability,
             corrupt: Mutex::default(),
             unused: HashMap::new(),
-            lost_states: Mutex::new(Some(BTreeMap::new())),
+            lost_states: Mutex::default(),
+            are_all_groups_loaded: coordinator.check_all_groups_loaded().is_ok(),
             orphans: Mutex::default(),
             share_groups: OnceLock::new(),
         }
@@ -226,23 +234,28 @@ impl StateLog {
     ///
     /// # Errors
     ///
-    /// Fails on a read error that may be transient. The broker must not accept appends until an open succeeds.
+    /// A transient read error, which the next open may not meet.
     pub(in crate::share) fn replay(&mut self) -> Result<BTreeMap<StateKey, StoredState>> {
         let mut states = BTreeMap::new();
-        let Some(topic) = self.topic.get_for_replay_if_readable()? else { return Ok(states) };
-        for partition in topic.partitions().iter().filter(|partition| partition.has_directory()) {
-            let (found, error) = match replay(partition) {
-                Err(error) if partition.log().is_ok() => return Err(error),
-                Err(error) => (BTreeMap::new(), Some(error)),
-                Ok(replayed) => replayed,
-            };
-            if let Some(error) = error {
-                let known = found.keys().cloned().collect();
-                self.corrupt
-                    .lock()
-                    .insert(partition.name().partition(), CorruptStatePartition { error, intact_states: known });
+        let corrupt = self.corrupt.get_mut();
+        let unavailable = |error| CorruptStatePartition { error, is_unavailable: true, intact_states: BTreeSet::new() };
+        let topic = self.topic.get_if_exists().unwrap_or_else(|error| {
+            corrupt.insert(ALL_PARTITIONS, unavailable(error));
+            None
+        });
+        for (partition, log) in topic.iter().flat_map(|topic| topic.logs()) {
+            let number = partition.name().partition();
+            match log.loaded().map(|_| replay(partition)) {
+                Ok(Err(error)) if error.is_retriable() => return Err(error),
+                Ok(Err(error)) | Err(error) => _ = corrupt.insert(number, unavailable(error)),
+                Ok(Ok((found, error))) => {
+                    if let Some(error) = error {
+                        let intact_states = found.keys().cloned().collect();
+                        corrupt.insert(number, CorruptStatePartition { error, is_unavailable: false, intact_states });
+                    }
+                    states.extend(found);
+                }
             }
-            states.extend(found);
         }
         let (unused, used): (BTreeMap<_, _>, _) =
             states.into_iter().partition(|(_, stored)| stored.has_no_start_offset_or_ranges());
@@ -259,7 +272,7 @@ impl StateLog {
     /// Allows new state to be written for `key`, even if the partition of the state topic that stores it is corrupt.
     /// The lost state is thereby given up.
     pub(in crate::share) fn allow_overwrite_despite_corruption(&self, key: &StateKey) {
-        for corrupt in self.corrupt.lock().values_mut() {
+        for corrupt in self.corrupt.lock().values_mut().filter(|corrupt| !corrupt.is_unavailable) {
             corrupt.intact_states.insert(key.clone());
         }
     }
@@ -277,6 +290,26 @@ impl StateLog {
         let mut corruption: Vec<_> = self.corrupt.lock().iter().map(named).collect();
         corruption.sort_by(|(a, _), (b, _)| a.cmp(b));
         corruption
+    }
+
+    /// Returns the partitions of the state topic from which no state was loaded.
+    pub(in crate::share) fn unavailable_partitions(&self) -> Vec<TopicPartition> {
+        let corrupt = self.corrupt.lock();
+        let unavailable = corrupt.iter().filter(|(_, corrupt)| corrupt.is_unavailable);
+        unavailable.map(|(number, _)| TopicPartition::new(SHARE_STATE_TOPIC, *number)).collect()
+    }
+
+    /// Fails if the partition of the state topic that stores `key` is unavailable.
+    fn check_available(&self, key: &StateKey) -> Result<()> {
+        let Some(number) = self.partition_number_of(key)? else { return Ok(()) };
+        let corrupt = self.corrupt.lock();
+        corrupt.get(&number).filter(|found| found.is_unavailable).map_or(Ok(()), |found| Err(found.error.clone()))
+    }
+
+    /// Fails if one of the matching states is in an unavailable partition, with which it would come back after a deletion.
+    pub(in crate::share) fn check_deletable(&self, matches: impl Fn(&StateKey, &str) -> bool) -> Result<()> {
+        let lost = self.lost_states();
+        lost.iter().filter(|(key, topic)| matches(key, topic)).try_for_each(|(key, _)| self.check_available(key))
     }
 
     /// Returns the number of the partition that stores the state of `key`, if the topic exists.
@@ -304,7 +337,7 @@ impl StateLog {
         coordinator: &GroupCoordinator,
         may_exist: impl Fn(&Uuid) -> bool,
     ) {
-        if self.corrupt.lock().is_empty() && self.existing_topic().is_ok() {
+        if self.corrupt.lock().is_empty() {
             return;
         }
         let mut lost = BTreeMap::new();
@@ -317,26 +350,29 @@ impl StateLog {
                 lost.extend(keys.filter(|key| self.corruption_affecting(key).is_some()).map(|key| (key, name.clone())));
             }
         }
-        *self.lost_states.lock() = coordinator.are_all_groups_loaded().then_some(lost);
+        *self.lost_states.lock() = lost;
     }
 
-    /// Returns the lost states with the names of their topics, or `None` if any state may be lost.
-    pub(in crate::share) fn lost_states(&self) -> Option<BTreeMap<StateKey, String>> {
+    /// Returns whether [`lost_states`](Self::lost_states) is complete.
+    pub(in crate::share) fn are_all_lost_states_known(&self) -> bool {
+        self.are_all_groups_loaded || self.corrupt.lock().is_empty()
+    }
+
+    /// Returns the lost states of the loaded groups, with the names of their topics.
+    pub(in crate::share) fn lost_states(&self) -> BTreeMap<StateKey, String> {
         self.lost_states.lock().clone()
     }
 
     /// Removes the share-partitions that match `is_cleared` from the list of states lost to corruption, because they
     /// were reset or deleted.
     pub(in crate::share) fn clear_lost_states(&self, is_cleared: impl Fn(&StateKey, &str) -> bool) {
-        if let Some(lost) = self.lost_states.lock().as_mut() {
-            lost.retain(|key, topic| !is_cleared(key, topic));
-        }
+        self.lost_states.lock().retain(|key, topic| !is_cleared(key, topic));
     }
 
     /// Adds to `topics` the partitions for which `group` has lost its state to corruption. They must stay listed in
     /// `__consumer_offsets`, so that the next broker start detects the loss again.
     pub(in crate::share) fn add_topics_with_lost_state(&self, group: &str, topics: &mut Vec<TopicWithShareState>) {
-        for (key, name) in self.lost_states().into_iter().flatten().filter(|(key, _)| key.group == group) {
+        for (key, name) in self.lost_states().into_iter().filter(|(key, _)| key.group == group) {
             match topics.iter_mut().find(|topic| topic.topic_id == key.topic_id) {
                 Some(topic) if topic.partitions.contains(&key.partition) => {}
                 Some(topic) => topic.partitions.push(key.partition),
@@ -353,13 +389,34 @@ impl StateLog {
     ///
     /// The corruption that has destroyed the state.
     pub(in crate::share) fn check_state_not_lost(&self, key: &StateKey) -> Result<()> {
-        let may_be_lost = self.lost_states.lock().as_ref().is_none_or(|lost| lost.contains_key(key));
+        let may_be_lost = !self.are_all_groups_loaded || self.lost_states.lock().contains_key(key);
         if may_be_lost { self.corruption_affecting(key).map_or(Ok(()), Err) } else { Ok(()) }
     }
 
     /// Preserves the state of a topic whose metadata file cannot be read.
     pub(in crate::share) fn preserve_state_of_unreadable_topic(&self, key: StateKey, stored: StoredState) {
         self.orphans.lock().push((key, stored));
+    }
+
+    /// Returns whether state of `group` is preserved for the topic `topic_id`.
+    pub(in crate::share) fn has_preserved_state(&self, group: &str, topic_id: Uuid) -> bool {
+        self.orphans.lock().iter().any(|(key, _)| key.group == group && key.topic_id == topic_id)
+    }
+
+    /// Durably deletes the preserved states that match.
+    pub(in crate::share) fn delete_preserved_states(
+        &self,
+        matches: impl Fn(&StateKey) -> bool,
+        now: Timestamp,
+    ) -> Result<()> {
+        let mut orphans = self.orphans.lock();
+        for (key, stored) in orphans.iter().filter(|(key, _)| matches(key)) {
+            let mut writer = StateWriter::new(key.clone(), self.partition(key)?, stored.progress);
+            let end = writer.write_tombstone(now)?;
+            writer.log.sync_to_with_callback(end, Partition::handle_sync_result_under_lock)?;
+        }
+        orphans.retain(|(key, _)| !matches(key));
+        Ok(())
     }
 
     /// Some share states are kept only because their topics' metadata files cannot be read. Returns their total size in
@@ -415,6 +472,7 @@ impl StateLog {
     ///
     /// Fails if the state of `key` was lost to corruption, or if the partition cannot be created.
     pub(in crate::share) fn partition(&self, key: &StateKey) -> Result<Arc<Partition>> {
+        self.check_available(key)?;
         self.check_state_not_lost(key)?;
         self.topic.partition_for(&key.partitioning_key())
     }
@@ -422,11 +480,14 @@ impl StateLog {
     /// Syncs the state topic. A deletion needs this, because it writes no tombstone for state that a killed process has deleted,
     /// although that process may not have synced its own. A failed partition is an error if it may hold such a tombstone.
     pub(in crate::share) fn sync_replayed_records(&self) -> Result<()> {
-        let Ok(Some(topic)) = self.existing_topic() else { return Ok(()) }; // nothing was replayed from an unreadable topic
-        let is_needed = |partition: &&Arc<Partition>| {
-            partition.log().is_ok_and(|log| log.check_not_failed().is_ok() || log.has_unverified_tail())
-        };
-        topic.partitions().iter().filter(is_needed).try_for_each(|partition| partition.sync_to(partition.log_end()?))
+        let Some(topic) = self.existing_topic()? else { return Ok(()) };
+        topic.logs().try_for_each(|(partition, log)| match log {
+            Availability::Loaded(log) if log.check_not_failed().is_ok() || log.has_unverified_tail() => {
+                partition.sync_to(log.log_end())
+            }
+            // A state stays listed for its group until its tombstone is durable, so `check_deletable` covers these.
+            Availability::Loaded(_) | Availability::Unavailable(_) | Availability::Lost(_) => Ok(()),
+        })
     }
 
     pub(in crate::share) fn existing_topic(&self) -> Result<Option<Arc<Topic>>> {

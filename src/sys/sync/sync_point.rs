@@ -147,6 +147,8 @@ sync_points! {
     ReplayedSegmentName,
     /// Syncs the list of partitions into which a journal must still be replayed. Without it, their records can be lost.
     DeferredJournal,
+    /// Syncs the log ends that are kept for unavailable groups after a crash. Without it, those groups can skip records.
+    RecoveredEnds,
 }
 
 impl std::fmt::Display for SyncPoint {

@@ -20,6 +20,8 @@ pub(crate) const ON_DEMAND_TOPIC_TEMP: &str = "offsets-topic.tmp";
 pub(crate) const WALL_CLOCK_FILE: &str = "wall-clock";
 /// The temporary file for replacing [`WALL_CLOCK_FILE`].
 pub(crate) const WALL_CLOCK_TEMP: &str = "wall-clock.tmp";
+/// The file with the log ends to which unavailable groups must still be lowered after a crash.
+pub(crate) const RECOVERED_ENDS: &str = "thalweg.recovered-ends";
 /// The file with the metrics of the running broker, if that is enabled.
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// The temporary file for replacing [`METRICS`].

@@ -6,9 +6,11 @@
 
 mod on_demand;
 mod partitioning;
+mod recovered_ends;
 mod replay;
 
 pub(crate) use partitioning::partition_for_group;
+pub(crate) use recovered_ends::{ALL_PARTITIONS, RecoveredEnds};
 pub(crate) use replay::{Replay, replay};
 
 use crate::config::TopicConfig;
@@ -52,25 +54,7 @@ impl InternalTopic {
 
     /// Returns the topic, or `None` if it has not been created.
     pub(crate) fn get_if_exists(&self) -> Result<Option<Arc<Topic>>> {
-        match self.topics.get(self.name) {
-            Ok(topic) => Ok(Some(topic)),
-            Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Returns the topic so that a starting broker can replay its records, or `None` if the topic does not exist or is
-    /// corrupt. A corrupt topic does not prevent the broker from opening. Later calls that need the topic return the
-    /// error.
-    ///
-    /// # Errors
-    ///
-    /// An I/O error or a full disk, after which the next open may succeed.
-    pub(crate) fn get_for_replay_if_readable(&self) -> Result<Option<Arc<Topic>>> {
-        match self.get_if_exists() {
-            Err(error) if !matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => Ok(None),
-            found => found,
-        }
+        self.topics.find(self.name)
     }
 
     /// Returns partition `number`, after durably creating the topic and the partition if necessary.

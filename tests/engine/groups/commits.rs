@@ -257,29 +257,33 @@ fn corrupt_offsets_topic_file_fails_only_group_operations() {
     assert_eq!(committed(&broker, "g"), Some(1));
 }
 
-/// Otherwise new appends would hide committed offsets that lie past a log end truncated by a crash.
 #[test]
-fn io_error_loading_offsets_topic_fails_open() {
+fn io_error_loading_offsets_topic_fails_its_groups_until_the_next_open() {
     let simulated = SimulatedBroker::with_topic(1, no_fsync());
     Background::of(&simulated.broker).create_offsets_topic(1).unwrap();
     consumer(&simulated.broker, "g").commit_sync_offsets(&[(tp(0), 0.into())]).unwrap();
     let SimulatedBroker { broker, disk, store } = simulated;
     broker.close().unwrap();
-    let (mut failed, mut opened) = (0, 0);
-    for count in 0..10 {
+    let (mut failed, mut loaded) = (0, 0);
+    for count in 0..30 {
         disk.fail(Fault::of(OperationKind::Open).errno(5).after(count));
-        match disk.open_broker(store.dir.path(), BrokerConfig::new()) {
-            Err(_) => failed += 1,
-            Ok(broker) => {
-                opened += 1;
-                broker.topic("__consumer_offsets").unwrap();
-                disk.heal();
-                broker.close().unwrap();
-            }
-        }
+        let opened = disk.open_broker(store.dir.path(), BrokerConfig::new());
         disk.heal();
+        match opened.map(|broker| (broker.group("g"), broker.recovery().is_whole())) {
+            Ok((Ok(group), _)) => {
+                assert_eq!(group.offsets.len(), 1);
+                loaded += 1;
+            }
+            Ok((Err(error), is_whole)) => {
+                assert!(error.is_storage() && !is_whole, "{error}");
+                failed += 1;
+            }
+            Err(error) => assert!(!error.to_string().contains("__consumer_offsets"), "{error}"),
+        }
+        let broker = disk.open_broker(store.dir.path(), BrokerConfig::new()).unwrap();
+        assert_eq!(broker.group("g").unwrap().offsets.len(), 1);
     }
-    assert!(0 < failed && 0 < opened, "{failed} {opened}");
+    assert!(0 < failed && 0 < loaded, "{failed} {loaded}");
 }
 
 /// Kafka's consumers would start at the end of such partitions, and miss the records sent before the assignment.

@@ -7,4 +7,5 @@ mod metadata_files;
 pub(crate) mod open;
 #[cfg(target_os = "linux")]
 mod stale_files;
+mod unavailable;
 mod wrong_file_type;

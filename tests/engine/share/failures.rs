@@ -408,8 +408,9 @@ fn offset_deletion_that_is_repeated_after_a_kill_survives_a_power_cut() {
     assert_eq!(take(&jobs(&Broker::open(after.path().join("data")).unwrap(), config())).offset(), 0);
 }
 
+/// Its state would come back with the topic, and a new group of that name would skip records.
 #[test]
-fn share_group_can_be_deleted_while_the_state_topic_is_unreadable() {
+fn share_group_cannot_be_deleted_while_the_state_topic_is_unreadable() {
     let store = TestDir::new();
     let broker = store.open();
     fill(&broker, 3);
@@ -424,8 +425,9 @@ fn share_group_can_be_deleted_while_the_state_topic_is_unreadable() {
     }
     let broker = store.open();
     assert!(broker.topic("__share_group_state").is_err());
-    broker.delete_group("g").unwrap();
-    assert!(matches!(broker.share_group("g").unwrap_err().kind(), ErrorKind::GroupIdNotFound { .. }));
+    for error in [broker.delete_group("g").unwrap_err(), broker.share_group("g").unwrap_err()] {
+        assert!(error.to_string().contains("__share_group_state"), "{error}");
+    }
 }
 
 #[test]

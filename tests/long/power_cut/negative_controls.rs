@@ -28,6 +28,7 @@ const UNDETECTABLE: &[(SyncPoint, &str)] = &[
     (SyncPoint::FollowedSegmentName, "a read-only broker uses the real disk"),
     (SyncPoint::ProducerIds, "an unsynced file is detected as corrupt, and ids then start at a random number"),
     (SyncPoint::ProducerIdsName, "covered by a unit test in the module `producer_ids`"),
+    (SyncPoint::RecoveredEnds, "needs a missing partition: see the module `unavailable` of `engine`"),
     (SyncPoint::Clocks, "covered by a unit test in the module `clock_jump`"),
     (SyncPoint::ClocksName, "covered by a unit test in the module `clock_jump`"),
     (SyncPoint::AbortedIndex, "only Kafka reads this file: see the transaction tests of `engine`"),

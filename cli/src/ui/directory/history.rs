@@ -56,8 +56,10 @@ impl History {
         let queues = snapshot.queues.iter();
         let queues =
             queues.map(|queue| (&queue.name, point(queue.waiting + queue.running + queue.retrying, queue.done)));
-        let groups = snapshot.groups.iter().map(|(name, group)| (name, point(group.lag, None)));
-        let topics = snapshot.topics.iter().map(|(name, topic)| (name, point(topic.bytes, Some(topic.appended))));
+        let groups = snapshot.groups.iter().filter(|(_, group)| !group.is_unavailable);
+        let groups = groups.map(|(name, group)| (name, point(group.lag, None)));
+        let topics = snapshot.topics.iter().filter(|(_, topic)| !topic.is_unavailable);
+        let topics = topics.map(|(name, topic)| (name, point(topic.bytes, Some(topic.appended))));
         let subjects: [(_, Vec<_>); 3] = [
             (Subject::Queue, queues.collect()),
             (Subject::Group, groups.collect()),

@@ -55,6 +55,8 @@ pub(in crate::ui) struct GroupSummary {
     /// `None` for a share group.
     pub(in crate::ui) members: Option<u64>,
     pub(in crate::ui) lag: u64,
+    /// Whether `lag` lacks a partition that cannot be read.
+    pub(in crate::ui) is_unavailable: bool,
     pub(in crate::ui) topics: Vec<String>,
 }
 
@@ -63,6 +65,8 @@ pub(in crate::ui) struct TopicSummary {
     /// The number of records that were ever appended.
     pub(in crate::ui) appended: u64,
     pub(in crate::ui) bytes: u64,
+    /// Whether the figures are unknown, because a part of the topic cannot be read.
+    pub(in crate::ui) is_unavailable: bool,
 }
 
 fn modification_time(path: &Path) -> Option<SystemTime> {
@@ -111,8 +115,11 @@ impl Snapshot {
         let recovery = summary_and_findings(&connection.recovery_report()?);
         let application = Application { process_id: connection.owner_process_id().unwrap_or(0), connection, recovery };
         let metrics = MetricsSnapshot::from_connection(&application.connection)?;
+        let queues = match jobs.queues() {
+            Err(error) if !error.is_storage() => return Err(error),
+            queues => queues,
+        };
         let mut snapshot = Snapshot {
-            queues: jobs.queues()?,
             store_bytes: metrics.sum("thalweg_store_bytes").unwrap_or(0.0) as u64,
             store_max_bytes: metrics.sum("thalweg_store_max_bytes").map(|bytes| bytes as u64),
             reader: ReadOnlyBroker::open(path).map_err(|error| error.to_string()),
@@ -120,6 +127,7 @@ impl Snapshot {
             application: Some(application),
             ..Snapshot::empty()
         };
+        snapshot.queues = snapshot.check(queues).unwrap_or_default();
         for sample in &metrics.samples {
             let (value, topic) = (sample.value as u64, sample.label("topic"));
             match sample.name.as_str() {
@@ -130,6 +138,14 @@ impl Snapshot {
                 }
                 "kafka_consumergroup_lag" => snapshot.add_lag(sample.label("consumergroup"), topic, value),
                 "thalweg_queue_backlog" => snapshot.add_lag(sample.label("group"), topic, value),
+                "thalweg_unavailable" => {
+                    let (kind, name) = (sample.label("kind"), sample.label("name"));
+                    match kind {
+                        "topic" => snapshot.topic_mut(name).is_unavailable = true,
+                        _ => snapshot.group_mut(name).is_unavailable = true,
+                    }
+                    snapshot.add_problem(&format!("The {kind} {name} cannot be read completely."));
+                }
                 "kafka_server_replicamanager_offlinereplicacount" if 0 < value => {
                     snapshot.problems.push(format!("Partitions that reject new records: {value}."));
                 }
@@ -154,7 +170,8 @@ impl Snapshot {
             snapshot.queues = snapshot.check(queues).unwrap_or_default();
             for name in snapshot.check(reader.topic_names()).unwrap_or_default() {
                 let summary = reader.topic(&name).and_then(|topic| measure_topic(reader, &topic));
-                *snapshot.topic_mut(&name) = snapshot.check(summary).unwrap_or_default();
+                *snapshot.topic_mut(&name) =
+                    snapshot.check(summary).unwrap_or(TopicSummary { appended: 0, bytes: 0, is_unavailable: true });
             }
             snapshot.store_bytes = snapshot.topics.values().map(|topic| topic.bytes).sum();
             snapshot.read_stored_groups(reader);
@@ -206,11 +223,17 @@ impl Snapshot {
 
     /// Lists an error as a problem.
     fn check<T>(&mut self, result: thalweg::Result<T>) -> Result<T, String> {
-        result.map_err(|error| error.to_string()).inspect_err(|problem| {
-            if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(problem) {
-                self.problems.push(problem.clone());
-            }
-        })
+        result.map_err(|error| error.to_string()).inspect_err(|problem| self.add_problem(problem))
+    }
+
+    fn add_problem(&mut self, problem: &str) {
+        if self.problems.len() < PROBLEMS_MAX && !self.problems.iter().any(|known| known == problem) {
+            self.problems.push(problem.to_owned());
+        }
+    }
+
+    pub(in crate::ui) fn is_topic_unavailable(&self, name: &str) -> bool {
+        self.topics.get(name).is_some_and(|topic| topic.is_unavailable)
     }
 
     fn topic_mut(&mut self, name: &str) -> &mut TopicSummary {
@@ -222,7 +245,9 @@ impl Snapshot {
     }
 
     fn add_lag(&mut self, group: &str, topic: &str, lag: u64) {
+        let is_unavailable = self.is_topic_unavailable(topic);
         let group = self.group_mut(group);
+        group.is_unavailable |= is_unavailable;
         group.lag += lag;
         if group.topics.last().is_none_or(|last| last != topic) {
             group.topics.push(topic.to_owned());
@@ -262,6 +287,10 @@ impl Snapshot {
     pub(in crate::ui) fn consumer_group(&self, name: &str) -> Result<Option<GroupDescription>> {
         let Some(connection) = self.connection() else {
             let mut group = self.stored_groups.get(name).cloned();
+            if group.is_none() && !self.problems.is_empty() {
+                // The list of all groups may have failed.
+                group = if_group_exists(self.reader()?.group(name))?.filter(|it| it.listing.protocol_type != "share");
+            }
             group.iter_mut().for_each(|group| group.members.clear());
             return Ok(group);
         };
@@ -269,10 +298,11 @@ impl Snapshot {
     }
 
     pub(in crate::ui) fn share_group(&self, name: &str) -> Result<Option<ShareGroupDescription>> {
-        self.connection().map_or_else(
-            || Ok(self.stored_share_groups.get(name).cloned()),
-            |connection| if_group_exists(connection.share_group(name)),
-        )
+        match (self.connection(), self.stored_share_groups.get(name)) {
+            (Some(connection), _) => if_group_exists(connection.share_group(name)),
+            (None, None) if !self.problems.is_empty() => if_group_exists(self.reader()?.share_group(name)),
+            (None, stored) => Ok(stored.cloned()),
+        }
     }
 }
 

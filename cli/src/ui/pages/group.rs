@@ -41,11 +41,12 @@ pub(super) fn partition_link(partition: &TopicPartition, from: Option<i64>) -> M
     html! { a href=(from.into_iter().fold(url, |url, from| url.with("from", from))) { (name(partition.topic())) " " span.tag { "p" (partition.partition()) } } }
 }
 
-fn top(request: &Request, group: &str, extras: Markup, lag: u64, members: usize, partitions: usize) -> Markup {
+fn top(request: &Request, group: &str, extras: Markup, lag: Option<u64>, members: usize, partitions: usize) -> Markup {
+    let lag = lag.map_or("unknown".to_owned(), number);
     html! {
         (heading(&[("Groups", Url::from_encoded_path("groups"))], group, extras))
         .charts.single {
-            (chart::card("Lag", &number(lag), &request.dashboard.directory.series(Subject::Group, group).levels()))
+            (chart::card("Lag", &lag, &request.dashboard.directory.series(Subject::Group, group).levels()))
             .stack { (tile("Members", number(members as u64), "")) (tile("Partitions", number(partitions as u64), "")) }
         }
     }
@@ -53,7 +54,9 @@ fn top(request: &Request, group: &str, extras: Markup, lag: u64, members: usize,
 
 fn consumer_group(request: &Request, group: &GroupDescription) -> Result<Markup> {
     let (group_name, (rows, pager)) = (&group.listing.group, paginate(request, group.offsets.len())?);
-    let lag = group.offsets.iter().map(|offset| unsigned(offset.lag())).sum();
+    let mut without_end = group.offsets.iter().filter(|offset| offset.end.is_none());
+    let is_known = !without_end.any(|offset| request.snapshot.is_topic_unavailable(offset.partition.topic()));
+    let lag = is_known.then(|| group.offsets.iter().map(|offset| unsigned(offset.lag())).sum());
     let highest_lag = group.offsets.iter().map(|offset| unsigned(offset.lag())).max().unwrap_or(0);
     let extras = html! {
         @if group.members.is_empty() { span.pill { "no members" } } @else { span.pill.done { (group.listing.state.to_string().to_lowercase()) } }
@@ -116,7 +119,7 @@ fn members(group: &GroupDescription) -> Markup {
 
 fn share_group(request: &Request, group: &ShareGroupDescription) -> Result<Markup> {
     let (rows, pager) = paginate(request, group.partitions.len())?;
-    let backlog = group.partitions.iter().map(|share| unsigned(share.backlog)).sum();
+    let backlog = group.partitions.iter().map(|share| share.backlog.map(|backlog| unsigned(Some(backlog)))).sum();
     Ok(html! {
         (top(request, &group.listing.group, html! { span.pill { "share group" } }, backlog, group.members.len(), group.partitions.len()))
         section.card {

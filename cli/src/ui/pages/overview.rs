@@ -34,6 +34,8 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
     }
     let (unfinished, dead) =
         queues.iter().fold((0, 0), |(jobs, dead), queue| (jobs + backlog(queue), dead + queue.dead));
+    let is_complete = snapshot.problems.is_empty() && queues.iter().all(|queue| queue.error.is_none());
+    let total = |count: u64| format!("{}{}", if is_complete { "" } else { "at least " }, number(count));
     let failing = queues.iter().filter(|queue| 0 < queue.dead).count() as u64;
     let body = html! {
         (heading(&[], "Overview", html! {}))
@@ -43,11 +45,11 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
                 Some(application) => (tile("Application", "Running", format!("process {}", application.process_id))),
                 None => (tile("Application", "Not running", "showing the stored state")),
             }
-            (tile("Unfinished jobs", number(unfinished), format!("in {}", count_of(queues.len() as u64, "queue"))))
+            (tile("Unfinished jobs", total(unfinished), format!("in {}", count_of(queues.len() as u64, "queue"))))
             (tile(
                 "Dead letters",
-                html! { span.bad[0 < dead] { (number(dead)) } },
-                if dead == 0 { "nothing to retry".to_owned() } else { format!("in {}", count_of(failing, "queue")) },
+                html! { span.bad[0 < dead] { (total(dead)) } },
+                if dead == 0 && is_complete { "nothing to retry".to_owned() } else { format!("in {}", count_of(failing, "queue")) },
             ))
             (tile("Disk use", bytes_text(snapshot.store_bytes), disk_limit(request)))
         }
@@ -107,6 +109,9 @@ fn free_bytes(_: &Path) -> Option<u64> {
 }
 
 fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
+    if queues.is_empty() && !request.snapshot.problems.is_empty() {
+        return empty("No readable queues", html! { "Some may be in the part of the directory that is not usable." });
+    }
     if queues.is_empty() {
         let advice = html! {
             "A program creates one with " code { "broker.queue(\"mails\")" } ". To try it now, run "
@@ -129,7 +134,7 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
                         @if queue.error.is_some() { " " span.pill.dead { "error" } }
                     }
                     td.trend { (sparkline("Backlog", &series.levels())) }
-                    td.number { (count(backlog(queue))) }
+                    td.number { @if queue.error.is_some() && backlog(queue) == 0 { "unknown" } @else { (count(backlog(queue))) } }
                     td.number.wide { (count(queue.running)) }
                     td.number.wide { (count(queue.retrying)) }
                     td.number {
@@ -146,6 +151,9 @@ fn queue_table(request: &Request, queues: &[&QueueSummary]) -> Markup {
 }
 
 fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup {
+    if groups.is_empty() && !request.snapshot.problems.is_empty() {
+        return empty("No readable groups", html! { "Some may be in the part of the directory that is not usable." });
+    }
     if groups.is_empty() {
         return empty(
             "No consumer groups yet",
@@ -159,7 +167,7 @@ fn group_table(request: &Request, groups: &[(&String, &GroupSummary)]) -> Markup
                 tr data-row=(group_name) {
                     td.name { a href=(urls::group(group_name)) { (name(group_name)) } }
                     td.trend { (sparkline("Lag", &request.dashboard.directory.series(Subject::Group, group_name).levels())) }
-                    td.number { (count(group.lag)) }
+                    td.number { @if group.is_unavailable { "unknown" } @else { (count(group.lag)) } }
                     td.number { @match group.members { Some(members) => (count(members)), None => span.pill { "share" } } }
                     td.wide.links {
                         @for topic in group.topics.iter().take(3) { a href=(urls::topic(topic)) { (name(topic)) } " " }
@@ -190,8 +198,8 @@ fn topic_table(request: &Request, topics: &[(&String, &TopicSummary)]) -> Markup
                     }
                     td.trend.wide { (sparkline("Records per second", &series.rates())) }
                     td.number { (rate(series.rate())) }
-                    td.number.wide { (count(topic.appended)) }
-                    td.number { (bytes_text(topic.bytes)) }
+                    td.number.wide { @if topic.is_unavailable { "unknown" } @else { (count(topic.appended)) } }
+                    td.number { @if topic.is_unavailable { "unknown" } @else { (bytes_text(topic.bytes)) } }
                 }
             } }
         } }
@@ -238,6 +246,7 @@ fn list<T>(
     };
     let body = html! {
         (heading(&[], title, form))
+        @if !request.snapshot.problems.is_empty() { (problems(request)) }
         section.card {
             @if rows.is_empty() && search.is_some() {
                 (empty("No name contains that text", html! { a href=(request.url_without(&["name", "page"])) { "Clear the filter" } }))

@@ -35,7 +35,7 @@ pub(in crate::ui) fn show(request: &Request) -> Result<Reply> {
         "settings" => settings(&topic),
         _ => return Err(Refusal::bad_input(format!("A topic has no tab {selected}."))),
     };
-    let summary = request.snapshot.topics.get(topic.name());
+    let summary = request.snapshot.topics.get(topic.name()).filter(|summary| !summary.is_unavailable);
     let is_queue = request.snapshot.queues.iter().any(|queue| queue.name == topic.name());
     let extras = html! {
         @if topic.is_internal() { span.pill { "internal" } }

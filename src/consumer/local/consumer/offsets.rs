@@ -131,7 +131,7 @@ impl LocalConsumer {
 
     pub(crate) fn list_topics(&self) -> Result<Vec<TopicDescription>> {
         self.check_lookup_allowed()?;
-        Ok(self.context.engine().topics.all().iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
+        Ok(self.context.engine().topics.matching(|_| true)?.iter().map(|topic: &Arc<Topic>| topic.describe()).collect())
     }
 
     fn offset_of_each(
