@@ -79,6 +79,28 @@ fn is_cached_returns_false_for_files_of_another_user() {
     run_as_other_user("is_cached_returns_false_for_files_of_another_user", &dir.path().join("data"));
 }
 
+#[test]
+fn verify_checks_a_directory_completely_without_write_access() {
+    const TEST: &str = "verify_checks_a_directory_completely_without_write_access";
+    if let Some(directory) = child_directory() {
+        if directory.join("thalweg.sock").exists() {
+            let error = thalweg::verify(&directory).unwrap_err();
+            return assert!(matches!(error.kind(), thalweg::ErrorKind::DirectoryLocked { .. }), "{error}");
+        }
+        let found = thalweg::verify(&directory).unwrap();
+        assert!(found.records == 3 && found.findings.is_empty() && found.unchecked.is_empty(), "{found}");
+        return drop(thalweg::repair(&directory, &thalweg::RepairOptions::new().dry_run(true)).unwrap());
+    }
+    let dir = create_as_root(3);
+    let data = dir.path().join("data");
+    let broker = Broker::open(&data).unwrap();
+    run_as_other_user(TEST, &data);
+    broker.close().unwrap();
+    run_as_other_user(TEST, &data);
+    fs::remove_file(data.join(".lock")).unwrap();
+    run_as_other_user(TEST, &data);
+}
+
 /// Makes the other user the owner of `path` and everything below it.
 fn chown_recursively(path: &Path) {
     std::os::unix::fs::lchown(path, Some(OTHER_UID), Some(OTHER_UID)).unwrap();

@@ -9,7 +9,9 @@ use clap::{Args, Parser, Subcommand};
 
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
-use crate::commands::{backup, bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users};
+use crate::commands::{
+    backup, bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users, verify,
+};
 use crate::output::Output;
 #[cfg(unix)]
 use crate::ownership::ForeignDirectory;
@@ -71,7 +73,7 @@ pub(crate) enum Command {
     Queue(queue::Queue),
     Log(log::Log),
     Backup(backup::Backup),
-    Verify(log::Verify),
+    Verify(verify::Verify),
     #[cfg(feature = "mirror")]
     Mirror(mirror::Mirror),
     Serve(serve::Serve),

@@ -9,6 +9,8 @@ mod positions;
 mod processes;
 mod released;
 mod ui;
+#[cfg(unix)]
+mod verifying;
 
 use std::io::Write;
 use std::net::TcpStream;

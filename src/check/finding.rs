@@ -34,9 +34,29 @@ pub struct Finding {
     pub what: String,
 }
 
+/// The start of the description of a file that could not be read.
+pub(super) const READ_FAILURE: &str = "could not read";
+
 impl Finding {
-    pub(super) fn new(severity: Severity, file: impl Into<PathBuf>, what: impl Into<String>) -> Self {
+    /// Creates a finding without a partition or position, for a tool that adds its own checks to a
+    /// [`Verification`](crate::admin::Verification).
+    ///
+    /// ```
+    /// use thalweg::admin::{Finding, Severity};
+    ///
+    /// assert_eq!(Finding::new(Severity::Note, "data", "no backup").to_string(), "note: data: no backup");
+    /// ```
+    pub fn new(severity: Severity, file: impl Into<PathBuf>, what: impl Into<String>) -> Self {
         Finding { severity, partition: None, file: file.into(), file_pos: None, offset: None, what: what.into() }
+    }
+
+    /// Creates the error for a file or directory that could not be read.
+    pub(super) fn read_failure(file: impl Into<PathBuf>, error: impl fmt::Display) -> Self {
+        Finding::new(Severity::Error, file, format!("{READ_FAILURE}: {error}"))
+    }
+
+    pub(super) fn is_read_failure(&self) -> bool {
+        self.what.starts_with(READ_FAILURE)
     }
 
     pub(super) fn with_location(mut self, file_pos: Option<u64>, offset: Option<Offset>) -> Self {

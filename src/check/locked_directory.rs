@@ -1,12 +1,12 @@
-//! Exclusive access to a closed data directory for an offline tool.
+//! Access to a closed data directory for an offline tool.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskEntry, OpenMode};
-use crate::topic::{CLEAN_SHUTDOWN, DataDirectoryLock, identifies_data_directory};
+use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker, SharedLock};
+use crate::topic::{CLEAN_SHUTDOWN, DataDirectoryLock, JournalReplay, identifies_data_directory, replay_journals};
 
 /// A data directory that is locked for the lifetime of this value, so that no broker can open it.
 #[derive(Debug)]
@@ -15,34 +15,51 @@ pub(super) struct LockedDirectory {
     pub(super) disk: Arc<dyn Disk>,
     /// The directory's entries, sorted by name.
     pub(super) entries: Vec<DiskEntry>,
-    _lock: DataDirectoryLock,
+    /// See [`may_have_lost_unsynced_writes`]. It describes the directory before any repair.
+    pub(super) may_have_lost_unsynced_writes: bool,
+    /// The same disk as `disk`, if changes are only previewed.
+    preview: Option<Arc<CopyOnWriteDisk>>,
+    _locks: (DataDirectoryLock, Option<SharedLock>),
 }
 
 impl LockedDirectory {
-    /// Locks the directory. This creates the lock file if it is missing, and changes nothing else.
+    /// Locks the directory. With `is_preview`, this needs no write access, and all changes through `self.disk` stay in
+    /// memory.
     ///
     /// # Errors
     ///
     /// `DirectoryLocked`, `NotADataDirectory`, or an I/O error.
-    pub(super) fn lock(path: &Path, disk: Arc<dyn Disk>) -> Result<Self> {
+    pub(super) fn lock(path: &Path, disk: Arc<dyn Disk>, is_preview: bool) -> Result<Self> {
         if path.as_os_str().is_empty() {
             return Err(Error::illegal_argument("the path of the data directory is empty"));
         }
         let directory_lock = DataDirectoryLock::open(path, &*disk)?;
-        let list = || disk.list(path).map_err(|error| Error::io("list the data directory", path, error));
-        let before = list()?;
-        if !before.iter().any(|entry| identifies_data_directory(&entry.name)) {
-            let found = before.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
-            return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
+        list_data_directory(&*disk, path)?;
+        let shared_lock = is_preview.then(|| directory_lock.lock_shared()).transpose()?;
+        if !is_preview {
+            directory_lock.lock(Error::io)?;
         }
-        directory_lock.lock(Error::io)?;
-        let entries = list()?;
-        Ok(LockedDirectory { path: path.to_owned(), disk, entries, _lock: directory_lock })
+        let entries = list_data_directory(&*disk, path)?;
+        let preview = is_preview.then(|| Arc::new(CopyOnWriteDisk::new(Arc::clone(&disk))));
+        Ok(LockedDirectory {
+            path: path.to_owned(),
+            may_have_lost_unsynced_writes: may_have_lost_unsynced_writes(&*disk, path, &entries),
+            disk: preview.clone().map_or(disk, |preview| preview),
+            entries,
+            preview,
+            _locks: (directory_lock, shared_lock),
+        })
     }
 
-    /// Returns whether the directory has the clean-shutdown marker.
-    pub(super) fn is_clean(&self) -> bool {
-        self.contains(CLEAN_SHUTDOWN) && !self.has_journal_guard()
+    /// Replays the journals as an open does. The result of a preview names the files as they are on the real disk.
+    pub(super) fn replay_journals(&self) -> Result<JournalReplay> {
+        let mut replay = replay_journals(&self.disk, &self.path, &DiskSpaceReserve::default())?;
+        if let Some(preview) = &self.preview {
+            for damaged in &mut replay.damaged {
+                damaged.file = preview.original_path(&damaged.file);
+            }
+        }
+        Ok(replay)
     }
 
     /// Returns whether a directory takes the place of the clean-shutdown marker, which shows that a journal is needed.
@@ -53,6 +70,27 @@ impl LockedDirectory {
     pub(super) fn contains(&self, name: &str) -> bool {
         self.entries.iter().any(|entry| entry.name == name)
     }
+}
+
+/// Lists the data directory at `path`. Fails with `NotADataDirectory` or an I/O error.
+pub(super) fn list_data_directory(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskEntry>> {
+    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
+    if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
+        let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
+        return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
+    }
+    Ok(entries)
+}
+
+/// Returns whether a data directory with these entries has the clean-shutdown marker.
+pub(super) fn is_clean(entries: &[DiskEntry]) -> bool {
+    entries.iter().any(|entry| entry.name == CLEAN_SHUTDOWN && !entry.is_dir)
+}
+
+/// Returns whether a power cut can explain missing data. It cannot after a clean close, or while the page cache still has
+/// all writes of a running or killed process.
+pub(super) fn may_have_lost_unsynced_writes(disk: &dyn Disk, path: &Path, entries: &[DiskEntry]) -> bool {
+    !is_clean(entries) && !RunningMarker::is_page_cache_intact(disk, path)
 }
 
 /// Reads a file into memory, up to a limit of 2 GiB.

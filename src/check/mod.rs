@@ -1,7 +1,7 @@
 //! Tools that verify, dump and repair a data directory without opening a broker.
 //!
 //! - [`verify()`] reads all files, checks them against each other, and changes nothing.
-//! - [`verify_live`] checks the sealed segments of a directory that a broker has open.
+//! - [`verify_live`] checks a directory that a broker has open, and says what it had to leave out.
 //! - [`dump()`] prints files as text. It takes no lock.
 //! - [`repair()`] makes a directory usable again. Its caller chooses which data may be lost.
 //!
@@ -19,8 +19,8 @@
 //!
 //! # Limits
 //!
-//! These tools do not interpret the records of internal topics, and they run no recovery. They report what the next
-//! open will do with a torn write, but leave it in place.
+//! These tools do not interpret the records of internal topics. They report what the next open will do with a torn write,
+//! but leave it in place. [`verify()`] and a dry run replay the journal in memory, with the code that an open uses.
 
 mod dump;
 mod finding;

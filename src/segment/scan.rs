@@ -16,7 +16,7 @@ const READ_CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) const MAPPED_APPEND_BYTES_MAX: FilePos = 16 * 1024;
 
 /// The result of a scan.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ScanResult {
     /// The end of the last valid batch. Everything before it was checked, including CRCs.
     pub(crate) valid_end: FilePos,

@@ -9,6 +9,7 @@
 //! - [`DiskSpaceReserve`] holds back disk space and inodes for use when the disk is full.
 //! - `SyncMany` syncs several files concurrently, and `FileSystemSync` replaces very many syncs with one `syncfs`.
 //! - [`ParallelParts`] spreads the system calls for hundreds of partitions over several threads.
+//! - [`CopyOnWriteDisk`] keeps changes in memory, so that a tool can preview them.
 //! - `SimulatedDisk` simulates power loss for tests, by discarding unsynced data.
 //! - [`RunningMarker`] lets the next open detect whether the writes of a killed process are still in the page cache.
 //! - [`PinnedDirectory`] pins the data directory, even if it is renamed, and locks out a second broker.
@@ -18,6 +19,7 @@
 //! `kafka/flush.rs` and `kafka/headers.rs`. `tests/repository/layering.rs` checks the full list of files.
 
 mod borrow;
+mod copy_on_write;
 mod desktop_files;
 mod disk;
 mod erased_error;
@@ -43,6 +45,7 @@ mod ticks;
 mod unix;
 
 pub(crate) use borrow::BorrowMark;
+pub(crate) use copy_on_write::CopyOnWriteDisk;
 pub(crate) use disk::{Disk, DiskEntry, DiskFile, OpenMode};
 pub(crate) use erased_error::as_error;
 #[cfg(test)]
@@ -87,5 +90,5 @@ use portable as file_system;
 use unix as file_system;
 
 pub(crate) use file_system::{
-    DirectoryScope, ForkGuard, Listener, PinnedDirectory, Poller, RealDisk, Stream, WriteMap,
+    DirectoryScope, ForkGuard, Listener, PinnedDirectory, Poller, RealDisk, SharedLock, Stream, WriteMap,
 };

@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use thalweg::ErrorKind;
-use thalweg::admin::{
-    DumpOptions, RepairOptions, RepairStep, Severity, Verification, dump, repair, verify, verify_live,
-};
+use thalweg::admin::{DumpOptions, RepairOptions, RepairStep, dump, repair};
 
 use super::backup::Backup;
+use super::verify::Verify;
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
 use crate::output::{Output, notice};
@@ -65,21 +64,6 @@ enum LogCommand {
     /// Compact the compacted topics now: remove records that have a later record with the same key
     Compact,
     Checkpoint(Backup),
-}
-
-/// Read all data and report corruption. While an application has the directory open, only sealed segments are checked
-#[derive(Args, Debug)]
-pub(crate) struct Verify {}
-
-/// Returns whether the directory could not be locked, because an application has it open or because this user cannot
-/// write to it.
-fn is_directory_in_use_error(error: &thalweg::Error) -> bool {
-    matches!(error.kind(), ErrorKind::DirectoryLocked { .. })
-        || matches!(io_error_kind(error), Some(io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied))
-}
-
-fn io_error_kind(error: &thalweg::Error) -> Option<io::ErrorKind> {
-    std::error::Error::source(error)?.downcast_ref::<io::Error>().map(io::Error::kind)
 }
 
 impl Log {
@@ -185,28 +169,4 @@ fn run_repair(
     // A preview also counts as corruption if the repair would drop records.
     let is_damaged = !report.left.is_empty() || (drops_damage && report.dry_run && !report.lost.is_empty());
     if is_damaged { Err(CommandError::Damage(None)) } else { Ok(printed?) }
-}
-
-impl Verify {
-    pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
-        common.begin_writing()?; // it can create the lock file
-        let found = match verify(&common.dir) {
-            Err(error) if is_directory_in_use_error(&error) => verify_live(&common.dir)?,
-            found => found?,
-        };
-        let printed = Verify::print(&found, &mut common.output()); // a closed pipe must not hide corruption
-        if found.worst() == Some(Severity::Error) { Err(CommandError::Damage(None)) } else { Ok(printed?) }
-    }
-
-    fn print(found: &Verification, out: &mut Output) -> io::Result<()> {
-        for finding in &found.findings {
-            let partition = finding.partition.as_ref().map(ToString::to_string);
-            out.json(&json!({"severity": finding.severity.to_string(), "partition": partition,
-                "file": finding.file.to_string_lossy(), "byte": finding.file_pos, "offset": finding.offset,
-                "finding": finding.what}))?;
-        }
-        let totals = json!({"clean": found.clean, "topics": found.topics, "segments": found.segments,
-            "records": found.records, "bytes": found.bytes, "findings": found.findings.len()});
-        out.report(&totals, found).and_then(|()| out.flush())
-    }
 }

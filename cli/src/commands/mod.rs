@@ -15,6 +15,7 @@ pub(crate) mod top;
 pub(crate) mod topics;
 pub(crate) mod ui;
 pub(crate) mod users;
+pub(crate) mod verify;
 
 use std::io::{self, Write};
 

@@ -68,19 +68,6 @@ pub(in crate::check) fn is_segment_swap_or_delete_file(name: &str) -> bool {
     })
 }
 
-/// Returns whether a partition directory has a `.swap` file that the next open will put in place of existing segments.
-/// A `.cleaned` file marks an unfinished compaction. The next open discards `.swap` files at or above the base offset
-/// of a `.cleaned` file, so those do not count.
-pub(in crate::check) fn has_pending_segment_swap(entries: &[DiskEntry]) -> bool {
-    let bases = |ending: &'static str| {
-        let files = entries.iter().map(|entry| &*entry.name).filter(|name| is_segment_swap_or_delete_file(name));
-        let files = files.filter(move |name| name.ends_with(ending));
-        files.filter_map(|name| name.split('.').next().and_then(parse_offset_from_file_stem))
-    };
-    let uncommitted_from = bases(".cleaned").min().unwrap_or(Offset::MAX);
-    bases(".swap").any(|base| base < uncommitted_from)
-}
-
 /// Returns the base offset and file length of each segment, sorted by base offset. Also returns the base offsets of
 /// empty `.log` files between other segments, which are left by failed rolls and are not part of the log.
 pub(in crate::check) fn segments_and_empty_log_files(entries: &[DiskEntry]) -> (Vec<(Offset, u64)>, Vec<Offset>) {

@@ -30,12 +30,14 @@ pub(in crate::check) struct SegmentCheckContext<'a> {
 }
 
 /// The result of checking one segment.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::check) struct SegmentCheckResult {
     /// Where the valid batches at the start of the segment end, and the corruption that follows them, if any.
     pub(in crate::check) scan: ScanResult,
     /// Number of records in the batches before the first corruption, excluding batches that could not be decompressed.
     pub(in crate::check) records: u64,
+    /// Number of batches whose codec this build does not support.
+    pub(in crate::check) undecoded_batches: u64,
     /// Problems in batches whose checksum is valid.
     pub(in crate::check) batch_findings: Vec<Finding>,
     /// Problems in the index files.
@@ -60,8 +62,14 @@ pub(in crate::check) fn check_segment(
         batches.on_batch(file_pos, batch);
     })?;
     let index_findings = indexes.finish(scanned.damage.is_none(), context.is_sealed);
-    let records = batches.records;
-    Ok(SegmentCheckResult { scan: scanned, records, batch_findings: batches.finish(), index_findings })
+    let (records, undecoded_batches) = (batches.records, batches.unsupported_codec_count_and_error.0);
+    Ok(SegmentCheckResult {
+        scan: scanned,
+        records,
+        undecoded_batches,
+        batch_findings: batches.finish(),
+        index_findings,
+    })
 }
 
 /// Checks the records and the leader epoch of batches whose checksum is valid.

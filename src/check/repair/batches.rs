@@ -8,13 +8,13 @@ use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
 use super::lost_markers::restore_transaction_markers;
 use super::salvage::SegmentSalvage;
-use super::segment::{SegmentRepair, UnreadableSegmentRange};
+use super::segment::{RewritePolicy, SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::index_check::offset_entries;
 use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamageClassifier};
 use crate::segment::{SegmentEnd, SegmentFile, nonzero_data_end, segment_path};
-use crate::sys::OpenMode;
+use crate::sys::{DiskFile, OpenMode};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The planned rewrites of the corrupt segments of one log.
@@ -39,14 +39,38 @@ impl<'a> CorruptBatchRepair<'a> {
 
     /// Plans the rewrite of the segment at `index`, and returns the position where the segment's batches end. Returns
     /// `None` if a rewrite cannot repair the segment.
-    ///
-    /// Batches may be missing entirely instead of corrupt, for example if a segment file was deleted. The rewrite gives
-    /// up their offsets only if `accepts_loss` is set, because the user may still be able to restore that file.
-    pub(super) fn plan_segment_rewrite(&mut self, index: usize, accepts_loss: bool) -> io::Result<Option<SegmentEnd>> {
-        let Some((base, len)) = self.segments.get(index).copied() else { return Ok(None) };
+    pub(super) fn plan_segment_rewrite(
+        &mut self,
+        index: usize,
+        policy: RewritePolicy,
+    ) -> io::Result<Option<SegmentEnd>> {
+        let Some((base, _)) = self.segments.get(index) else { return Ok(None) };
+        let file = self.log.disk.open(&self.path(*base), OpenMode::Read)?;
+        let planned = SegmentRepair::plan(&self.salvage(index, &*file)?, DamageClassifier(self.checkpoint), policy)?;
+        let end = planned.as_ref().map(|planned| planned.end);
+        self.planned_rewrites.extend(planned);
+        Ok(end)
+    }
+
+    /// Returns the offset after the last record of a damaged log, and whether it is exact instead of an upper bound.
+    pub(super) fn estimate_log_end(&self) -> io::Result<(Offset, bool)> {
+        let Some((base, _)) = self.segments.last() else { return Ok((0, true)) };
+        let file = self.log.disk.open(&self.path(*base), OpenMode::Read)?;
+        let salvage = self.salvage(self.segments.len() - 1, &*file)?;
+        if let Some(end) = salvage.known_end_offset {
+            return Ok((end, true));
+        }
+        let intact =
+            salvage.find_batches_to_keep()?.last().map_or(SegmentEnd { offset: *base, file_pos: 0 }, |run| run.end);
+        let end = salvage.estimate_end_offset(intact)?;
+        Ok((end, end == intact.offset))
+    }
+
+    /// Prepares the search for intact batches in `file`, the segment at `index`.
+    fn salvage<'f>(&self, index: usize, file: &'f dyn DiskFile) -> io::Result<SegmentSalvage<'f>> {
+        let (base, len) = self.segments.get(index).copied().unwrap_or_default();
         let (len, classifier) = (FilePos::try_from(len).map_err(io::Error::other)?, DamageClassifier(self.checkpoint));
-        let file = self.log.disk.open(&self.path(base), OpenMode::Read)?;
-        let data_end = nonzero_data_end(&*file, 0, len)?;
+        let data_end = nonzero_data_end(file, 0, len)?;
         let unchanged = self.checkpoint.filter(|checkpoint| {
             base < checkpoint.active_segment_base_offset
                 || (base == checkpoint.active_segment_base_offset && data_end <= checkpoint.active_segment_size)
@@ -56,20 +80,14 @@ impl<'a> CorruptBatchRepair<'a> {
         let index =
             read_file(self.log.disk, &segment_path(self.log.dir, base, SegmentFile::OffsetIndex)).unwrap_or_default();
         let index = offset_entries(&index, base).filter_map(|(at, offset)| Some((FilePos::try_from(at).ok()?, offset)));
-        let salvage = SegmentSalvage {
-            file: &*file,
+        Ok(SegmentSalvage {
+            file,
             base,
             len,
             compacted_below_offset: classifier.offset_gaps_allowed_below(),
             known_end_offset: limit,
             offset_index: index.collect(),
-        };
-        let planned = SegmentRepair::plan(&salvage, classifier)?;
-        let planned = planned
-            .filter(|planned| accepts_loss || planned.unreadable_ranges.iter().all(|hole| !hole.bytes.is_empty()));
-        let end = planned.as_ref().map(|planned| planned.end);
-        self.planned_rewrites.extend(planned);
-        Ok(end)
+        })
     }
 
     /// Adds the planned segment rewrites to the report and, unless this is a dry run, performs them. Returns false, and

@@ -6,13 +6,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::partition::PartitionRepair;
-use super::topic_file::rebuild_topic_file;
+use super::topic_file::{rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{JournalContent, JournalDirectory};
+use crate::log::JournalDirectory;
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskSpaceReserve, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
-use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, replay_journals, topic_name_from_file_name};
+use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
+use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_name_from_file_name};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -37,7 +37,7 @@ impl RepairOptions {
         RepairOptions::default()
     }
 
-    /// Sets whether to only report the planned steps, without changing anything.
+    /// Sets whether to only report the planned steps, without changing anything. A dry run needs no write access.
     pub fn dry_run(mut self, dry_run: bool) -> Self {
         self.dry_run = dry_run;
         self
@@ -54,6 +54,7 @@ impl RepairOptions {
     /// report says so.
     ///
     /// Together with [`accept_loss`](RepairOptions::accept_loss), the offsets of missing segments are skipped in the same way.
+    /// So are blank sectors in the unsynced end of a log, which a power cut leaves and at which the next open would end the log.
     /// [`cut_damage`](RepairOptions::cut_damage) then applies only to damage that cannot be dropped. The option has no effect on a
     /// partition that is named in [`truncate_to`](RepairOptions::truncate_to).
     pub fn drop_damaged(mut self, drop_damaged: bool) -> Self {
@@ -195,7 +196,7 @@ pub fn repair(directory: impl AsRef<Path>, options: &RepairOptions) -> Result<Re
 }
 
 fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -> Result<RepairReport> {
-    let directory = LockedDirectory::lock(path, disk)?;
+    let directory = LockedDirectory::lock(path, disk, options.dry_run)?;
     let mut partitions: Vec<_> = directory
         .entries
         .iter()
@@ -211,6 +212,7 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
         if let Some(topic) = topic_name_from_file_name(&entry.name) {
             rebuild_topic_file(&mut context, topic, &partitions)?;
+            report_missing_partitions(&mut context, topic, &partitions, &deferred);
         }
     }
     for name in partitions.into_iter().filter(|name| !deferred.contains(name)) {
@@ -280,26 +282,15 @@ impl RepairContext<'_> {
     /// Replays the journals, and returns the partitions for which that has failed. This must be the first step, because
     /// a later replay could undo a truncation.
     fn replay_journals(&mut self) -> Result<Vec<TopicPartition>> {
-        let LockedDirectory { path, disk, entries, .. } = self.directory;
-        let what = "restore the records in the journal to their segments, and remove the journal; this can make other \
-             steps unnecessary";
+        let LockedDirectory { path, entries, .. } = self.directory;
+        let what =
+            "restore the records in the journal to their segments, and remove the journal, as the next open would";
         let journal = entries.iter().map(|entry| &*entry.name).find(|name| JournalDirectory::is_journal_name(name));
         let Some(name) = journal.or(self.directory.has_journal_guard().then_some(CLEAN_SHUTDOWN)) else {
             return Ok(Vec::new());
         };
-        if !self.begin_step(None, &path.join(name), what)? {
-            for journal in JournalDirectory::find_all(disk, path)? {
-                if let Some(damage) = JournalContent::read(&journal)?.and_then(|content| content.damage()) {
-                    self.record_unrepaired(
-                        None,
-                        journal.path(),
-                        format!("{damage}, so acknowledged records may be lost"),
-                    );
-                }
-            }
-            return Ok(Vec::new());
-        }
-        let replay = replay_journals(disk, path, &DiskSpaceReserve::default())?;
+        self.begin_step(None, &path.join(name), what)?;
+        let replay = self.directory.replay_journals()?; // a dry run replays in memory
         for damaged in replay.damaged {
             self.record_unrepaired(None, &damaged.file, damaged.what);
         }

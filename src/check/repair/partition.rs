@@ -7,13 +7,16 @@ use std::path::{Path, PathBuf};
 use super::batches::CorruptBatchRepair;
 use super::directory::{LostRecords, RepairContext};
 use super::log_dir::LogDir;
+use super::segment::RewritePolicy;
 use crate::check::finding::Severity;
 use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
+use crate::check::inspect::missing_data::{has_unwritten_sector, is_compacted_segment_missing};
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
+use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan};
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
-use crate::sys::{Disk, OpenMode, SyncPoint};
+use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, is_partially_created_partition_dir, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
@@ -59,33 +62,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             return Ok(()); // the next open removes it
         }
         let entries = disk.list(&self.dir).map_err(|error| self.io_error("list", &self.dir, error))?;
-        if let Some(entry) = entries.iter().find(|entry| is_segment_swap_or_delete_file(&entry.name)) {
-            let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
-            let checkpoint = Checkpoint::load(disk, &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
-            let plan = SwapRecoveryPlan::from_directory(disk, &self.dir, &files, checkpoint).unwrap_or_default();
-            let only_copy = plan
-                .files_with_unique_records
-                .iter()
-                .find(|(name, _)| checkpoint.is_some() && is_segment_swap_or_delete_file(name));
-            let (name, what) = match (&plan.corrupt_swap_file, only_copy) {
-                (Some((name, ..)), _) => (
-                    name,
-                    "this replacement segment is corrupt. If the segments that it replaces still exist, move \
-                     this file out of the directory; otherwise remove the suffix `.swap` from its name. Then \
-                     run the repair again",
-                ),
-                (None, Some((name, _))) => (
-                    name,
-                    "this file holds records that are missing from the log: rename it so that its name ends in \
-                     `.log`, then run the repair again",
-                ),
-                (None, None) => (
-                    &entry.name,
-                    "a segment replacement or deletion was interrupted: open the data directory with a broker \
-                     to complete it, then run the repair again",
-                ),
-            };
-            self.record_unrepaired(&self.dir.join(name), what);
+        if self.defers_to_segment_swap(&entries) {
             return Ok(());
         }
         self.segments = segments_and_empty_log_files(&entries).0;
@@ -115,6 +92,60 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             self.execute(&log_scan, plan)?;
         }
         Ok(())
+    }
+
+    /// Returns whether an open must complete an interrupted segment replacement before the log can be repaired. Reports that,
+    /// unless the log needs no repair.
+    fn defers_to_segment_swap(&mut self, entries: &[DiskEntry]) -> bool {
+        let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
+        let checkpoint = Checkpoint::load(self.disk(), &self.dir).ok().and_then(|(checkpoint, _)| checkpoint);
+        let plan = SwapRecoveryPlan::from_directory(self.disk(), &self.dir, &files, checkpoint).unwrap_or_default();
+        let superseded = plan.superseded_base_offsets.first().map(|base| format!("{base:020}.log"));
+        let Some(leftover) = files.into_iter().find(|name| is_segment_swap_or_delete_file(name)).or(superseded) else {
+            return false;
+        };
+        let only_copy = plan
+            .files_with_unique_records
+            .iter()
+            .find(|(name, _)| checkpoint.is_some() && is_segment_swap_or_delete_file(name));
+        let (name, what) = match (&plan.corrupt_swap_file, only_copy) {
+            (Some((name, ..)), _) => (
+                name,
+                "this replacement segment is corrupt. If the segments that it replaces still exist, move \
+                     this file out of the directory; otherwise remove the suffix `.swap` from its name. Then \
+                     run the repair again",
+            ),
+            (None, Some((name, _))) => (
+                name,
+                "this file holds records that are missing from the log: rename it so that its name ends in \
+                     `.log`, then run the repair again",
+            ),
+            (None, None) if !self.needs_repair_after_segment_swap() => return true,
+            (None, None) => (
+                &leftover,
+                "a segment replacement or deletion was interrupted: open the data directory with a broker \
+                     to complete it, then run the repair again",
+            ),
+        };
+        self.record_unrepaired(&self.dir.join(name), what);
+        true
+    }
+
+    fn needs_repair_after_segment_swap(&self) -> bool {
+        let context = PartitionCheckContext {
+            disk: self.context.directory.disk.clone(),
+            dir: self.dir.clone(),
+            name: self.name.clone(),
+            topic_id: None,
+            is_listed_in_topic_file: self.is_listed_in_topic_file(),
+            was_closed_cleanly: false,
+            may_have_lost_unsynced_writes: self.context.directory.may_have_lost_unsynced_writes,
+            is_live: false,
+        };
+        self.requested_truncation_offset().is_some() || {
+            let found = verify_partition(&context, &mut IntactSegments::default());
+            found.has_unreadable_batches || found.worst() == Some(Severity::Error)
+        }
     }
 
     fn disk(&self) -> &'a dyn Disk {
@@ -194,6 +225,16 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 self.is_scanned_by_recovery(index),
                 || Ok::<_, Infallible>(false),
             );
+            let found = found.or_else(|| {
+                is_compacted_segment_missing(
+                    self.disk(),
+                    &self.dir,
+                    self.name.topic(),
+                    self.checkpoint,
+                    end.offset..next?,
+                )
+                .then_some(DamageKind::Gap)
+            });
             if let Some(batches) = batches.as_deref_mut() {
                 let planned = self.plan_dropping_unreadable_batches(batches, index, &checked, found);
                 if let Some(end) =
@@ -232,40 +273,49 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let (base, len) = self.segments.get(index).copied().unwrap_or_default();
         let location =
             self.damage_classifier().locate_damage(checked.scan.next_offset, index + 1 == self.segments.len());
+        let may_be_power_cut = self.context.directory.may_have_lost_unsynced_writes;
         let is_damaged = match found {
             None => checked.batch_findings.iter().any(|finding| finding.severity == Severity::Error),
-            Some(DamageKind::Damaged) => true,
             Some(found)
                 if !self.is_scanned_by_recovery(index) || !DamageClassifier::is_truncated_on_open(found, location) =>
             {
                 true
             }
-            // The corruption looks like a torn write at the end of the log, which recovery truncates without a repair.
-            // But if intact batches follow it, the real cause is a corrupt length field, and the segment must be
-            // rewritten.
-            Some(_) => {
+            // Recovery truncates the log here. That is right for an interrupted write, but would remove the intact batches
+            // after a corrupt one. A batch with a corrupt length field looks torn, except that intact batches follow it.
+            Some(found) => {
                 let file = self.disk().open(&self.segment_path(index), OpenMode::Read)?;
-                let range = checked.scan.valid_end..FilePos::try_from(len).unwrap_or(FilePos::MAX);
-                has_valid_batch_after_damage(&*file, range, base, checked.scan.next_offset)?
+                let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
+                let range = end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+                let has_later_batch = has_valid_batch_after_damage(&*file, range, base, end.offset)?;
+                if may_be_power_cut && has_unwritten_sector(&*file, end)? {
+                    has_later_batch && self.context.options.accept_loss
+                } else {
+                    has_later_batch || found == DamageKind::Damaged
+                }
             }
         };
-        if is_damaged { batches.plan_segment_rewrite(index, self.context.options.accept_loss) } else { Ok(None) }
+        let policy = RewritePolicy {
+            accepts_loss: self.context.options.accept_loss,
+            is_followed_by_gap: found == Some(DamageKind::Gap),
+            may_be_power_cut,
+        };
+        if is_damaged { batches.plan_segment_rewrite(index, policy) } else { Ok(None) }
     }
 
-    /// Returns the records that are lost if the log is truncated at offset `end`. The current end of the log is
-    /// estimated from the checkpoint and from `log_scan`.
-    fn records_lost_from(&self, end: Offset, log_scan: &LogScan) -> Option<LostRecords> {
-        let known_end = self.checkpoint.map_or(0, |checkpoint| checkpoint.log_end).max(log_scan.end.offset);
-        let (base, len) = self.segments.last().copied().unwrap_or_default();
-        let is_known = log_scan.damage.is_none()
-            || self.checkpoint.is_some_and(|known| {
-                (known.active_segment_base_offset, u64::from(known.active_segment_size)) == (base, len)
-            });
-        // If the log end is unknown, use an upper bound: the last segment holds at most one record per byte.
-        let log_end = if is_known { known_end } else { known_end.max(base).saturating_add_unsigned(len) };
-        let count = u64::try_from(log_end - end).ok().filter(|count| *count > 0)?;
-        let is_exact = is_known && self.damage_classifier().offset_gaps_allowed_below() <= end;
-        Some(LostRecords { partition: self.name.clone(), offsets: end..log_end, count, is_exact })
+    /// Returns the records that are lost if the log is truncated at offset `end`.
+    fn records_lost_from(&self, end: Offset, log_scan: &LogScan) -> Result<Option<LostRecords>> {
+        let (log_end, is_known) = match log_scan.damage {
+            None => (log_scan.end.offset, true),
+            Some(_) => CorruptBatchRepair::new(self.log_dir(), &self.name, &self.segments, self.checkpoint)
+                .estimate_log_end()
+                .map_err(|error| self.io_error("read the last segment in", &self.dir, error))?,
+        };
+        let offsets =
+            self.checkpoint.map_or(end..log_end, |known| end.max(known.log_start)..log_end.max(known.log_end));
+        let count = u64::try_from(offsets.end - offsets.start).ok().filter(|count| *count > 0);
+        let is_exact = is_known && self.damage_classifier().offset_gaps_allowed_below() <= offsets.start;
+        Ok(count.map(|count| LostRecords { partition: self.name.clone(), offsets, count, is_exact }))
     }
 
     /// Checks the batches and indexes of one segment. Unless this is a dry run, it first syncs the file and evicts it
@@ -451,10 +501,14 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn execute(&mut self, log_scan: &LogScan, plan: RepairPlan) -> Result<()> {
         match plan {
             RepairPlan::Keep => self.correct_checkpoint(log_scan),
-            RepairPlan::Reset { offset, reason } => self.reset_log(offset, &reason),
+            RepairPlan::Reset { offset, reason } => {
+                let lost = self.records_lost_from(self.segments.first().map_or(offset, |(base, _)| *base), log_scan)?;
+                self.context.record_loss(lost);
+                self.reset_log(offset, &reason)
+            }
             RepairPlan::Truncate { segment, end, reason } => {
                 let path = self.segment_path(segment);
-                let lost = self.records_lost_from(end.offset, log_scan);
+                let lost = self.records_lost_from(end.offset, log_scan)?;
                 let what = format!(
                     "{reason}: the log is truncated to offset {}, the removed data is kept in .corrupt files, and \
                      a new leader epoch starts{}",

@@ -13,7 +13,7 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 
 use super::embedded::end_of_record_containing_batch;
-use crate::record::{BatchHeader, Decompressor, HEADER_LEN, Malformed};
+use crate::record::{BatchHeader, Compression, Decompressor, HEADER_LEN, Malformed};
 use crate::segment::{ExpectedOffsets, SegmentEnd, find_valid_batch_after_damage, nonzero_data_end, scan_until};
 use crate::sys::DiskFile;
 use crate::types::{FilePos, Offset};
@@ -261,9 +261,7 @@ impl SegmentSalvage<'_> {
             let end = u64::from(start.file_pos) + header.size() as u64;
             let count = Offset::from(header.record_count());
             if header.size() < HEADER_LEN || count <= 0 || count != Offset::from(header.last_offset_delta()) + 1 {
-                // Without a usable batch header, the record count is unknown, so assume the upper bound of one record
-                // per byte.
-                return Ok(start.offset.saturating_add(Offset::from(data_end - start.file_pos)));
+                return Ok(start.offset.saturating_add(self.max_records_in(start.file_pos..data_end)?));
             }
             start = SegmentEnd {
                 offset: start.offset.saturating_add(count),
@@ -273,6 +271,23 @@ impl SegmentSalvage<'_> {
         Ok(start.offset)
     }
 
+    /// Returns how many records fit into `bytes`, which start with an unusable batch header. They are taken to be uncompressed
+    /// only if the segment starts with intact batches, of which none is compressed.
+    fn max_records_in(&self, bytes: Range<FilePos>) -> io::Result<Offset> {
+        let offsets = ExpectedOffsets {
+            segment_base_offset: self.base,
+            first_batch_offset: self.base,
+            offset_gaps_allowed_below: Offset::MAX,
+        };
+        let mut is_compressed = false;
+        let intact = scan_until(self.file, 0..bytes.start, offsets, |_, batch| {
+            is_compressed |= batch.compression() != Ok(Compression::None);
+            ControlFlow::Continue(())
+        })?;
+        let record_bytes = if is_compressed || intact.batch_count == 0 { 1 } else { RECORD_BYTES_MIN };
+        Ok(bytes.len().saturating_sub(HEADER_LEN).div_ceil(record_bytes).max(1) as Offset)
+    }
+
     /// Reads the bytes at `file_pos` as a header, without any validation. Bytes past the end of the file are zeros.
     pub(super) fn header_at(&self, file_pos: FilePos) -> io::Result<BatchHeader> {
         let mut bytes = [0; HEADER_LEN];
@@ -280,6 +295,9 @@ impl SegmentSalvage<'_> {
         BatchHeader::from_prefix_unchecked(&bytes).copied().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
+
+/// The size of an uncompressed record without key, value and headers.
+const RECORD_BYTES_MIN: usize = 7;
 
 /// The largest sequence of batches, in bytes, that the repair suspects of being part of a record's value. A longer
 /// sequence is taken to be real batches of the segment. The value is the default of `max.message.bytes`, rounded up.

@@ -15,6 +15,7 @@ use std::ops::Range;
 use super::log_dir::LogDir;
 use super::lost_markers::{AbortedTransactionIndex, RestoredMarker};
 use super::salvage::SegmentSalvage;
+use crate::check::inspect::missing_data::has_unwritten_sector;
 use crate::log::{DamageClassifier, LeaderEpochs, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
@@ -38,6 +39,17 @@ pub(super) struct UnreadableSegmentRange {
     pub(super) transaction_markers: Vec<RestoredMarker>,
 }
 
+/// The treatment of batches that are missing instead of corrupt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RewritePolicy {
+    /// Whether the rewrite may skip their offsets. Otherwise the user may still want to restore a missing file.
+    pub(super) accepts_loss: bool,
+    /// Whether the offsets up to the next segment are missing, even if they are in the compacted part of the log.
+    pub(super) is_followed_by_gap: bool,
+    /// Whether a power cut can have left an incomplete write at the end of the log.
+    pub(super) may_be_power_cut: bool,
+}
+
 /// The planned rewrite of one segment.
 #[derive(Debug)]
 pub(super) struct SegmentRepair {
@@ -53,9 +65,13 @@ pub(super) struct SegmentRepair {
 }
 
 impl SegmentRepair {
-    /// Plans the rewrite of the segment in `salvage`. Returns `None` if it has no unreadable range, or if it would span
-    /// more offsets than one segment can hold.
-    pub(super) fn plan(salvage: &SegmentSalvage<'_>, classifier: DamageClassifier) -> io::Result<Option<Self>> {
+    /// Plans the rewrite of the segment in `salvage`. Returns `None` if it has no unreadable range, if it would span
+    /// more offsets than one segment can hold, or if `policy` forbids it.
+    pub(super) fn plan(
+        salvage: &SegmentSalvage<'_>,
+        classifier: DamageClassifier,
+        policy: RewritePolicy,
+    ) -> io::Result<Option<Self>> {
         let SegmentSalvage { base, len, .. } = *salvage;
         let mut repair = SegmentRepair {
             base,
@@ -69,11 +85,9 @@ impl SegmentRepair {
             repair.end = run.end;
         }
         if let Some(limit) = salvage.known_end_offset {
-            repair.add_unreadable_range(
-                SegmentEnd { offset: limit, file_pos: len },
-                salvage.compacted_below_offset,
-                true,
-            );
+            let is_exact = salvage.compacted_below_offset <= repair.end.offset;
+            let gaps_below = if policy.is_followed_by_gap { 0 } else { salvage.compacted_below_offset };
+            repair.add_unreadable_range(SegmentEnd { offset: limit, file_pos: len }, gaps_below, is_exact);
         } else {
             let offsets = ExpectedOffsets {
                 segment_base_offset: base,
@@ -81,7 +95,9 @@ impl SegmentRepair {
                 offset_gaps_allowed_below: 0,
             };
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
-            let is_corrupt = tail.batch_count > 0 || matches!(tail.damage, Some(Damage::Malformed(_)));
+            let is_corrupt = tail.batch_count > 0
+                || matches!(tail.damage, Some(Damage::Malformed(_)))
+                    && !(policy.may_be_power_cut && has_unwritten_sector(salvage.file, repair.end)?);
             // Treat the end of the file as unreadable only if it is corrupt, or if the checkpoint expects more records.
             // Otherwise it is a torn write, which recovery truncates.
             if is_corrupt || repair.end.offset < classifier.checkpointed_end_offset() {
@@ -94,7 +110,8 @@ impl SegmentRepair {
             }
         }
         let fits = repair.end.offset - base <= Offset::from(i32::MAX) + 1;
-        Ok((fits && !repair.unreadable_ranges.is_empty()).then_some(repair))
+        let is_allowed = policy.accepts_loss || repair.unreadable_ranges.iter().all(|hole| !hole.bytes.is_empty());
+        Ok((fits && is_allowed && !repair.unreadable_ranges.is_empty()).then_some(repair))
     }
 
     /// Records any bytes or offsets between `self.end` and `to` as an unreadable range, and then advances `self.end` to

@@ -82,6 +82,28 @@ pub(super) fn rebuild_topic_file(
     write_topic_file(context.directory, &path, &file)
 }
 
+/// Reports the partitions of `topic` that are neither among the sorted `existing` ones nor already `reported`.
+pub(super) fn report_missing_partitions(
+    context: &mut RepairContext<'_>,
+    topic: &str,
+    existing: &[TopicPartition],
+    reported: &[TopicPartition],
+) {
+    let LockedDirectory { path, disk, .. } = context.directory;
+    // `rebuild_topic_file` has reported a topic file that cannot be used.
+    let text = read_text(&**disk, &path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"))).unwrap_or_default();
+    let file = TopicFile::from_text(&text).ok().or_else(|| read_topic_file_copy(&**disk, path, topic));
+    let Some(file) = file.filter(|file| file.state == TopicState::Live) else { return };
+    for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
+        let name = TopicPartition::new(topic, number);
+        if existing.binary_search(&name).is_err() && !reported.contains(&name) {
+            let what = "the partition directory is missing: restore it, or create an empty one and use the option to \
+                 accept the loss";
+            context.record_unrepaired(Some(&name), &path.join(name.to_string()), what);
+        }
+    }
+}
+
 fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) -> Result<()> {
     write_atomically(&*directory.disk, path, file.to_text().as_bytes(), [SyncPoint::Repair, SyncPoint::RepairName])
         .map_err(|error| Error::io("write the topic file", path, error))

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::partition::{PartitionCheckContext, verify_partition};
+use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::locked_directory::LockedDirectory;
-use crate::error::{Error, Result};
-use crate::log::{JournalContent, JournalDirectory};
+use crate::check::inspect::missing_data::KAFKA_CLEANER_CHECKPOINT;
+use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_unsynced_writes};
+use crate::error::Result;
+use crate::log::JournalDirectory;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
     CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
-    is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, parse_partition_dir, read_text,
-    read_topic_file_copy, topic_name_from_file_name,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState,
+    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_internal, is_kafka_internal_topic, is_meta_properties,
+    is_partially_created_partition_dir, parse_partition_dir, read_text, read_topic_file_copy,
+    topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -24,7 +26,7 @@ const IGNORED_ENTRIES: [&str; 6] = [
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",
-    "cleaner-offset-checkpoint",
+    KAFKA_CLEANER_CHECKPOINT,
     "bootstrap.checkpoint",
     "lost+found",
 ];
@@ -32,8 +34,9 @@ const IGNORED_ENTRIES: [&str; 6] = [
 /// Checks all files of a closed data directory. It verifies the checksum and records of every batch and the order of
 /// offsets, and compares indexes, checkpoints and metadata files with the log.
 ///
-/// The call changes nothing, except that it creates the lock file if it is missing. A corrupt file does not stop the
-/// checks of other files. Corruption and read errors are returned as findings, not as errors.
+/// The call changes no data and needs no write access. After a crash, it checks the segments as they will be once the journal
+/// is replayed, and reports the traces of a power cut as warnings. A corrupt file does not stop the checks of other files.
+/// Corruption and read errors are returned as findings, not as errors.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -52,29 +55,67 @@ const IGNORED_ENTRIES: [&str; 6] = [
 /// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), and [`Io`](crate::ErrorKind::Io) if the directory itself
 /// cannot be listed or locked.
 pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
-    verify_with_disk(directory.as_ref(), Arc::new(RealDisk::default()))
+    let directory = LockedDirectory::lock(directory.as_ref(), Arc::new(RealDisk::default()), true)?;
+    let (mut verification, partitions) =
+        DirectoryCheck::new(&directory.disk, &directory.path, &directory.entries, false).run();
+    preview_journal_replay(&directory, &mut verification);
+    for context in &partitions {
+        verification.add_partition(verify_partition(context, &mut IntactSegments::default()));
+    }
+    verification.sort();
+    Ok(verification)
 }
 
-fn verify_with_disk(path: &Path, disk: Arc<dyn Disk>) -> Result<Verification> {
-    let directory = LockedDirectory::lock(path, disk)?;
-    let verification = Verification { clean: directory.is_clean(), ..Verification::default() };
-    let mut check = DirectoryCheck { directory: &directory, verification };
-    check.check_directory_entries();
-    check.check_meta_properties();
-    check.check_journals()?;
-    check.check_topics();
-    check.verification.sort();
-    Ok(check.verification)
+/// Replays the journals in memory, and reports what the next open will be unable to restore.
+fn preview_journal_replay(directory: &LockedDirectory, verification: &mut Verification) {
+    let replay = match directory.replay_journals() {
+        Ok(replay) => replay,
+        Err(error) => return verification.push(Finding::read_failure(error.file().unwrap_or(&directory.path), &error)),
+    };
+    for damaged in replay.damaged {
+        verification.push(Finding::new(Severity::Error, damaged.file, damaged.what));
+    }
+    for (name, error) in replay.deferred {
+        let finding = Finding::new(Severity::Error, directory.path.join(name.to_string()), error.to_string());
+        verification.push(Finding { partition: Some(name), ..finding });
+    }
 }
 
-struct DirectoryCheck<'a> {
-    directory: &'a LockedDirectory,
+/// The checks of everything outside the partition directories.
+pub(super) struct DirectoryCheck<'a> {
+    disk: &'a Arc<dyn Disk>,
+    path: &'a Path,
+    entries: &'a [DiskEntry],
+    may_have_lost_unsynced_writes: bool,
     verification: Verification,
+    partitions: Vec<PartitionCheckContext>,
 }
 
-impl DirectoryCheck<'_> {
+impl<'a> DirectoryCheck<'a> {
+    /// Prepares the check of the data directory `path`. `live` means that a broker may have it open.
+    pub(super) fn new(disk: &'a Arc<dyn Disk>, path: &'a Path, entries: &'a [DiskEntry], live: bool) -> Self {
+        let verification = Verification { live, clean: !live && is_clean(entries), ..Verification::default() };
+        let may_have_lost_unsynced_writes = may_have_lost_unsynced_writes(&**disk, path, entries);
+        DirectoryCheck { disk, path, entries, may_have_lost_unsynced_writes, verification, partitions: Vec::new() }
+    }
+
+    /// Returns the result so far, and the partitions that remain to be checked.
+    pub(super) fn run(mut self) -> (Verification, Vec<PartitionCheckContext>) {
+        self.check_directory_entries();
+        self.check_meta_properties();
+        self.check_journals();
+        self.check_topics();
+        (self.verification, self.partitions)
+    }
+
+    /// Reads a small file, or reports that it is unreadable.
+    fn read_text(&mut self, name: &str) -> Option<String> {
+        let path = self.path.join(name);
+        read_text(&**self.disk, &path).map_err(|error| self.verification.push(Finding::read_failure(path, error))).ok()
+    }
+
     fn report(&mut self, severity: Severity, name: &str, what: impl Into<String>) {
-        self.verification.push(Finding::new(severity, self.directory.path.join(name), what));
+        self.verification.push(Finding::new(severity, self.path.join(name), what));
     }
 
     fn check_directory_entries(&mut self) {
@@ -88,7 +129,7 @@ impl DirectoryCheck<'_> {
             RUNNING_MARKER_FILE,
             SOCKET,
         ];
-        for DiskEntry { name, is_dir, .. } in &self.directory.entries {
+        for DiskEntry { name, is_dir, .. } in self.entries {
             if *is_dir
                 && name != CLEAN_SHUTDOWN // the guard of a journal
                 && (KNOWN_FILE_NAMES.contains(&name.as_str())
@@ -100,6 +141,9 @@ impl DirectoryCheck<'_> {
             }
             if *is_dir && parse_partition_dir(name).is_some() || !is_dir && topic_name_from_file_name(name).is_some() {
                 continue;
+            }
+            if [PRODUCER_IDS, WALL_CLOCK_FILE].contains(&name.as_str()) {
+                self.read_text(name); // a broker can do without their content, but must be able to read them
             }
             if JournalDirectory::is_quarantined_name(name) {
                 let what = "this journal could not be replayed completely, so acknowledged records may have been lost; \
@@ -129,46 +173,45 @@ impl DirectoryCheck<'_> {
         }
     }
 
-    fn check_journals(&mut self) -> Result<()> {
-        let last = JournalDirectory::new(self.directory.disk.clone(), &self.directory.path);
-        if last.is_lost().map_err(|error| Error::io("look for a journal in", &self.directory.path, error))? {
-            self.verification.push(Finding::new(Severity::Error, last.path().to_owned(), LOST_JOURNAL_MESSAGE));
+    fn check_journals(&mut self) {
+        let current = JournalDirectory::new(Arc::clone(self.disk), self.path);
+        for entry in self.entries.iter().filter(|entry| JournalDirectory::is_journal_name(&entry.name)) {
+            if !self.verification.live {
+                let what = "the journal has not been replayed, so segments may lack their newest records and Apache \
+                     Kafka refuses the directory; the next open replays it";
+                self.report(Severity::Warning, &entry.name, what);
+            } else if !current.path().ends_with(&entry.name) {
+                let what = "the last open could not replay this journal, so some partitions are unavailable; stop the \
+                     application and verify the directory again for the reason";
+                self.report(Severity::Error, &entry.name, what);
+            }
         }
-        for journal in JournalDirectory::find_all(&self.directory.disk, &self.directory.path)? {
-            let (severity, what) = match JournalContent::read(&journal).map(|content| content?.damage()) {
-                Err(error) => (Severity::Error, error.to_string()),
-                Ok(Some(damage)) => (Severity::Error, format!("{damage}, so acknowledged records may be lost")),
-                Ok(None) => {
-                    let what = "the journal has not been replayed, so segments may lack their newest records and Apache \
-                         Kafka refuses the directory; the next open or repair replays it";
-                    (Severity::Warning, what.to_owned())
-                }
-            };
-            self.verification.push(Finding::new(severity, journal.path().to_owned(), what));
+        // In a closed directory, the preview of the replay reports a lost journal.
+        match self.verification.live.then(|| current.is_lost()) {
+            Some(Ok(true)) => {
+                self.verification.push(Finding::new(Severity::Error, current.path(), LOST_JOURNAL_MESSAGE))
+            }
+            Some(Err(error)) => self.verification.push(Finding::read_failure(current.path(), error)),
+            _ => {}
         }
-        Ok(())
     }
 
     fn check_meta_properties(&mut self) {
-        if !self.directory.contains(META_PROPERTIES) {
+        if !self.entries.iter().any(|entry| entry.name == META_PROPERTIES) {
             return self.report(
                 Severity::Warning,
                 META_PROPERTIES,
                 "meta.properties is missing; the next open recreates it",
             );
         }
-        let path = self.directory.path.join(META_PROPERTIES);
-        match read_text(&*self.directory.disk, &path) {
-            Ok(text) if is_meta_properties(&text) => {}
-            Ok(_) => self.report(Severity::Warning, META_PROPERTIES, "meta.properties has no supported version"),
-            Err(error) => self.report(Severity::Error, META_PROPERTIES, format!("could not read: {error}")),
+        if self.read_text(META_PROPERTIES).is_some_and(|text| !is_meta_properties(&text)) {
+            self.report(Severity::Warning, META_PROPERTIES, "meta.properties has no supported version");
         }
     }
 
     fn check_topics(&mut self) {
-        let directory = self.directory;
         let mut partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for entry in directory.entries.iter().filter(|entry| entry.is_dir) {
+        for entry in self.entries.iter().filter(|entry| entry.is_dir) {
             if let Some((topic, number)) = parse_partition_dir(&entry.name) {
                 partitions.entry(topic).or_default().push(number);
             }
@@ -176,7 +219,7 @@ impl DirectoryCheck<'_> {
         for numbers in partitions.values_mut() {
             numbers.sort_unstable();
         }
-        for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
+        for entry in self.entries.iter().filter(|entry| !entry.is_dir) {
             let Some(topic) = topic_name_from_file_name(&entry.name) else { continue };
             let mut existing = partitions.remove(topic).unwrap_or_default();
             let file = self.read_topic_file(&entry.name);
@@ -201,36 +244,54 @@ impl DirectoryCheck<'_> {
                 }
                 continue;
             }
-            for number in (0..existing.last().copied().unwrap_or(0)).take(existing.len() + 100) {
-                if existing.binary_search(&number).is_err() {
-                    let what = "the partition directory is missing, but higher-numbered partitions of the topic exist; \
-                     this partition will be unavailable after the topic is imported";
-                    self.report(Severity::Warning, &TopicPartition::new(topic, number).to_string(), what);
-                }
-            }
-            for number in &existing {
-                let what = "the partition's topic has no topic file; the next open imports the partition if it \
-                 contains records";
-                self.report(Severity::Note, &TopicPartition::new(topic, *number).to_string(), what);
-            }
-            self.check_topic(topic, None, &existing);
+            self.check_topic_without_file(topic, existing);
         }
     }
 
-    fn read_topic_file(&mut self, name: &str) -> Option<TopicFile> {
-        let text = match read_text(&*self.directory.disk, &self.directory.path.join(name)) {
-            Ok(text) => text,
-            Err(error) => {
-                self.report(Severity::Error, name, format!("could not read: {error}"));
-                return None;
+    fn check_topic_without_file(&mut self, topic: &str, mut existing: Vec<i32>) {
+        let name = |number: &i32| TopicPartition::new(topic, *number).to_string();
+        let is_unused = existing.iter().all(|number| {
+            is_partially_created_partition_dir(&**self.disk, &self.path.join(name(number)), None).unwrap_or(false)
+        });
+        if is_unused && is_internal(topic) {
+            // The first partition of such a topic is created before its topic file.
+            for number in &existing {
+                self.report(Severity::Note, &name(number), "this directory was left by an interrupted topic creation");
             }
-        };
+            return;
+        }
+        if let Some(copy) = read_topic_file_copy(&**self.disk, self.path, topic) {
+            let what = "the topic file with the topic's settings is missing; restore it from the file thalweg-topic.copy \
+                 in the topic's first partition directory";
+            self.report(Severity::Error, &format!("{topic}{TOPIC_FILE_EXTENSION}"), what);
+            self.check_partition_numbers(topic, &copy, &mut existing);
+            return self.check_topic(topic, None, &existing);
+        }
+        // An internal topic creates its partitions on first use.
+        let severity = if is_internal(topic) || is_unused { Severity::Warning } else { Severity::Error };
+        for number in (0..existing.last().copied().unwrap_or(0)).take(existing.len() + 100) {
+            if existing.binary_search(&number).is_err() {
+                let what = "the partition directory is missing, but higher-numbered partitions of the topic exist; \
+                     this partition will be unavailable after the topic is imported";
+                self.report(severity, &name(&number), what);
+            }
+        }
+        for number in &existing {
+            let what = "the partition's topic has no topic file; the next open imports the partition if it \
+                 contains records";
+            self.report(Severity::Note, &name(number), what);
+        }
+        self.check_topic(topic, None, &existing);
+    }
+
+    fn read_topic_file(&mut self, name: &str) -> Option<TopicFile> {
+        let text = self.read_text(name)?;
         let what = match TopicFile::from_text(&text) {
             Ok(file) => return Some(file),
             Err(what) => what,
         };
         let topic = topic_name_from_file_name(name).filter(|_| TopicFile::unsupported_version(&text).is_none());
-        let file = topic.and_then(|topic| read_topic_file_copy(&*self.directory.disk, &self.directory.path, topic));
+        let file = topic.and_then(|topic| read_topic_file_copy(&**self.disk, self.path, topic));
         match file {
             Some(_) => self.report(
                 Severity::Warning,
@@ -248,8 +309,10 @@ impl DirectoryCheck<'_> {
     fn check_partition_numbers(&mut self, topic: &str, file: &TopicFile, existing: &mut Vec<i32>) {
         for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
             if existing.binary_search(&number).is_err() {
+                let name = TopicPartition::new(topic, number);
                 let what = "the partition directory is missing, so its records are lost";
-                self.report(Severity::Error, &TopicPartition::new(topic, number).to_string(), what);
+                let finding = Finding::new(Severity::Error, self.path.join(name.to_string()), what);
+                self.verification.push(Finding { partition: Some(name), ..finding });
             }
         }
         existing.retain(|number| {
@@ -258,9 +321,9 @@ impl DirectoryCheck<'_> {
                 return true;
             }
             let is_in_range = *number < file.partitions;
-            let dir = self.directory.path.join(&name);
+            let dir = self.path.join(&name);
             let id = Some(file.id).filter(|_| !is_in_range);
-            let is_leftover = is_partially_created_partition_dir(&*self.directory.disk, &dir, id).unwrap_or(false);
+            let is_leftover = is_partially_created_partition_dir(&**self.disk, &dir, id).unwrap_or(false);
             if is_leftover {
                 let what = "this directory was left by an interrupted partition creation; the next open removes it";
                 self.report(Severity::Note, &name, what);
@@ -278,14 +341,16 @@ impl DirectoryCheck<'_> {
         for number in existing {
             let name = TopicPartition::new(topic, *number);
             let context = PartitionCheckContext {
-                disk: &*self.directory.disk,
-                dir: self.directory.path.join(name.to_string()),
+                disk: Arc::clone(self.disk),
+                dir: self.path.join(name.to_string()),
                 name,
                 topic_id: file.map(|file| file.id),
                 is_listed_in_topic_file: file.is_some_and(|file| file.has_partition_directory(*number)),
-                was_closed_cleanly: self.directory.is_clean(),
+                was_closed_cleanly: self.verification.clean,
+                may_have_lost_unsynced_writes: self.may_have_lost_unsynced_writes,
+                is_live: self.verification.live,
             };
-            verify_partition(&context, &mut self.verification);
+            self.partitions.push(context);
         }
     }
 }

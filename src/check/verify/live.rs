@@ -1,28 +1,30 @@
-//! Verification of the sealed segments of a data directory that a broker may have open.
+//! Verification of a data directory that a broker may have open.
+//!
+//! At any moment, the files are in a state that a killed process could have left, so the checks of a closed directory apply.
+//! But a check does not see all files at the same moment. A problem is therefore reported only if a repetition confirms it.
 
-use std::io;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
+use super::directory::DirectoryCheck;
+use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::inspect::classify::segments_and_empty_log_files;
-use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
-use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Checkpoint, LeaderEpochs};
-use crate::segment::{Damage, SegmentFile, segment_path};
-use crate::sys::{Disk, DiskEntry, OpenMode, RealDisk};
-use crate::topic::{identifies_data_directory, parse_partition_dir};
-use crate::types::{FilePos, Offset, TopicPartition};
+use crate::check::locked_directory::list_data_directory;
+use crate::error::Result;
+use crate::sync::Arc;
+use crate::sys::{Disk, RealDisk};
+use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, read_text};
+use crate::types::Offset;
 
-/// Maximum number of attempts to verify a partition whose segments change during the check.
-const MAX_VERIFY_ATTEMPTS: usize = 3;
+/// Maximum number of attempts to check a directory whose files keep changing.
+const MAX_VERIFY_ATTEMPTS: usize = 16;
 
-/// Verifies the checksums and records of all sealed segments, even while a broker has the directory open. The call
-/// takes no lock and changes nothing.
+/// Verifies a data directory even while a broker has it open. The call takes no lock and changes nothing.
 ///
-/// Active segments, indexes and metadata files are not checked, because they can change. Use
-/// [`verify`](crate::verify()) on the closed directory for those. Segments that are deleted or compacted during the
-/// call cause no findings.
+/// It checks the topic files, that no partition or segment is missing, and the checksum and records of every completely
+/// written batch. Concurrent appends, retention, compaction and topic changes cause no findings, and notes are omitted.
+/// [`Verification::unchecked`] lists what only [`verify`](crate::verify()) can check, on the closed directory.
 ///
 /// ```
 /// # fn main() -> thalweg::Result<()> {
@@ -37,124 +39,76 @@ const MAX_VERIFY_ATTEMPTS: usize = 3;
 ///
 /// # Errors
 ///
-/// [`NotADataDirectory`](ErrorKind::NotADataDirectory), and [`Io`](ErrorKind::Io) if the directory itself cannot be listed.
+/// [`NotADataDirectory`](crate::ErrorKind::NotADataDirectory), and [`Io`](crate::ErrorKind::Io) if the directory itself cannot
+/// be listed.
 pub fn verify_live(directory: impl AsRef<Path>) -> Result<Verification> {
-    let (path, disk) = (directory.as_ref(), RealDisk::default());
-    let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
-    if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
-        let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);
-        return Err(Error::new(ErrorKind::NotADataDirectory { directory: path.to_owned(), found }));
+    let (path, disk): (_, Arc<dyn Disk>) = (directory.as_ref(), Arc::new(RealDisk::default()));
+    let mut partitions = Vec::new();
+    let mut verification = repeat_until_confirmed(&*disk, path, || {
+        let entries = list_data_directory(&*disk, path)?;
+        let (found, listed) = DirectoryCheck::new(&disk, path, &entries, true).run();
+        partitions = listed;
+        Ok(found)
+    })?;
+    for context in &partitions {
+        let mut intact = IntactSegments::default();
+        let found = repeat_until_confirmed(&*disk, &context.dir, || Ok(verify_partition(context, &mut intact)))?;
+        if found.findings.is_empty() || !is_topic_deleted(context) {
+            verification.add_partition(found);
+        }
     }
-    let mut verification = Verification { live: true, ..Verification::default() };
-    let mut last_topic = None;
-    for DiskEntry { name, is_dir, .. } in &entries {
-        let Some((topic, _)) = parse_partition_dir(name).filter(|_| *is_dir) else { continue };
-        verification.topics += usize::from(last_topic.replace(topic) != Some(topic));
-        verification.partitions += 1;
-        verify_partition(&disk, &path.join(name), &mut verification);
-    }
+    verification.unchecked.push(
+        "the journal, batches that are being appended, the newest index entries, producer snapshots and transaction \
+         indexes, because an application may be writing them; stop it for a complete check"
+            .to_owned(),
+    );
     verification.sort();
     Ok(verification)
 }
 
-/// Verifies the sealed segments of one partition. Findings for segments that were deleted or replaced during the check
-/// are discarded, and the check is repeated.
-fn verify_partition(disk: &dyn Disk, dir: &Path, verification: &mut Verification) {
-    for attempt in 1..=MAX_VERIFY_ATTEMPTS {
-        let before = match list_segments(disk, dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
-            Err(error) => {
-                return verification.push(Finding::new(Severity::Error, dir, format!("could not list: {error}")));
-            }
-            Ok(segments) => segments,
-        };
-        let mut found = Verification::default();
-        // Read from the checkpoint the offset below which compaction may have left gaps. Such gaps are not errors.
-        let checkpoint = Checkpoint::load(disk, dir).ok().and_then(|(checkpoint, _)| checkpoint);
-        let gaps_below = checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
-        let mut tentative = Vec::new();
-        for pair in before.windows(2) {
-            let [segment, next] = pair else { continue };
-            verify_sealed_segment(disk, dir, segment.0, segment.1, next.0, gaps_below, &mut found);
-            tentative.extend(found.findings.drain(..).map(|finding| (finding, *segment, next.0)));
-        }
-        // A running broker may have changed a segment during the check, by trimming its preallocated space or by
-        // compacting it. List the segments again, and discard the findings for those that changed.
-        let now = list_segments(disk, dir).unwrap_or_default();
-        let count = tentative.len();
-        let is_unchanged =
-            |segment: &(Offset, u64), next: Offset| now.windows(2).any(|pair| pair[0] == *segment && pair[1].0 == next);
-        tentative.retain(|(_, segment, next)| is_unchanged(segment, *next));
-        if tentative.len() == count || attempt == MAX_VERIFY_ATTEMPTS {
-            verification.segments += found.segments;
-            verification.batches += found.batches;
-            verification.records += found.records;
-            verification.bytes += found.bytes;
-            verification.has_unreadable_batches |= found.has_unreadable_batches && !tentative.is_empty();
-            verification.findings.extend(tentative.into_iter().map(|(finding, ..)| finding));
-            return;
-        }
-    }
-}
-
-fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(Offset, u64)>> {
-    let mut found = segments_and_empty_log_files(&disk.list(dir)?).0;
-    found.dedup_by_key(|(base, _)| *base); // a concurrent rename can list a file twice
-    Ok(found)
-}
-
-/// Checks one sealed segment, including that its offsets continue at `next_base`, the base offset of the following segment.
-fn verify_sealed_segment(
+/// Runs `check` until it finds no problem, or the same problems twice while no file in `dir` was removed or replaced. If
+/// that does not happen, the result has the problems that all attempts found, and says that it is incomplete.
+fn repeat_until_confirmed(
     disk: &dyn Disk,
     dir: &Path,
-    base: Offset,
-    len: u64,
-    next_base: Offset,
-    compacted_below_offset: Offset,
-    verification: &mut Verification,
-) {
-    let path = segment_path(dir, base, SegmentFile::Log);
-    (verification.segments, verification.bytes) = (verification.segments + 1, verification.bytes + len);
-    let result = match scan_sealed_segment(disk, dir, base, len) {
-        Ok(result) => result,
-        Err(error) => {
-            let finding = Finding::new(Severity::Error, path, format!("could not read: {error}"));
-            return verification.push(attach_partition_to_finding(dir, finding.with_location(None, Some(base))));
+    mut check: impl FnMut() -> Result<Verification>,
+) -> Result<Verification> {
+    // `check` reports a directory that cannot be listed.
+    let list = || -> BTreeSet<_> { disk.list(dir).into_iter().flatten().map(|file| (file.name, file.inode)).collect() };
+    let mut attempts: Vec<BTreeSet<_>> = Vec::new();
+    let mut files_before_previous = BTreeSet::new();
+    loop {
+        let files_before = list();
+        let mut found = check()?;
+        found.findings.retain(|finding| finding.severity > Severity::Note);
+        let problems: BTreeSet<_> = found.findings.iter().map(location).collect();
+        let is_unchanged = || files_before_previous.is_subset(&files_before) && files_before.is_subset(&list());
+        if problems.is_empty() && found.unchecked.is_empty() || attempts.last() == Some(&problems) && is_unchanged() {
+            return Ok(found);
         }
-    };
-    (verification.batches, verification.records) =
-        (verification.batches + result.scan.batch_count, verification.records + result.records);
-    for finding in result.batch_findings {
-        verification.push(attach_partition_to_finding(dir, finding));
+        attempts.push(problems);
+        if attempts.len() == MAX_VERIFY_ATTEMPTS {
+            found.findings.retain(|finding| attempts.iter().all(|problems| problems.contains(&location(finding))));
+            found.log_ends.clear();
+            found.has_unreadable_batches &= !found.findings.is_empty();
+            found.unchecked.push(format!("the files in {} that kept changing during the check", dir.display()));
+            return Ok(found);
+        }
+        files_before_previous = files_before;
     }
-    let end = result.scan.next_offset;
-    let is_contiguous = end == next_base || end < next_base && next_base <= compacted_below_offset;
-    let what = match result.scan.damage {
-        Some(damage) if damage != Damage::Zeros || !is_contiguous => {
-            verification.has_unreadable_batches = true;
-            format!("{damage}; the rest of the segment was not checked")
-        }
-        _ if !is_contiguous => format!("the segment ends at offset {end}, but the next one starts at {next_base}"),
-        _ => return,
-    };
-    let location = (Some(u64::from(result.scan.valid_end)), Some(end));
-    verification.push(attach_partition_to_finding(
-        dir,
-        Finding::new(Severity::Error, path, what).with_location(location.0, location.1),
-    ));
 }
 
-fn scan_sealed_segment(disk: &dyn Disk, dir: &Path, base: Offset, len: u64) -> io::Result<SegmentCheckResult> {
-    let len =
-        FilePos::try_from(len).map_err(|_| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
-    let epochs = LeaderEpochs::default();
-    let context =
-        SegmentCheckContext { disk, dir, base, len, gaps_below: Offset::MAX, epochs: &epochs, is_sealed: false };
-    check_segment(&*disk.open(&segment_path(dir, base, SegmentFile::Log), OpenMode::Read)?, &context)
+/// Identifies a problem across attempts. Its text can change as the log grows.
+fn location(finding: &Finding) -> (PathBuf, Option<u64>, Option<Offset>) {
+    (finding.file.clone(), finding.file_pos, finding.offset)
 }
 
-fn attach_partition_to_finding(dir: &Path, mut finding: Finding) -> Finding {
-    let name = dir.file_name().and_then(|name| parse_partition_dir(name.to_str()?));
-    finding.partition = name.map(|(topic, number)| TopicPartition::new(topic, number));
-    finding
+/// Returns whether the partition's topic was deleted after its topic file had been checked.
+fn is_topic_deleted(context: &PartitionCheckContext) -> bool {
+    let Some(id) = context.topic_id else { return false };
+    let path = context.dir.with_file_name(format!("{}{TOPIC_FILE_EXTENSION}", context.name.topic()));
+    match read_text(&*context.disk, &path) {
+        Ok(text) => TopicFile::from_text(&text).is_ok_and(|file| file.id != id || file.state != TopicState::Live),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
 }

@@ -1,7 +1,9 @@
 //! Verification of one partition directory.
 
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
@@ -9,8 +11,9 @@ use uuid::Uuid;
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
 use crate::check::inspect::classify::{
-    FileKind, classify, has_pending_segment_swap, is_segment_swap_or_delete_file, segments_and_empty_log_files,
+    FileKind, classify, is_segment_swap_or_delete_file, segments_and_empty_log_files,
 };
+use crate::check::inspect::missing_data::{declared_batch_size, has_unwritten_sector, is_compacted_segment_missing};
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
@@ -18,43 +21,75 @@ use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan, parse_snapshot,
 };
 use crate::segment::{
-    Damage, ExpectedOffsets, ScanResult, SegmentFile, find_valid_batch_after_damage, scan, segment_path,
+    Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,
+    segment_path,
 };
-use crate::sys::{Disk, DiskEntry, OpenMode};
+use crate::sync::Arc;
+use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskFile, OpenMode};
 use crate::topic::{LEADER_EPOCH_FILE, PARTITION_METADATA_FILE, id_in_partition_metadata, read_text};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The partition to verify, and the facts about its topic and data directory that the checks need.
-pub(super) struct PartitionCheckContext<'a> {
-    pub(super) disk: &'a dyn Disk,
-    pub(super) dir: PathBuf,
-    pub(super) name: TopicPartition,
+pub(in crate::check) struct PartitionCheckContext {
+    pub(in crate::check) disk: Arc<dyn Disk>,
+    pub(in crate::check) dir: PathBuf,
+    pub(in crate::check) name: TopicPartition,
     /// The topic id, or `None` if the topic file could not be read.
-    pub(super) topic_id: Option<Uuid>,
+    pub(in crate::check) topic_id: Option<Uuid>,
     /// Whether the topic file lists the partition as created, so that it must contain a log.
-    pub(super) is_listed_in_topic_file: bool,
+    pub(in crate::check) is_listed_in_topic_file: bool,
     /// Whether the data directory was closed cleanly.
-    pub(super) was_closed_cleanly: bool,
+    pub(in crate::check) was_closed_cleanly: bool,
+    /// Whether a power cut can explain missing data after the recovery point.
+    pub(in crate::check) may_have_lost_unsynced_writes: bool,
+    /// Whether a broker may be changing the files.
+    pub(in crate::check) is_live: bool,
 }
 
-/// Checks all files in the partition's directory, and adds the findings to `verification`.
-pub(super) fn verify_partition(context: &PartitionCheckContext<'_>, verification: &mut Verification) {
-    let (checkpoint, epochs) = (None, LeaderEpochs::default());
-    let mut check = PartitionCheck { context, verification, checkpoint, epochs, has_pending_segment_swap: false };
-    match context.disk.list(&context.dir) {
-        Ok(entries) => check.run(&entries),
-        Err(error) => check.report(Finding::new(Severity::Error, &context.dir, format!("could not list: {error}"))),
+/// The results of sealed segments without findings, by base offset, inode and length. A repeated check does not read these
+/// segments again.
+pub(in crate::check) type IntactSegments = HashMap<(Offset, u64, u64), SegmentCheckResult>;
+
+/// Number of zero bytes in which a completely written batch commonly ends.
+const BATCH_TRAILING_ZEROS_MAX: u64 = 8;
+
+/// Checks all files in the partition's directory.
+pub(in crate::check) fn verify_partition(context: &PartitionCheckContext, intact: &mut IntactSegments) -> Verification {
+    let mut check = PartitionCheck {
+        context,
+        disk: CopyOnWriteDisk::new(Arc::clone(&context.disk)),
+        intact,
+        verification: Verification::default(),
+        checkpoint: None,
+        epochs: LeaderEpochs::default(),
+        has_unresolved_segment_swap: false,
+    };
+    if let Err(error) = check.run() {
+        check.report(Finding::read_failure(&context.dir, error));
     }
+    check.verification
 }
 
 struct PartitionCheck<'a> {
-    context: &'a PartitionCheckContext<'a>,
-    verification: &'a mut Verification,
+    context: &'a PartitionCheckContext,
+    /// The view in which an interrupted segment replacement is completed.
+    disk: CopyOnWriteDisk,
+    intact: &'a mut IntactSegments,
+    verification: Verification,
     checkpoint: Option<Checkpoint>,
     epochs: LeaderEpochs,
-    /// Whether a `.swap` file is waiting to replace some segments at the next open. Until it has, offset gaps between
-    /// segments are not reported.
-    has_pending_segment_swap: bool,
+    /// Whether an error was reported for a segment replacement that cannot be completed. The missing offsets that result
+    /// from it are not reported again.
+    has_unresolved_segment_swap: bool,
+}
+
+/// The state of a segment after its last valid batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SegmentTail {
+    Intact,
+    /// The next open truncates the log there.
+    Truncated,
+    Damaged,
 }
 
 /// The end of a log, as found by scanning its segments.
@@ -66,11 +101,55 @@ struct ScannedLogEnd {
     is_intact: bool,
 }
 
+/// A segment that is being checked.
+struct OpenSegment<'a> {
+    file: &'a dyn DiskFile,
+    path: &'a Path,
+    base: Offset,
+    len: FilePos,
+    /// The base offset of the following segment.
+    next: Option<Offset>,
+    /// Whether recovery scans the segment, without which it cannot truncate it.
+    is_scanned_by_recovery: bool,
+}
+
+impl OpenSegment<'_> {
+    /// Returns whether `scan` may have stopped at a batch that a running broker had not finished writing.
+    fn is_being_appended_to(&self, scan: &ScanResult, has_later_batch: bool) -> io::Result<bool> {
+        let start = u64::from(scan.valid_end);
+        let reaches_end =
+            |size: u64| start.saturating_add(size) <= u64::from(scan.nonzero_data_end) + BATCH_TRAILING_ZEROS_MAX;
+        if !has_later_batch
+            && (scan.damage == Some(Damage::Torn) || !declared_batch_size(self.file, start)?.is_some_and(reaches_end))
+        {
+            return Ok(true);
+        }
+        // The broker has finished the batch by now, so a second read decides.
+        let offsets = ExpectedOffsets {
+            segment_base_offset: self.base,
+            first_batch_offset: scan.next_offset,
+            offset_gaps_allowed_below: 0,
+        };
+        let len = FilePos::try_from(self.file.len()?).unwrap_or(self.len);
+        Ok(scan_until(self.file, scan.valid_end..len, offsets, |_, _| ControlFlow::Break(()))?.batch_count > 0)
+    }
+}
+
 impl PartitionCheck<'_> {
-    fn run(&mut self, entries: &[DiskEntry]) {
+    fn run(&mut self) -> io::Result<()> {
+        // A running broker writes a checkpoint after the data that it covers, so the segments are listed second.
+        let loaded = Checkpoint::load(&self.disk, &self.context.dir);
+        let entries = self.disk.list(&self.context.dir)?;
         let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-        self.has_pending_segment_swap = has_pending_segment_swap(entries);
-        let (mut segments, strays) = segments_and_empty_log_files(entries);
+        self.check_checkpoint(loaded, has(CHECKPOINT_FILE));
+        self.check_leader_epoch_file(has(LEADER_EPOCH_FILE));
+        self.check_partition_metadata_file(has(PARTITION_METADATA_FILE));
+        let segments = segments_and_empty_log_files(&entries).0;
+        for entry in &entries {
+            self.check_auxiliary_file(entry, &segments);
+        }
+        let entries = self.complete_segment_swaps(entries)?;
+        let (mut segments, strays) = segments_and_empty_log_files(&entries);
         for base in strays {
             let path = segment_path(&self.context.dir, base, SegmentFile::Log);
             self.report(Finding::new(
@@ -78,13 +157,6 @@ impl PartitionCheck<'_> {
                 path,
                 "this segment is empty and lies between other segments, so it is ignored",
             ));
-        }
-        self.load_checkpoint(has(CHECKPOINT_FILE));
-        self.check_leader_epoch_file(has(LEADER_EPOCH_FILE));
-        self.check_partition_metadata_file(has(PARTITION_METADATA_FILE));
-        let only_copies = self.report_files_with_records_in_no_segment(entries);
-        for entry in entries.iter().filter(|entry| !only_copies.contains(&entry.name)) {
-            self.check_auxiliary_file(entry, &segments);
         }
         let below = self.damage_classifier().count_segments_below_log_start(segments.iter().map(|(base, _)| *base));
         for (base, _) in segments.drain(..below) {
@@ -96,8 +168,9 @@ impl PartitionCheck<'_> {
             ));
         }
         let end = self.check_segments(&segments);
+        self.verification.log_ends.extend(end.as_ref().map(|end| (self.context.name.clone(), end.offset)));
         match self.checkpoint {
-            _ if self.has_pending_segment_swap => {}
+            _ if self.has_unresolved_segment_swap => {}
             Some(checkpoint) => self.check_against_checkpoint(checkpoint, segments.first().map(|(base, _)| *base), end),
             None if segments.is_empty() && self.context.is_listed_in_topic_file => {
                 let what = "all segments and the checkpoint are missing, so the records are lost";
@@ -105,6 +178,7 @@ impl PartitionCheck<'_> {
             }
             None => {}
         }
+        Ok(())
     }
 
     fn report(&mut self, mut finding: Finding) {
@@ -116,9 +190,9 @@ impl PartitionCheck<'_> {
         self.context.dir.join(name)
     }
 
-    fn load_checkpoint(&mut self, exists: bool) {
+    fn check_checkpoint(&mut self, loaded: io::Result<(Option<Checkpoint>, Option<&str>)>, exists: bool) {
         let path = self.path(CHECKPOINT_FILE);
-        match Checkpoint::load(self.context.disk, &self.context.dir) {
+        match loaded {
             Ok((checkpoint, what)) => {
                 self.checkpoint = checkpoint;
                 if let Some(what) = what.or((!exists).then_some("missing")) {
@@ -126,7 +200,7 @@ impl PartitionCheck<'_> {
                     self.report(Finding::new(severity, path, format!("{what}; the next open scans the whole log")));
                 }
             }
-            Err(error) => self.report(Finding::new(Severity::Error, path, format!("could not read: {error}"))),
+            Err(error) => self.report(Finding::read_failure(path, error)),
         }
     }
 
@@ -135,8 +209,8 @@ impl PartitionCheck<'_> {
         if !exists {
             return self.report(Finding::new(Severity::Note, path, "missing"));
         }
-        let text = self.read_text(&path);
-        match text.and_then(|text| LeaderEpochs::from_text(&text)) {
+        let Some(text) = self.read(&path, read_text) else { return };
+        match LeaderEpochs::from_text(&text) {
             Ok(epochs) => self.epochs = epochs,
             Err(what) => self.report(Finding::new(Severity::Warning, path, what)),
         }
@@ -147,22 +221,23 @@ impl PartitionCheck<'_> {
         if !exists {
             return self.report(Finding::new(Severity::Note, path, "missing"));
         }
-        match self.read_text(&path).map(|text| id_in_partition_metadata(&text)) {
-            Ok(Some(id)) if self.context.topic_id.is_none_or(|topic_id| topic_id == id) => {}
-            Ok(Some(_)) => {
+        let Some(text) = self.read(&path, read_text) else { return };
+        match id_in_partition_metadata(&text) {
+            Some(id) if self.context.topic_id.is_none_or(|topic_id| topic_id == id) => {}
+            Some(_) => {
                 self.report(Finding::new(
                     Severity::Warning,
                     path,
                     "the topic id differs from the id in the topic file",
                 ));
             }
-            Ok(None) => self.report(Finding::new(Severity::Warning, path, "the file contains no topic id")),
-            Err(what) => self.report(Finding::new(Severity::Error, path, what)),
+            None => self.report(Finding::new(Severity::Warning, path, "the file contains no topic id")),
         }
     }
 
-    fn read_text(&self, path: &Path) -> Result<String, String> {
-        read_text(self.context.disk, path).map_err(|error| format!("could not read: {error}"))
+    /// Reads a file with `read`, or reports that it is unreadable.
+    fn read<T>(&mut self, path: &Path, read: fn(&dyn Disk, &Path) -> io::Result<T>) -> Option<T> {
+        read(&self.disk, path).map_err(|error| self.report(Finding::read_failure(path, error))).ok()
     }
 
     /// Checks a directory entry that has no check of its own, such as a snapshot, a transaction index or a leftover
@@ -180,28 +255,29 @@ impl PartitionCheck<'_> {
             return self.report(Finding::new(severity, path, what));
         }
         let finding = match classify(&entry.name) {
-            FileKind::Segment(SegmentFile::Log, _) | FileKind::Checkpoint => None,
-            FileKind::Metadata | FileKind::LeaderEpochs | FileKind::TopicCopy => None,
+            FileKind::Segment(SegmentFile::Log, _) | FileKind::Metadata | FileKind::LeaderEpochs => None,
+            FileKind::Checkpoint if entry.name == CHECKPOINT_FILE => None,
+            // Every open rewrites a redundant copy that differs from its original.
+            FileKind::Checkpoint | FileKind::TopicCopy => self.read(&path, read_text).and(None),
+            _ if self.context.is_live => None,
             FileKind::Segment(_, base) | FileKind::AbortedTransactions(base)
                 if !segments.iter().any(|(segment, _)| *segment == base) =>
             {
                 Some((Severity::Note, None, "the index has no matching segment".to_owned()))
             }
             FileKind::Segment(..) => None, // checked together with its segment
-            FileKind::AbortedTransactions(base) => self.read_bytes(&path).map_or_else(Some, |bytes| {
+            FileKind::AbortedTransactions(base) => self.read(&path, read_file).and_then(|bytes| {
                 parse_txn_index(&bytes, base).1.map(|(at, what)| (Severity::Warning, Some(at), what))
             }),
             FileKind::ProducerSnapshot => self
-                .read_bytes(&path)
-                .map_or_else(Some, |bytes| parse_snapshot(&bytes).err().map(|what| (Severity::Warning, None, what))),
+                .read(&path, read_file)
+                .and_then(|bytes| parse_snapshot(&bytes).err().map(|what| (Severity::Warning, None, what))),
             FileKind::Quarantined(..) => Some((
                 Severity::Note,
                 None,
                 format!("this file holds {} bytes that recovery or repair removed from the log", entry.len),
             )),
-            FileKind::Leftover if is_segment_swap_or_delete_file(&entry.name) => {
-                Some(self.check_segment_swap_or_delete_file(&entry.name, entry.len))
-            }
+            FileKind::Leftover if is_segment_swap_or_delete_file(&entry.name) => None, // see `complete_segment_swaps`
             FileKind::Leftover => {
                 Some((Severity::Note, None, "a temporary file left by an interrupted write or deletion".to_owned()))
             }
@@ -212,64 +288,61 @@ impl PartitionCheck<'_> {
         }
     }
 
-    /// Reports `.deleted`, `.cleaned` or `.swap` files that look obsolete but hold the only copy of some records, and
-    /// returns their names. Opening the log does not delete such files.
-    fn report_files_with_records_in_no_segment(&mut self, entries: &[DiskEntry]) -> Vec<String> {
+    /// Reports the files of an interrupted segment replacement or deletion, and resolves them in memory as the next open
+    /// will. Returns the resulting entries of the directory.
+    fn complete_segment_swaps(&mut self, entries: Vec<DiskEntry>) -> io::Result<Vec<DiskEntry>> {
+        let dir = &self.context.dir;
         let files: Vec<_> = entries.iter().filter(|entry| !entry.is_dir).map(|entry| entry.name.clone()).collect();
-        if self.checkpoint.is_none() || !files.iter().any(|name| is_segment_swap_or_delete_file(name)) {
-            return Vec::new();
+        let mut leftovers: Vec<_> = files.iter().filter(|name| is_segment_swap_or_delete_file(name)).cloned().collect();
+        if leftovers.is_empty() && self.checkpoint.is_none_or(|known| known.offset_gaps_allowed_below == 0) {
+            return Ok(entries);
         }
-        // Ignore read errors here: an unreadable file is reported when that file itself is checked.
-        let plan = SwapRecoveryPlan::from_directory(self.context.disk, &self.context.dir, &files, self.checkpoint)
-            .unwrap_or_default();
-        let mut names = Vec::new();
-        for (name, offset) in
-            plan.files_with_unique_records.into_iter().filter(|(name, _)| is_segment_swap_or_delete_file(name))
-        {
-            let what = "this file is marked as obsolete, but no segment holds its records: restore the missing \
-             segment, or rename this file so that its name ends in `.log`";
-            self.report(Finding::new(Severity::Error, self.path(&name), what).with_location(None, Some(offset)));
-            names.push(name);
-        }
-        names
-    }
-
-    /// Checks a `.swap`, `.cleaned` or `.deleted` file that an interrupted segment replacement or deletion left behind.
-    /// Returns the severity, byte position and message to report. A `.swap` segment that the next open will use is also
-    /// scanned for corruption.
-    fn check_segment_swap_or_delete_file(&self, name: &str, len: u64) -> (Severity, Option<u64>, String) {
-        let what =
-            "this file was left by an interrupted segment replacement or deletion, which the next open completes";
-        let finished = (Severity::Warning, None, what.to_owned());
-        let base = name.strip_suffix(".swap").and_then(|name| SegmentFile::Log.parse_base_offset(name));
-        let Some(base) = base.filter(|_| self.has_pending_segment_swap) else { return finished };
-        let offsets = ExpectedOffsets {
-            segment_base_offset: base,
-            first_batch_offset: base,
-            offset_gaps_allowed_below: Offset::MAX,
+        let plan = match SwapRecoveryPlan::from_directory(&self.disk, dir, &files, self.checkpoint) {
+            Ok(plan) => plan,
+            Err(error) => {
+                self.has_unresolved_segment_swap = true;
+                self.report(Finding::read_failure(
+                    dir,
+                    format!("a file of an interrupted segment replacement: {error}"),
+                ));
+                return Ok(entries);
+            }
         };
-        let range = 0..FilePos::try_from(len).unwrap_or(FilePos::MAX);
-        let opened = self.context.disk.open(&self.path(name), OpenMode::Read);
-        match opened.and_then(|file| scan(&*file, range, offsets, |_, _| {})) {
-            Err(error) => (Severity::Error, None, format!("could not read: {error}")),
-            Ok(ScanResult { damage: Some(damage), valid_end, .. }) => {
+        leftovers.extend(plan.superseded_base_offsets.iter().map(|base| format!("{base:020}.log")));
+        for name in &leftovers {
+            let corrupt = plan.corrupt_swap_file.as_ref().filter(|(file, ..)| file == name);
+            let unique = plan.files_with_unique_records.iter().find(|(file, _)| file == name);
+            let finding = if let Some((_, end, damage)) = corrupt {
                 let what = format!(
                     "a replacement segment is corrupt: {damage}; the partition cannot be opened while it exists"
                 );
-                (Severity::Error, Some(u64::from(valid_end)), what)
-            }
-            Ok(_) => finished,
+                Finding::new(Severity::Error, self.path(name), what).with_location(Some(end.file_pos.into()), None)
+            } else if let Some((_, offset)) = unique.filter(|_| self.checkpoint.is_some()) {
+                let what = "this file is marked as obsolete, but no segment holds its records: restore the missing \
+                     segment, or rename this file so that its name ends in `.log`";
+                Finding::new(Severity::Error, self.path(name), what).with_location(None, Some(*offset))
+            } else if self.context.is_live {
+                continue;
+            } else {
+                let what = "this file was left by an interrupted segment replacement or deletion, which the next open completes";
+                Finding::new(Severity::Warning, self.path(name), what)
+            };
+            self.has_unresolved_segment_swap |= finding.severity == Severity::Error;
+            self.report(finding);
         }
-    }
-
-    fn read_bytes(&self, path: &Path) -> Result<Vec<u8>, (Severity, Option<u64>, String)> {
-        read_file(self.context.disk, path).map_err(|error| (Severity::Error, None, format!("could not read: {error}")))
+        if leftovers.is_empty() || self.has_unresolved_segment_swap {
+            return Ok(entries);
+        }
+        plan.apply(&self.disk, dir, &files)?;
+        self.disk.list(dir)
     }
 
     /// Checks every segment, even after a corrupt one, and returns the end of the log if the last segment could be
     /// read.
     fn check_segments(&mut self, segments: &[(Offset, u64)]) -> Option<ScannedLogEnd> {
         self.verification.segments += segments.len();
+        let first_scanned =
+            self.damage_classifier().first_segment_index_to_scan(segments.iter().map(|(base, _)| *base));
         let mut end = None;
         let (mut is_intact, mut follows_truncation) = (true, false);
         for (index, (base, len)) in segments.iter().enumerate() {
@@ -281,127 +354,160 @@ impl PartitionCheck<'_> {
                  earlier offset";
                 self.report(Finding::new(Severity::Warning, &path, what).with_location(None, Some(*base)));
             }
-            let checked = match self.scan_segment(*base, *len, next.is_none()) {
-                Ok(checked) => checked,
-                Err(what) => {
-                    self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(*base)));
-                    is_intact = false;
-                    end = None;
-                    continue;
+            let checked = self.disk.open(&path, OpenMode::Read).and_then(|file| {
+                let len = FilePos::try_from(*len).ok().filter(|len| *len <= i32::MAX as FilePos);
+                let len = len.ok_or_else(|| io::Error::other("the segment exceeds the maximum size of 2^31 bytes"))?;
+                let is_scanned_by_recovery = first_scanned <= index;
+                let segment = OpenSegment { file: &*file, path: &path, base: *base, len, next, is_scanned_by_recovery };
+                let scan = self.scan_segment(&segment)?;
+                Ok((self.check_end_of_segment(&segment, &scan)?, scan))
+            });
+            match checked {
+                Ok((tail, scan)) => {
+                    is_intact &= tail == SegmentTail::Intact;
+                    follows_truncation |= tail == SegmentTail::Truncated;
+                    end = Some(ScannedLogEnd {
+                        offset: scan.next_offset,
+                        base: *base,
+                        file_pos: scan.valid_end,
+                        is_intact,
+                    });
                 }
-            };
-            let is_scanned_by_recovery =
-                self.damage_classifier().first_segment_index_to_scan(segments.iter().map(|(base, _)| *base)) <= index;
-            let (is_segment_intact, severity) =
-                self.check_end_of_segment(&path, *base, *len, &checked, next, is_scanned_by_recovery);
-            is_intact &= is_segment_intact;
-            follows_truncation |= !is_segment_intact && severity == Severity::Warning;
-            let (offset, file_pos) = (checked.scan.next_offset, checked.scan.valid_end);
-            end = Some(ScannedLogEnd { offset, base: *base, file_pos, is_intact });
+                Err(error) => {
+                    self.report(Finding::read_failure(&path, error).with_location(None, Some(*base)));
+                    (is_intact, end) = (false, None);
+                }
+            }
         }
-        end.map(|end| ScannedLogEnd { is_intact, ..end })
+        end
     }
 
-    fn scan_segment(&mut self, base: Offset, len: u64, is_last: bool) -> Result<SegmentCheckResult, String> {
-        let len = FilePos::try_from(len).ok().filter(|len| *len <= i32::MAX as FilePos);
-        let len = len.ok_or("the segment exceeds the maximum size of 2^31 bytes")?;
+    fn scan_segment(&mut self, segment: &OpenSegment<'_>) -> io::Result<ScanResult> {
         let segment_context = SegmentCheckContext {
-            disk: self.context.disk,
+            disk: &self.disk,
             dir: &self.context.dir,
-            base,
-            len,
+            base: segment.base,
+            len: segment.len,
             gaps_below: self.damage_classifier().offset_gaps_allowed_below(),
             epochs: &self.epochs,
-            is_sealed: self.context.was_closed_cleanly || !is_last,
+            is_sealed: self.context.was_closed_cleanly || segment.next.is_some(),
         };
-        let path = segment_path(&self.context.dir, base, SegmentFile::Log);
-        let walked =
-            self.context.disk.open(&path, OpenMode::Read).and_then(|file| check_segment(&*file, &segment_context));
-        let mut checked = walked.map_err(|error: io::Error| format!("could not read: {error}"))?;
+        let key = (segment.base, segment.file.inode()?, u64::from(segment.len));
+        let known = self.intact.get(&key).cloned();
+        let mut checked = known.map_or_else(|| check_segment(segment.file, &segment_context), Ok)?;
+        if self.context.is_live {
+            // An index that is being written can be incomplete, but in a sealed segment it has no wrong entry.
+            checked.index_findings.retain(|finding| {
+                finding.is_read_failure() || finding.severity == Severity::Error && !segment.is_scanned_by_recovery
+            });
+            let has_findings = !checked.index_findings.is_empty() || !checked.batch_findings.is_empty();
+            if segment.next.is_some() && checked.scan.damage.is_none() && !has_findings {
+                self.intact.insert(key, checked.clone());
+            }
+        }
         self.verification.batches += checked.scan.batch_count;
         self.verification.records += checked.records;
-        self.verification.has_unreadable_batches |=
-            checked.batch_findings.iter().any(|found| found.severity == Severity::Error);
-        for finding in checked.batch_findings.drain(..) {
+        if let count @ 1.. = checked.undecoded_batches {
+            let path = segment.path.display();
+            self.verification
+                .unchecked
+                .push(format!("the records of {count} batches in {path}, whose codec this build lacks"));
+        }
+        for finding in checked.batch_findings {
+            self.verification.has_unreadable_batches |= finding.severity == Severity::Error;
             self.report(finding);
         }
-        for mut finding in checked.index_findings.drain(..) {
-            if !self.context.was_closed_cleanly {
-                finding.severity = finding.severity.min(Severity::Warning); // after a crash, indexes may be unsynced, and they are validated before use
+        for mut finding in checked.index_findings {
+            // After a crash, indexes may be unsynced, and they are validated before use.
+            if !self.context.was_closed_cleanly && !finding.is_read_failure() {
+                finding.severity = finding.severity.min(Severity::Warning);
             }
             self.report(finding);
         }
-        Ok(checked)
+        Ok(checked.scan)
     }
 
     fn damage_classifier(&self) -> DamageClassifier {
         DamageClassifier(self.checkpoint)
     }
 
-    /// Reports any corruption or offset gap that follows the valid batches of a segment. Returns `true` if there is
-    /// none. Otherwise returns `false` and the severity of the problem.
-    ///
-    /// The severity is a warning if the next open truncates the log there, and an error if not. Recovery can only
-    /// truncate a segment that it scans (`is_scanned_by_recovery`).
-    fn check_end_of_segment(
-        &mut self,
-        path: &Path,
-        base: Offset,
-        len: u64,
-        checked: &SegmentCheckResult,
-        next: Option<Offset>,
-        is_scanned_by_recovery: bool,
-    ) -> (bool, Severity) {
-        let (end, classifier) = (checked.scan.next_offset, self.damage_classifier());
-        let location = (Some(u64::from(checked.scan.valid_end)), Some(end));
-        let has_more = checked.scan.damage.is_some_and(|damage| damage != Damage::Zeros);
-        let next_intact = if has_more { self.find_next_intact_batch(path, base, len, checked) } else { None };
-        let Ok(found) = classifier.classify(checked.scan.damage, end, next, is_scanned_by_recovery, || {
-            Ok::<_, Infallible>(next_intact.is_some())
-        });
-        let is_truncated = |found| {
-            is_scanned_by_recovery
-                && DamageClassifier::is_truncated_on_open(found, classifier.locate_damage(end, next.is_none()))
+    /// Reports any corruption or offset gap that follows the valid batches of a segment. It is a warning if the next open
+    /// truncates the log there, unless that removes intact batches for a reason that no crash explains.
+    fn check_end_of_segment(&mut self, segment: &OpenSegment<'_>, scan: &ScanResult) -> io::Result<SegmentTail> {
+        let OpenSegment { file, base, len, next, is_scanned_by_recovery, .. } = *segment;
+        let (end, classifier) = (scan.next_offset, self.damage_classifier());
+        let next_intact = match scan.damage {
+            None | Some(Damage::Zeros) => None,
+            Some(_) => find_valid_batch_after_damage(file, scan.valid_end..len, base, end)?,
         };
-        let severity =
-            if is_truncated(found.unwrap_or(DamageKind::Torn)) { Severity::Warning } else { Severity::Error };
-        let bytes = len - u64::from(checked.scan.valid_end);
-        if found.is_none() && checked.scan.damage.is_some() {
-            let what = format!("{bytes} bytes are preallocated after the last batch; the next open releases them");
-            self.report(Finding::new(Severity::Note, path, what).with_location(location.0, location.1));
-            return (true, severity);
+        let Ok(found) = classifier
+            .classify(scan.damage, end, next, is_scanned_by_recovery, || Ok::<_, Infallible>(next_intact.is_some()));
+        let location = classifier.locate_damage(end, next.is_none());
+        let is_truncated = is_scanned_by_recovery
+            && found.is_some_and(|found| DamageClassifier::is_truncated_on_open(found, location));
+        let is_live_end = self.context.is_live && is_truncated && next.is_none();
+        if is_live_end && segment.is_being_appended_to(scan, next_intact.is_some())? {
+            return Ok(SegmentTail::Intact);
         }
-        if let Some(damage) = checked.scan.damage {
-            let mut what = match severity {
-                Severity::Warning => format!("{damage}; the next open truncates {bytes} bytes"),
-                _ => format!("{damage}; the remaining {bytes} bytes of the segment cannot be read"),
-            };
-            self.verification.has_unreadable_batches |=
-                severity == Severity::Error || found == Some(DamageKind::Damaged);
-            if let Some(next_intact) = next_intact {
-                what.push_str(&format!("; an intact batch follows at byte {next_intact}"));
+        let may_be_power_cut = is_truncated && self.context.may_have_lost_unsynced_writes;
+        let bytes = len - scan.valid_end;
+        let (severity, what) = match (scan.damage, next) {
+            (Some(_), _) if found.is_none() => (
+                Severity::Note,
+                format!("{bytes} bytes are preallocated after the last batch; the next open releases them"),
+            ),
+            (Some(damage), _) => {
+                let is_unwritten = may_be_power_cut
+                    && has_unwritten_sector(file, SegmentEnd { offset: end, file_pos: scan.valid_end })?;
+                let is_corrupt = !is_truncated || found == Some(DamageKind::Damaged) && !is_unwritten;
+                self.verification.has_unreadable_batches |= is_corrupt;
+                let mut what = if is_unwritten {
+                    format!(
+                        "a batch is incompletely written, as after a power cut; the next open truncates {bytes} bytes"
+                    )
+                } else if is_truncated {
+                    format!("{damage}; the next open truncates {bytes} bytes")
+                } else {
+                    format!("{damage}; the remaining {bytes} bytes of the segment cannot be read")
+                };
+                if let Some(next_intact) = next_intact {
+                    what.push_str(&format!("; an intact batch follows at byte {next_intact}"));
+                }
+                let is_error = if may_be_power_cut {
+                    is_corrupt && next_intact.is_some()
+                } else {
+                    is_corrupt || next.is_some_and(|next| end < next)
+                };
+                if is_error && next_intact.is_some() {
+                    let path = segment.path.display();
+                    self.verification
+                        .unchecked
+                        .push(format!("{path} after the corrupt batch at byte {}", scan.valid_end));
+                }
+                (if is_error { Severity::Error } else { Severity::Warning }, what)
             }
-            self.report(Finding::new(severity, path, what).with_location(location.0, location.1));
-            return (false, severity);
-        }
-        let Some(next) = next.filter(|_| found == Some(DamageKind::Gap) && !self.has_pending_segment_swap) else {
-            return (true, severity);
+            (None, Some(next)) if end != next && !self.has_unresolved_segment_swap => {
+                let mut what = format!("the segment ends at offset {end}, but the next one starts at {next}");
+                if found.is_none() {
+                    let PartitionCheckContext { dir, name, .. } = self.context;
+                    if !is_compacted_segment_missing(&self.disk, dir, name.topic(), self.checkpoint, end..next) {
+                        self.verification.unchecked.push(format!(
+                            "whether {name} lacks a segment before offset {next}, because Kafka's compaction also leaves such gaps"
+                        ));
+                        return Ok(SegmentTail::Intact);
+                    }
+                    what.push_str("; records are missing, unless Apache Kafka has compacted this log");
+                }
+                (if may_be_power_cut { Severity::Warning } else { Severity::Error }, what)
+            }
+            (None, _) => return Ok(SegmentTail::Intact),
         };
-        let what = format!("the segment ends at offset {end}, but the next one starts at {next}");
-        self.report(Finding::new(severity, path, what).with_location(location.0, location.1));
-        (false, severity)
-    }
-
-    fn find_next_intact_batch(
-        &self,
-        path: &Path,
-        base: Offset,
-        len: u64,
-        checked: &SegmentCheckResult,
-    ) -> Option<FilePos> {
-        let file = self.context.disk.open(path, OpenMode::Read).ok()?;
-        let range = checked.scan.valid_end..FilePos::try_from(len).ok()?;
-        find_valid_batch_after_damage(&*file, range, base, checked.scan.next_offset).ok()?
+        self.report(Finding::new(severity, segment.path, what).with_location(Some(scan.valid_end.into()), Some(end)));
+        Ok(match severity {
+            Severity::Note => SegmentTail::Intact,
+            _ if is_truncated => SegmentTail::Truncated,
+            _ => SegmentTail::Damaged,
+        })
     }
 
     /// Compares the checkpoint with the actual start and end of the log.
@@ -439,6 +545,13 @@ impl PartitionCheck<'_> {
                 recovery_point.max(log_start)
             );
             self.report(Finding::new(Severity::Error, &path, what).with_location(None, Some(end.offset)));
+        } else if end.base < active_base
+            && end.offset <= active_base
+            && (active_base <= recovery_point || !self.context.may_have_lost_unsynced_writes)
+        {
+            let path = segment_path(&self.context.dir, active_base, SegmentFile::Log);
+            let what = "the last segment is missing, so any records in it are lost";
+            self.report(Finding::new(Severity::Error, path, what).with_location(None, Some(active_base)));
         } else if self.context.was_closed_cleanly
             && checkpoint.has_file_positions()
             && end.is_intact

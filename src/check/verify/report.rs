@@ -1,8 +1,10 @@
 //! The result of verifying a data directory.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::check::finding::{Finding, Severity};
+use crate::types::{Offset, TopicPartition};
 
 /// The result of [`verify`](crate::verify). `Display` prints a summary and the findings.
 #[derive(Clone, Debug, Default)]
@@ -12,7 +14,7 @@ pub struct Verification {
     pub findings: Vec<Finding>,
     /// Whether the directory was closed cleanly. If not, the next open scans the end of every log.
     pub clean: bool,
-    /// Whether only sealed segments were checked. See [`verify_live`](crate::admin::verify_live).
+    /// Whether the directory was checked without a lock. See [`verify_live`](crate::admin::verify_live).
     pub live: bool,
     /// Number of topics, including those that the next open will import from partition directories without a topic
     /// file.
@@ -30,6 +32,11 @@ pub struct Verification {
     /// Whether a segment has corrupt batches. [`RepairOptions::drop_damaged`](crate::RepairOptions::drop_damaged) is the
     /// recommended repair for them.
     pub has_unreadable_batches: bool,
+    /// Descriptions of what could not be checked, and why. It is empty if the check was complete. A file that cannot be read is
+    /// also a finding with [`Severity::Error`].
+    pub unchecked: Vec<String>,
+    /// The offset after the valid batches in the last segment of each partition, if that segment could be read.
+    pub log_ends: BTreeMap<TopicPartition, Offset>,
 }
 
 impl Verification {
@@ -44,7 +51,22 @@ impl Verification {
     }
 
     pub(super) fn push(&mut self, finding: Finding) {
+        if finding.is_read_failure() {
+            self.unchecked.push(format!("{}, which could not be read", finding.file.display()));
+        }
         self.findings.push(finding);
+    }
+
+    /// Adds the result of one partition.
+    pub(super) fn add_partition(&mut self, found: Verification) {
+        self.findings.extend(found.findings);
+        self.unchecked.extend(found.unchecked);
+        self.log_ends.extend(found.log_ends);
+        self.segments += found.segments;
+        self.batches += found.batches;
+        self.records += found.records;
+        self.bytes += found.bytes;
+        self.has_unreadable_batches |= found.has_unreadable_batches;
     }
 
     /// Sorts the findings, so that their order does not depend on the order of the checks.
@@ -62,7 +84,7 @@ impl fmt::Display for Verification {
             f,
             "{}: {} topics, {} partitions, {} segments, {} batches, {} records, {} bytes; {} errors, {} warnings, {} notes",
             match (self.live, self.clean) {
-                (true, _) => "checked only the sealed segments of an open directory",
+                (true, _) => "partial check of an open directory",
                 (false, true) => "closed cleanly",
                 (false, false) => "not closed cleanly",
             },
@@ -85,6 +107,7 @@ impl fmt::Display for Verification {
         if let Some(more @ 1..) = notes.len().checked_sub(MAX_NOTES_DISPLAYED) {
             write!(f, "\n  and {more} more notes")?;
         }
+        self.unchecked.iter().try_for_each(|what| write!(f, "\nnot checked: {what}"))?;
         if self.has_unreadable_batches {
             f.write_str(
                 "\nrecommended repair: drop only the unreadable batches, which keeps all other records at their offsets; \

@@ -39,6 +39,19 @@ impl PinnedDirectory {
         Ok(())
     }
 
+    /// Keeps brokers out until the result is dropped, without write access. Fails immediately if one has the directory open.
+    pub(crate) fn lock_shared(&self) -> Result<SharedLock, LockFailure> {
+        let path = self.path.join(self.files.lock);
+        let locked = match calls::lock_shared(&path) {
+            Err(LockFailure::Io(error)) if error.kind() == io::ErrorKind::NotFound => calls::lock(&path),
+            locked => locked,
+        };
+        match locked {
+            Err(LockFailure::Io(_)) => Ok(SharedLock(None)), // a read-only directory without a lock file
+            locked => locked.map(|file| SharedLock(Some(file))),
+        }
+    }
+
     /// Does nothing. The Unix implementation also locks `meta.properties` in case the lock file is deleted, but Windows
     /// does not allow a held lock file to be deleted.
     pub(crate) fn lock_marker(&self) {}
@@ -56,6 +69,16 @@ impl PinnedDirectory {
 impl Drop for PinnedDirectory {
     fn drop(&mut self) {
         self.release();
+    }
+}
+
+/// A reader's lock on a data directory.
+#[derive(Debug)]
+pub(crate) struct SharedLock(Option<File>);
+
+impl Drop for SharedLock {
+    fn drop(&mut self) {
+        let _ = self.0.as_ref().map(File::unlock);
     }
 }
 

@@ -101,6 +101,41 @@ impl Drop for DirectoryLock {
     }
 }
 
+/// A lock that keeps brokers out of a data directory, but not other readers. It needs no write access and creates no file.
+#[derive(Debug)]
+pub(crate) struct SharedLock(Vec<File>);
+
+impl SharedLock {
+    /// Locks those of the two files that can be opened. Either one shows a running broker, and excludes a new one.
+    pub(super) fn acquire(dir: BorrowedFd<'_>, files: LockFiles) -> Result<Self, LockFailure> {
+        let held = || LockFailure::Held(open(dir, files.lock, OFlags::RDONLY).ok().as_mut().and_then(read_pid));
+        let is_held = |file: &File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let mut lock = SharedLock(Vec::new());
+        if let Ok(marker) = open(dir, files.marker, OFlags::RDONLY) {
+            // As in `lock_marker`, the holder of a file with several names may be using another directory.
+            if is_held(&marker) && !marker.metadata().is_ok_and(|metadata| metadata.nlink() > 1) {
+                return Err(held());
+            }
+            lock.0.push(marker);
+        }
+        if let Ok(mut file) = open(dir, files.lock, OFlags::RDWR).or_else(|_| open(dir, files.lock, OFlags::RDONLY)) {
+            if is_held(&file) {
+                return Err(held());
+            }
+            lock_records(&file, true).inspect_err(|_| unlock_file(&file))?;
+            let _ = write_pid(&mut file); // only improves the error message of a rejected broker
+            lock.0.push(file);
+        }
+        Ok(lock)
+    }
+}
+
+impl Drop for SharedLock {
+    fn drop(&mut self) {
+        self.0.iter().for_each(unlock_file);
+    }
+}
+
 fn unlock_file(file: &File) {
     unlock_records(file);
     let _ = file.unlock();
@@ -113,7 +148,7 @@ fn lock_file(dir: BorrowedFd<'_>, name: &str) -> Result<File, LockFailure> {
         Err(TryLockError::WouldBlock) => return Err(LockFailure::Held(read_pid(&mut file))),
         Err(TryLockError::Error(error)) => return Err(LockFailure::Io(error)),
     }
-    lock_records(&file).inspect_err(|_| {
+    lock_records(&file, false).inspect_err(|_| {
         let _ = file.unlock();
     })?;
     // Best effort: the process id only improves an error message, and a full disk must not prevent locking.

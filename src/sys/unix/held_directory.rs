@@ -14,7 +14,9 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::retry_on_intr;
 
 use super::super::lock::{LockFailure, LockFiles};
-use super::directory_lock::{DeviceAndInode, DirectoryLock, device_and_inode, is_lock_file_in_place, is_other_file};
+use super::directory_lock::{
+    DeviceAndInode, DirectoryLock, SharedLock, device_and_inode, is_lock_file_in_place, is_other_file,
+};
 use super::directory_scope::DirectoryScope;
 use super::process::ForkGuard;
 use crate::sync::{Arc, Mutex, OnceLock};
@@ -112,6 +114,11 @@ impl PinnedDirectory {
         let acquired = DirectoryLock::acquire(self.dir.as_fd(), self.files)?;
         self.publish_lock_file_id(self.lock.lock().insert(acquired));
         Ok(())
+    }
+
+    /// Keeps brokers out until the result is dropped, without write access. Fails immediately if one has the directory open.
+    pub(crate) fn lock_shared(&self) -> Result<SharedLock, LockFailure> {
+        SharedLock::acquire(self.dir.as_fd(), self.files)
     }
 
     fn publish_lock_file_id(&self, lock: &DirectoryLock) {

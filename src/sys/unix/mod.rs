@@ -24,6 +24,7 @@ mod socket;
 #[allow(unsafe_code, reason = "a writable memory map; see the SAFETY comment")]
 mod write_map;
 
+pub(crate) use directory_lock::SharedLock;
 pub(crate) use directory_scope::DirectoryScope;
 pub(crate) use held_directory::PinnedDirectory;
 pub(super) use map_count::max_map_count as maps_allowed;

@@ -8,10 +8,10 @@ use super::super::lock::LockFailure;
 /// code in the process closes the file. Succeeds without locking if the system does not support such locks or has none
 /// available (`ENOLCK`).
 #[cfg(target_os = "linux")]
-pub(super) fn lock_records(file: &File) -> Result<(), LockFailure> {
+pub(super) fn lock_records(file: &File, is_shared: bool) -> Result<(), LockFailure> {
     use std::io;
 
-    match fcntl_lock(file, libc::F_OFD_SETLK, libc::F_WRLCK) {
+    match fcntl_lock(file, libc::F_OFD_SETLK, if is_shared { libc::F_RDLCK } else { libc::F_WRLCK }) {
         Ok(_) => Ok(()),
         Err(error) => match error.raw_os_error() {
             Some(libc::EAGAIN | libc::EACCES) => {
@@ -25,7 +25,7 @@ pub(super) fn lock_records(file: &File) -> Result<(), LockFailure> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn lock_records(_file: &File) -> Result<(), LockFailure> {
+pub(super) fn lock_records(_file: &File, _is_shared: bool) -> Result<(), LockFailure> {
     Ok(())
 }
 

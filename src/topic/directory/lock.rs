@@ -6,7 +6,7 @@ use std::path::Path;
 use super::file_names::{LOCK, META_PROPERTIES};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
-use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory};
+use crate::sys::{Disk, LockFailure, LockFiles, PinnedDirectory, SharedLock};
 
 /// An open handle to a data directory, through which the directory can be locked. The handle keeps referring to the
 /// same directory even if that directory is renamed or another one takes its path.
@@ -28,11 +28,24 @@ impl DataDirectoryLock {
     /// Locks the directory, and creates the lock file if it is missing. `map_error` converts an I/O error, given the
     /// operation and the path.
     pub(crate) fn lock(&self, map_error: impl FnOnce(&'static str, &Path, io::Error) -> Error) -> Result<()> {
+        self.0.lock().map_err(|failure| self.lock_error(failure, map_error))
+    }
+
+    /// Keeps brokers out until the result is dropped. This needs no write access.
+    pub(crate) fn lock_shared(&self) -> Result<SharedLock> {
+        self.0.lock_shared().map_err(|failure| self.lock_error(failure, Error::io))
+    }
+
+    fn lock_error(
+        &self,
+        failure: LockFailure,
+        map_error: impl FnOnce(&'static str, &Path, io::Error) -> Error,
+    ) -> Error {
         let path = self.0.path();
-        self.0.lock().map_err(|failure| match failure {
+        match failure {
             LockFailure::Held(pid) => Error::new(ErrorKind::DirectoryLocked { directory: path.to_owned(), pid }),
             LockFailure::Io(error) => map_error("lock the data directory", &path.join(LOCK), error),
-        })
+        }
     }
 
     /// Also locks `meta.properties`. Call this if that file was created after the directory was locked.

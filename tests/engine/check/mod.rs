@@ -1,5 +1,7 @@
 //! The offline tools: `verify`, `dump` and `repair`.
 
 mod interrupted_changes;
+mod missing_data;
+mod power_cuts;
 mod repair;
 mod verify;

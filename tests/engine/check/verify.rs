@@ -404,21 +404,20 @@ fn verify_and_dump_handle_offsets_near_i64_max() {
 }
 
 #[test]
-fn verify_live_checks_only_sealed_segments() {
+fn verify_live_checks_sealed_and_active_segments() {
     let store = store(40);
     let broker = store.open();
     let logs = files(&store, ".log");
     let found = verify_live(store.dir.path()).unwrap();
     assert!(found.findings.is_empty(), "{found}");
-    assert_eq!((found.segments, found.partitions), (logs.len() - 1, 1));
+    assert_eq!((found.segments, found.partitions), (logs.len(), 1));
     let (last, finished) = logs.split_last().unwrap();
     let mut content = fs::read(last).unwrap();
     content[BATCH - 1] ^= 1;
     crate::support::overwrite(last, 0, &content[..BATCH]);
-    assert!(
-        verify_live(store.dir.path()).unwrap().findings.is_empty(),
-        "the active segment may be in the middle of a write"
-    );
+    assert_eq!(found_in(&verify_live(store.dir.path()).unwrap(), last)[0].0, Severity::Error);
+    content[BATCH - 1] ^= 1;
+    crate::support::overwrite(last, 0, &content[..BATCH]);
     let whole = fs::read(&finished[1]).unwrap();
     let mut content = whole.clone();
     content[2 * BATCH - 1] ^= 1;

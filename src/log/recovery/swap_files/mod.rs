@@ -23,6 +23,7 @@ mod superseded;
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 pub(crate) use self::plan::SwapRecoveryPlan;
 use super::quarantine::quarantine_file;
@@ -32,7 +33,7 @@ use crate::error::{Error, Result};
 use crate::log::flush::checkpoint::Checkpoint;
 use crate::log::log::LogContext;
 use crate::segment::{CLEANED_SUFFIX, SWAP_SUFFIX, SegmentEnd, SegmentFile};
-use crate::sys::{SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
+use crate::sys::{Disk, SEGMENT_COPY_TEMP_FILE_NAME, SyncPoint, UNVERIFIED_SEGMENT_TEMP_FILE_NAME};
 use crate::types::{Offset, OnCorruption};
 
 const DELETED_SUFFIX: &str = ".deleted";
@@ -108,7 +109,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
             reason.to_owned(),
         ));
     }
-    run_cleanup_steps(context, plan_cleanup_steps(&plan, &files))
+    run_cleanup_steps(&*context.disk, &context.dir, plan_cleanup_steps(&plan, &files))
         .map_err(|error| io_error("finish the replacement of segments in", error))
 }
 
@@ -230,8 +231,14 @@ fn plan_cleanup_steps(plan: &SwapRecoveryPlan, files: &[String]) -> Vec<SwapClea
     steps
 }
 
-fn run_cleanup_steps(context: &LogContext, steps: Vec<SwapCleanupStep>) -> io::Result<SwapRecoveryOutcome> {
-    let (disk, dir) = (&*context.disk, &*context.dir);
+impl SwapRecoveryPlan {
+    /// Renames and removes `files` in `dir` as opening the log would.
+    pub(crate) fn apply(&self, disk: &dyn Disk, dir: &Path, files: &[String]) -> io::Result<()> {
+        run_cleanup_steps(disk, dir, plan_cleanup_steps(self, files)).map(drop)
+    }
+}
+
+fn run_cleanup_steps(disk: &dyn Disk, dir: &Path, steps: Vec<SwapCleanupStep>) -> io::Result<SwapRecoveryOutcome> {
     let count =
         steps.iter().filter(|step| !matches!(step, SwapCleanupStep::Sync | SwapCleanupStep::Discard(_))).count();
     let mut kept = Vec::new();

@@ -7,9 +7,11 @@ mod windows;
 
 #[cfg(unix)]
 pub(super) use unix::{
-    identity, lock, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir, write_at,
+    identity, lock, lock_shared, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir,
+    write_at,
 };
 #[cfg(windows)]
 pub(super) use windows::{
-    identity, lock, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir, write_at,
+    identity, lock, lock_shared, open_to_read, read_at, remove_dir, remove_file, rename, reserve, sync, sync_dir,
+    write_at,
 };

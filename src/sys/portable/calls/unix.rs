@@ -63,3 +63,13 @@ pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
     let _ = write_pid(&mut file); // best effort: a full disk must not prevent locking
     Ok(file)
 }
+
+/// Like [`lock`], but only reads an existing lock file, and admits other readers.
+pub(crate) fn lock_shared(path: &Path) -> Result<File, LockFailure> {
+    let mut file = File::open(path).map_err(LockFailure::Io)?;
+    match file.try_lock_shared() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(LockFailure::Held(read_pid(&mut file))),
+        Err(TryLockError::Error(error)) => Err(LockFailure::Io(error)),
+    }
+}

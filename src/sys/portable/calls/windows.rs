@@ -139,6 +139,17 @@ pub(crate) fn lock(path: &Path) -> Result<File, LockFailure> {
     }
 }
 
+/// Like [`lock`], but only reads an existing lock file, and admits other readers.
+pub(crate) fn lock_shared(path: &Path) -> Result<File, LockFailure> {
+    OpenOptions::new().read(true).share_mode(FILE_SHARE_READ).open(path).map_err(|error| {
+        if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) {
+            LockFailure::Held(File::open(path).ok().and_then(|mut file| read_pid(&mut file)))
+        } else {
+            LockFailure::Io(error)
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, thread};
