@@ -4,7 +4,9 @@ use std::fmt;
 use std::path::Path;
 
 use super::background::threads::{BackgroundMode, TaskSchedule, Threads};
-use super::directory::backup::{copy_directory, has_backup_marker, remove_backup_marker};
+use super::directory::backup::{has_backup_marker, remove_backup_marker, write_backup};
+use super::directory::backup_export::{BackupExport, ExportGuard};
+use super::directory::backup_target::BackupTarget;
 use super::directory::data_directory::DataDirectory;
 use super::directory::producer_ids::ProducerIds;
 use super::engine::Engine;
@@ -298,12 +300,17 @@ impl Broker {
 
     /// Copies the data directory to `target` while it is in use. The copy is durable when the call returns.
     ///
-    /// The copy is a backup that opens like a cleanly closed directory. Each partition contains the records that its readers
-    /// could see at one moment during the call. No committed offset points past the copied records.
+    /// The copy is a backup that opens like a cleanly closed directory. It has the state of all topics, groups and queues at one
+    /// instant during the call, as if the process had been killed then. Transactions that were open are aborted in it.
     ///
-    /// An interrupted call leaves a directory named `<target>.<number>.tmp` next to `target`. You can delete it.
+    /// Appends, commits, deletions and topic changes continue during the copy. The call syncs the copied records in the data
+    /// directory too, in every durability mode.
     ///
-    /// Calls that create, alter or delete a topic, or commit a transaction, wait until the copy is complete.
+    /// An existing `target` must be an empty directory, and keeps its mode, owner and ACL. On Unix, a new one is closed to the
+    /// users who cannot read the data directory.
+    ///
+    /// What an interrupted call leaves cannot be opened or verified. In an existing `target`, the next call replaces it. For a new
+    /// `target`, it is a directory `<target>.<id>.incomplete.tmp`, which you can delete.
     ///
     /// Sealed segments are hard-linked if `target` is on the same file system. They take no extra space until the
     /// broker deletes the originals. The broker never changes these files, but a failing device that corrupts one
@@ -325,15 +332,25 @@ impl Broker {
     /// - [`CorruptRecord`](crate::ErrorKind::CorruptRecord) if a batch is corrupt or missing. The call reads every copied batch.
     /// - [`Io`](crate::ErrorKind::Io) if `target` exists and is not empty, and for other errors of the operating system.
     /// - The error of a topic or partition that is not open or rejects appends, because the copy would be incomplete without it.
-    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` is inside the data directory, or is a mount point.
+    /// - [`IllegalArgument`](crate::ErrorKind::IllegalArgument) if `target` is inside the data directory.
     /// - [`IllegalState`](crate::ErrorKind::IllegalState) while files of a deleted topic remain. Delete the topic again to remove
     ///   them.
     pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
+        self.while_open(|directory| {
+            let target = BackupTarget::check(&*directory.disk, &directory.path, target.as_ref())?;
+            target.fill(|dir| write_backup(directory, &self.engine, dir))
+        })
+    }
+
+    /// Writes a backup into the data directory, for another process to copy.
+    pub(crate) fn export_backup(&self) -> Result<(BackupExport, ExportGuard)> {
+        self.while_open(|directory| BackupExport::write(directory, &self.engine))
+    }
+
+    /// Runs `work`, and makes a shutdown wait for it.
+    fn while_open<T>(&self, work: impl FnOnce(&DataDirectory) -> Result<T>) -> Result<T> {
         self.engine.check_open()?;
-        let open = self.open.read();
-        let open = open.as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?;
-        let holds = (self.engine.share_groups.retain_finished_records(), self.engine.transactions.block_commits()?);
-        copy_directory(&open.directory, &self.engine.topics, target.as_ref(), holds)
+        work(&self.open.read().as_ref().ok_or_else(|| Error::new(ErrorKind::Closed))?.directory)
     }
 
     /// Returns the unique `directory.id`, or `None` after shutdown or if `meta.properties` has none.

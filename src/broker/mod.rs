@@ -33,6 +33,8 @@ pub(crate) use append_watch::WatchPartitions;
 pub(crate) use background::threads::BackgroundMode;
 pub use broker::Broker;
 pub(crate) use client_schemas::{AddSchema, ClientSchemas, FindSchema};
+pub(crate) use directory::backup_export::{BackupExport, ExportGuard};
+pub(crate) use directory::backup_target::BackupTarget;
 pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;

@@ -1,8 +1,7 @@
 //! The internal topic that stores the schemas of a data directory alongside its records.
 //!
 //! Each record of [`SCHEMAS_TOPIC`] has a schema id as its key, encoded as in the records that refer to it, and the
-//! schema's text as its value. A schema is durable before the first record that refers to it is written. A backup
-//! copies the schemas after those records.
+//! schema's text as its value. A schema is durable before the first record that refers to it is written.
 
 use std::collections::HashMap;
 

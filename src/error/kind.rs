@@ -222,7 +222,7 @@ pub enum ErrorKind {
         /// `transactional.id`.
         transactional_id: String,
     },
-    /// A transaction with this `transactional.id` is still completing, or is waiting for a backup to finish. Repeat the call.
+    /// A transaction with this `transactional.id` is still completing. Repeat the call.
     ConcurrentTransactions {
         /// `transactional.id`.
         transactional_id: String,

@@ -33,6 +33,11 @@ impl fmt::Display for ErrorKind {
             ErrorKind::NotADataDirectory { directory, found } if ["nothing", ".lock"].contains(&found.as_str()) => {
                 write!(f, "{} has no data yet: a broker must open it first", directory.display())
             }
+            ErrorKind::NotADataDirectory { directory, found } if found == "thalweg.incomplete" => write!(
+                f,
+                "{} is an incomplete backup, which was interrupted or is still being written; use another backup",
+                directory.display()
+            ),
             ErrorKind::NotADataDirectory { directory, found } => write!(
                 f,
                 "{} is not a thalweg data directory: it has no meta.properties but contains {found}; use an \
@@ -138,11 +143,7 @@ impl fmt::Display for ErrorKind {
                 )
             }
             ErrorKind::ConcurrentTransactions { transactional_id } => {
-                write!(
-                    f,
-                    "a transaction of {transactional_id} is still completing or is waiting for a backup to finish; \
-                 try again"
-                )
+                write!(f, "a transaction of {transactional_id} is still completing; try again")
             }
             ErrorKind::InvalidTransactionTimeout => {
                 f.write_str("transaction.timeout.ms must be from 1 to the broker's transaction.max.timeout.ms")

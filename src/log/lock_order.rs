@@ -16,8 +16,6 @@ use crate::sync::{Mutex, MutexGuard};
 pub(super) enum LockRank {
     /// Held for the duration of a compaction run.
     Cleaning,
-    /// Held during a backup, and while compaction replaces segments.
-    Copying,
     /// Held while segments are deleted or replaced.
     Removing,
     /// Held while segments are sealed and the checkpoint is written.

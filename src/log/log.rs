@@ -46,8 +46,6 @@ pub(crate) struct Log {
     pub(super) checkpointer: Checkpointer,
     pub(super) retention: Retention,
     pub(super) cleaner_state: CleanerState,
-    /// Held during a backup and while compaction replaces segments, because a backup accesses the segments by file name.
-    pub(super) backup_lock: RankedMutex<()>,
     /// The leader epochs. Appended batches get the latest one.
     pub(super) leader_epochs: LeaderEpochs,
     /// The end of the log that an earlier process wrote before it was killed. It may be only in the page cache, and not
@@ -152,7 +150,6 @@ impl Log {
             checkpointer: Checkpointer::new(recovered.recovery_point, recovered.recovery_point_position),
             retention: Retention::new(),
             cleaner_state: CleanerState::new(recovered.cleaner_offset),
-            backup_lock: RankedMutex::new(LockRank::Copying, ()),
             unverified_tail: UnverifiedLogTail::default(),
             leader_epochs: recovered.epochs,
             read_only_state: None,
@@ -277,13 +274,7 @@ impl Log {
         self.writer.lock().close();
         drop(self.checkpointer.lock_for_sealing());
         self.writer.lock().release_file(); // Windows cannot rename a directory with open files
-        for segment in self.view.load().segments() {
-            self.context.disk_usage.track_deleted_segment_in_use(
-                segment.mark_removed(),
-                u64::from(segment.written_end().file_pos),
-                now,
-            );
-        }
+        self.retire_segments(self.view.load_full().segments(), now);
         self.writer.lock().producers().abandon(self);
         self.context.disk_usage.replace_rolled_segments(self.view.load().segments().len() - 1, 0);
         self.context.disk_usage.remove(self.size());

@@ -22,7 +22,8 @@
 //! | [`producer`] | idempotent producers and transactions |
 //! | [`retention`], [`clean`] | deletion of old segments, and compaction |
 //! | [`recovery`] | opening a log, after a clean close or a crash |
-//! | [`follow`], [`backup`] | reading a log that another process writes, and online backups |
+//! | [`follow`] | reading a log that another process writes |
+//! | [`cut`], [`backup`] | the state of many logs at one instant, and its copy |
 //!
 //! # Invariants
 //!
@@ -50,6 +51,7 @@
 mod backup;
 mod clean;
 mod counts;
+mod cut;
 mod decode;
 mod entry_points;
 mod fetch;
@@ -70,10 +72,12 @@ mod tests;
 mod view;
 mod writer;
 
+pub(crate) use backup::{copy_backup_file, write_backup_file};
 pub(crate) use clean::{
     CleanableRange, CleanerMemoryLimit, CleanerStats, CleanerThrottle, SpaceReclaimUrgency, UnfinishedJobOffsets,
 };
 pub(crate) use counts::LogCounts;
+pub(crate) use cut::{CutInstant, LogCut};
 pub(crate) use decode::buffer_pool::PooledDecompressor;
 pub(crate) use decode::completed_fetch::CompletedFetch;
 #[cfg(feature = "kafka")]
@@ -98,7 +102,7 @@ pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
 pub(crate) use producer::state::ProducerBatch;
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
-pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, copy_file, quarantine_file, quarantine_range};
+pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::SwapRecoveryPlan;

@@ -11,8 +11,8 @@ use super::reader::{ReaderLivenessToken, SegmentReader};
 use crate::record::{self, Batch, BatchHeader};
 use crate::sync::{Arc, ArcSwapOption, AtomicBool, CachePadded, Mutex, Ordering, Weak};
 use crate::sys::{
-    AppendFile, AppendFileOptions, Disk, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint, WriteFailure,
-    WriteMap, replace_with_copy,
+    AppendFile, AppendFileOptions, Disk, DiskFile, Evict, Eviction, FileBytes, OpenFiles, OpenMode, SyncPoint,
+    WriteFailure, WriteMap, replace_with_copy,
 };
 use crate::types::{FilePos, Offset, ReadMode, Timestamp};
 
@@ -289,6 +289,21 @@ impl Segment {
                 Ok(reader)
             }
             None => self.open_reader(),
+        }
+    }
+
+    /// Opens the `.log` file with a descriptor that is never evicted. Fails with `NotFound` if the segment was removed.
+    pub(crate) fn open_file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        loop {
+            let path = self.path();
+            let opened = self.context.disk.open(&path, OpenMode::Read);
+            // `is_removed` also waits for a running rename, which happens at most once.
+            if self.is_removed() {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            if path == self.path() {
+                return opened;
+            }
         }
     }
 

@@ -95,9 +95,8 @@ impl ShareContext {
 }
 
 impl ShareGroups {
-    /// Keeps finished records from being deleted until the returned guard is dropped. A backup copies the share state
-    /// before the records. Records that finish during the backup are therefore still unfinished in the copy, which must
-    /// contain them.
+    /// Keeps finished records from being deleted until the returned guard is dropped.
+    #[cfg_attr(not(feature = "cron"), allow(dead_code, reason = "only recurring jobs use it"))]
     pub(crate) fn retain_finished_records(&self) -> RetainRecordsGuard<'_> {
         let _freeing = self.retention.bytes_appended_at_last_reclaim.lock();
         self.retention.retaining_guard_count.fetch_add(1, Ordering::Relaxed);
@@ -406,7 +405,7 @@ mod tests {
     use crate::types::TopicPartition;
 
     #[test]
-    fn finished_jobs_are_kept_while_a_backup_runs() {
+    fn finished_jobs_are_kept_while_they_are_retained() {
         let dir = tempfile::tempdir().unwrap();
         let broker = Broker::open(dir.path()).unwrap();
         let topic = TopicConfig::new().retention_bytes(Some(0)).internal_segment_bytes(1000);

@@ -283,10 +283,15 @@ impl Connection {
         self.administer(Compact {})
     }
 
-    /// See [`Broker::checkpoint`]. The owner writes the backup with its own rights, so the caller must be root or the same user.
+    /// See [`Broker::checkpoint`]. The caller must be root or the owner's user.
+    ///
+    /// `target` is a path of this process. The owner writes the backup if it sees the same directory and may write to it.
+    /// Otherwise this process does, from a temporary backup in the data directory.
     pub fn checkpoint(&self, target: impl AsRef<Path>) -> Result<CheckpointReport> {
-        let target = target.as_ref();
-        self.administer(Checkpoint { target: std::path::absolute(target).unwrap_or_else(|_| target.to_owned()) })
+        match &self.0 {
+            Owner::ThisProcess(broker) => broker.checkpoint(target),
+            Owner::OtherProcess(client) => super::backup::request_backup(client, target.as_ref()),
+        }
     }
 
     /// Returns the owner's current [metrics](crate::manual::metrics) in Prometheus's text format.

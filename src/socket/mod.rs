@@ -8,6 +8,7 @@
 //! The module stores nothing but the socket's file. A session's jobs are released when it ends.
 
 mod admin_calls;
+mod backup;
 mod connection;
 mod dead_letters;
 mod group_commit;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use futures_util::future::{FutureExt, LocalBoxFuture};
 
 use super::admin_calls::*;
+use super::backup::{CanWriteDirectory, ExportBackup, RemoveBackupExport, SessionExports};
 use super::dead_letters::{DiscardDeadLetters, ListDeadLetters, RedriveDeadLetters};
 use crate::broker::{AddSchema, Broker, Engine, FindSchema, WatchPartitions};
 use crate::error::{Error, ErrorKind, Result};
@@ -38,6 +39,23 @@ pub(super) struct RequestContext<'a> {
     pub(super) jobs: &'a Rc<LentJobs>,
     pub(super) rights: PeerRights,
     pub(super) is_repeated: bool,
+    pub(super) exports: &'a Arc<SessionExports>,
+}
+
+impl RequestContext<'_> {
+    /// Runs a step of a backup if the peer may ask for one. A backup writes outside the data directory, with the rights of this
+    /// process.
+    fn for_backup<T: Wire>(
+        &self,
+        step: impl FnOnce(&Broker, &SessionExports) -> Result<T> + Send + 'static,
+    ) -> Handling {
+        if self.rights != PeerRights::SameUser {
+            let reason = "only root and the user of the running application can ask it for a backup";
+            return respond::<()>(Err(Error::new(ErrorKind::PolicyViolation { reason })));
+        }
+        let exports = Arc::clone(self.exports);
+        Handling::Blocking(Box::new(move |broker| step(broker, &exports).map(|response| encode(&response))))
+    }
 }
 
 macro_rules! requests {
@@ -154,13 +172,13 @@ requests! { |call, session, engine|
     CancelScheduled => administer(call),
     EnforceRetention => administer(call),
     Compact => administer(call),
-    // A backup writes outside the data directory, with the rights of this process.
-    Checkpoint => match session.rights {
-        PeerRights::SameUser => administer(call),
-        _ => respond::<()>(Err(Error::new(ErrorKind::PolicyViolation {
-            reason: "only root and the user of the running application can ask it for a backup",
-        }))),
-    },
+    Checkpoint => session.for_backup(|broker, _| call.run(broker)),
+    CanWriteDirectory => session.for_backup(|broker, _| call.run(broker)),
+    ExportBackup => session.for_backup(|broker, exports| exports.add(broker)),
+    RemoveBackupExport => session.for_backup(move |_, exports| {
+        exports.remove(&call.name);
+        Ok(())
+    }),
     GetMetrics => administer(call),
     GetRecoveryReport => administer(call),
     ListDeadLetters => administer(call),

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{AbortHandle, Abortable, FutureExt, LocalBoxFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::backup::SessionExports;
 use super::group_commit::GroupCommit;
 use super::listener::spawn_call;
 use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext};
@@ -91,6 +92,7 @@ pub(super) struct Session<'scope, 'env> {
     blocking_calls: usize,
     blocking_results: (Sender<Response>, Receiver<Response>),
     jobs: Rc<LentJobs>,
+    exports: Arc<SessionExports>,
 }
 
 impl<'scope, 'env> Session<'scope, 'env> {
@@ -118,6 +120,7 @@ impl<'scope, 'env> Session<'scope, 'env> {
             waiting_bytes: 0,
             blocking_calls: 0,
             blocking_results: channel(),
+            exports: Arc::default(),
             jobs: LentJobs::new(context.broker.engine()),
         }
     }
@@ -234,8 +237,13 @@ impl<'scope, 'env> Session<'scope, 'env> {
     }
 
     fn handle(&mut self, RequestHeader { id, is_repeated, .. }: RequestHeader, request: Request, size: usize) {
-        let context =
-            RequestContext { broker: &self.context.broker, jobs: &self.jobs, rights: self.rights, is_repeated };
+        let context = RequestContext {
+            broker: &self.context.broker,
+            jobs: &self.jobs,
+            rights: self.rights,
+            is_repeated,
+            exports: &self.exports,
+        };
         match request.handle(&context) {
             Handling::NoResponse => {}
             Handling::Cancel(other) => self.task_handles.get(&other).map_or((), |(handle, _)| handle.abort()),

@@ -292,3 +292,21 @@ fn client_leaves_a_silent_connection_once_the_directory_has_a_new_owner() {
     let _broker = Broker::open(dir.path()).unwrap();
     assert_eq!(connection.topics().unwrap().len(), 0);
 }
+
+#[test]
+fn exported_backup_is_removed_with_its_session_or_by_the_next_open() {
+    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let broker = Broker::open(dir.path()).unwrap();
+    let producer = broker.producer(crate::config::ProducerConfig::new().transactional_id("id")).unwrap();
+    producer.init_transactions().unwrap();
+    let mut client = RawClient::connect(dir.path());
+    let export = client.call(&super::backup::ExportBackup {}).unwrap();
+    let path = dir.path().join(&export.name);
+    std::fs::remove_file(path.join("meta.properties")).unwrap();
+    export.copy_to(&crate::sys::RealDisk::default(), dir.path(), target.path()).unwrap_err();
+    drop((client, producer));
+    broker.close().unwrap();
+    std::fs::create_dir(&path).expect("the session must have removed it");
+    drop(Broker::open(dir.path()).unwrap());
+    assert!(!path.exists());
+}

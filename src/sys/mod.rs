@@ -58,9 +58,9 @@ pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 #[cfg(test)]
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::replace::{
-    SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, create_temporary,
-    describe_unparsable_file, replace_via_temporary, replace_with_copy, rewrite_in_place, write_atomically,
-    write_redundant_copy, write_via_temporary,
+    SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, copy as copy_file_content,
+    create_temporary, describe_unparsable_file, replace_via_temporary, replace_with_copy, rewrite_in_place,
+    write_atomically, write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};
 pub(crate) use parallel::ParallelParts;
@@ -79,9 +79,10 @@ pub use sync::sync_point::SyncPoint;
 pub use sync::sync_times::SyncStats;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use system::error_from_errno;
-#[cfg(feature = "server")]
-pub(crate) use system::handles_allowed;
-pub(crate) use system::{FileOwner, access, free_bytes, is_out_of_handles, owner};
+pub(crate) use system::{
+    FileOwner, access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, is_out_of_handles,
+    is_readable_by_owner_of, owner, restrict_to_readers_of,
+};
 pub(crate) use ticks::ticks;
 
 #[cfg(any(not(unix), thalweg_portable))]

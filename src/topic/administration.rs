@@ -304,7 +304,7 @@ impl Topics {
         }
     }
 
-    /// Takes the lock that serializes topic changes and backups. Fails with `Closed` after shutdown.
+    /// Takes the lock that serializes topic changes and cuts. Fails with `Closed` after shutdown.
     pub(super) fn lock_admin(&self) -> Result<impl std::ops::DerefMut<Target = TopicAdminState> + '_> {
         let admin = self.admin.lock();
         if admin.closed { Err(Error::new(ErrorKind::Closed)) } else { Ok(admin) }

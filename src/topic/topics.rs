@@ -34,7 +34,7 @@ pub(crate) struct Topics {
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
     /// reused.
     pub(super) unreadable_topics: HashMap<String, Error>,
-    /// Held while a topic is created, altered or deleted, and during a backup. On-demand creation does not take it.
+    /// Held while a topic is created, altered or deleted, and while a cut begins. On-demand creation does not take it.
     pub(super) admin: WakeDeferringMutex<TopicAdminState>,
     /// Held while a topic or a partition is created on first use, and while a topic is altered. It is a separate lock
     /// so that creation on first use need not wait for `admin`, which can be held for a long time. If both locks are

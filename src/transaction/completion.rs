@@ -113,11 +113,10 @@ impl TransactionCoordinator {
 
     fn acquire_commit_lock(&self, entry: &TransactionEntry, deadline: Option<Instant>) -> Result<impl Sized + use<'_>> {
         match deadline {
-            Some(deadline) => self
-                .commit_backup_exclusion_lock
-                .try_read_until(deadline)
-                .ok_or_else(|| entry.concurrent_transactions_error()),
-            None => Ok(self.commit_backup_exclusion_lock.read()),
+            Some(deadline) => {
+                self.commit_lock.try_read_until(deadline).ok_or_else(|| entry.concurrent_transactions_error())
+            }
+            None => Ok(self.commit_lock.read()),
         }
     }
 
@@ -161,7 +160,7 @@ impl TransactionCoordinator {
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
         for name in names {
             let prepared = self.topics.partition(&name).and_then(|partition| {
-                self.topics.create_partition(&partition)?; // a backup lacks offsets partitions that were created during the copy
+                self.topics.create_partition(&partition)?; // an offsets partition may lack its directory, as in older backups
                 prepare(&partition).map(|end| (partition, end))
             });
             match prepared {

@@ -36,8 +36,8 @@ pub(crate) struct TransactionCoordinator {
     /// The partitions of `__transaction_state` that could not be replayed. Their transactional ids fail with the stored
     /// error.
     pub(super) failed_partitions: HashMap<i32, Error>,
-    /// A commit holds this lock for reading and a backup holds it for writing, so the two never overlap.
-    pub(super) commit_backup_exclusion_lock: RwLock<()>,
+    /// A commit holds this lock for reading and the shutdown holds it for writing, so the two never overlap.
+    pub(super) commit_lock: RwLock<()>,
 }
 
 impl TransactionCoordinator {
@@ -192,20 +192,21 @@ impl TransactionCoordinator {
                 let _ = entry.update(&mut guard, |_| {}); // on failure the acknowledged ranges lag, which is allowed
             }
         }
-        drop(self.block_commits()); // after an error, the next open completes the commit
+        let _no_commits = self.commit_lock.write();
+        self.finish_all_staged_commits(); // after an error, the next open completes the commit
     }
 
-    /// Blocks commits until the returned guard is dropped. Otherwise a backup could contain a commit in only some
-    /// partitions. Also finishes the staged commits, so that readers of the files need not know about them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a commit marker cannot be made durable, because a backup would then have only some of them.
-    pub(crate) fn block_commits(&self) -> Result<impl Sized + '_> {
-        let guard = self.commit_backup_exclusion_lock.write();
+    /// Finishes the recovery of a backup that is being written. Fails unless every transaction in it has all its markers.
+    pub(crate) fn end_all_in_backup(&self) -> Result<()> {
+        self.failed_partitions.values().next().cloned().map_or(Ok(()), Err)?;
+        for entry in self.all_entries() {
+            let producer = entry.lock().metadata.producer;
+            self.force_end(&entry.begin_operation(None)?, Some(producer), None)?; // recovery only logs its errors
+            self.sync_commit_markers(&entry)?;
+        }
+        let _no_commits = self.commit_lock.write();
         self.finish_all_staged_commits();
-        self.all_entries().iter().try_for_each(|entry| self.sync_commit_markers(entry))?;
-        Ok(guard)
+        Ok(())
     }
 
     pub(super) fn entry(&self, id: &str) -> Result<Arc<TransactionEntry>> {

@@ -172,7 +172,7 @@ impl TransactionEntry {
 
 impl ExclusiveOperation<'_> {
     /// Wakes the waiters of `partition` later, when this operation is dropped. Waking them now could deadlock: their
-    /// callbacks may start a backup, and a backup waits for running commits.
+    /// callbacks may shut the broker down, which waits for running commits.
     pub(super) fn wake_partition_waiters_on_drop(&self, partition: &Arc<Partition>) {
         self.partitions_to_wake.borrow_mut().push(Arc::clone(partition));
     }

@@ -26,7 +26,6 @@
 //!   batches, which needs the lock. A thread that ends a transaction holds an [exclusive
 //!   operation](entry::ExclusiveOperation) instead.
 //! - The lock order is: a transactional id, then the map of ids or the groups, then a log.
-//! - No transaction is committed during a backup.
 //! - A remote producer gets a response only after its partitions, records or offsets are durable, regardless of the
 //!   topics' durability settings.
 //!

@@ -56,7 +56,7 @@ impl TransactionCoordinator {
             id_expiration: settings.get_transactional_id_expiration(),
             entries: Mutex::default(),
             failed_partitions: HashMap::new(),
-            commit_backup_exclusion_lock: RwLock::default(),
+            commit_lock: RwLock::default(),
         };
         match topics.find(TRANSACTION_STATE_TOPIC) {
             Ok(None) => return Ok(Arc::new(coordinator)),

@@ -1,6 +1,5 @@
 //! The `thalweg backup` command.
 
-use std::io;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -26,12 +25,7 @@ impl Backup {
             let loss = broker.broker().map(Broker::recovery).filter(|recovery| has_lost_records(recovery)).map(|recovery| {
                 format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
             });
-            let copied = broker.checkpoint(&self.target).map_err(|error| {
-                let is_denied = broker.broker().is_none() && io_error_kind(&error) == Some(io::ErrorKind::PermissionDenied);
-                let hint = if is_denied { "; the running application writes the backup, so its user needs access to the target" } else { "" };
-                CommandError::from(error).append_to_message(hint)
-            })?;
-            Ok((copied, loss))
+            Ok((broker.checkpoint(&self.target)?, loss))
         })?;
         let (mut out, bytes) = (common.output(), copied.copied_bytes + copied.linked_bytes);
         let object = json!({"target": self.target.to_string_lossy(), "topics": copied.topics, "bytes": bytes, "complete": loss.is_none()});
@@ -40,10 +34,6 @@ impl Backup {
             .and_then(|()| out.flush());
         if loss.is_some() { Err(CommandError::Damage(loss)) } else { Ok(printed?) }
     }
-}
-
-fn io_error_kind(error: &thalweg::Error) -> Option<io::ErrorKind> {
-    std::error::Error::source(error)?.downcast_ref::<io::Error>().map(io::Error::kind)
 }
 
 fn has_lost_records(recovery: &RecoveryReport) -> bool {

@@ -1,5 +1,6 @@
 //! An application, a pusher, a worker and commands, in processes of their own that share one directory.
 
+mod backup;
 mod kills;
 mod same_output;
 

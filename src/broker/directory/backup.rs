@@ -1,51 +1,108 @@
-//! Online backup of a data directory, for `Broker::checkpoint`.
+//! The content of a backup: a consistent cut of all topics, recovered and closed like a directory after a kill.
 
-use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use uuid::Uuid;
-
-use super::data_directory::{DataDirectory, sync_parents};
+use super::backup_target::remove_backup_entries;
+use super::data_directory::DataDirectory;
+use crate::broker::Engine;
+use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
-use crate::log::{Log, copy_file};
-use crate::sys::{Disk, OpenMode, SyncPoint};
+use crate::log::{JournalContext, JournalDirectory, LastShutdown, Log, copy_backup_file, write_backup_file};
+use crate::sync::{Arc, AtomicU64};
+use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
-    BACKUP_MARKER, CheckpointReport, META_PROPERTIES, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE,
-    parse_partition_dir,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher,
+    JournalReplay, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics,
+    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
 };
-use crate::types::TopicPartition;
+use crate::transaction::TransactionCoordinator;
+use crate::types::{ReadMode, TopicPartition};
 
-/// Copies the records that are visible in `topics` to `target`, which becomes a cleanly closed data directory. The copy
-/// is built in a staging directory and renamed at the end, so a crash never leaves an incomplete copy at `target`.
-///
-/// The caller's lock `guard` is dropped as soon as the files are copied, so that it is not held during the slow
-/// verification of the copy.
-pub(in crate::broker) fn copy_directory(
+/// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
+/// records, a broker that opens the backup could expire data too early.
+const COPIED_FILES: [&str; 3] = [META_PROPERTIES, WALL_CLOCK_FILE, "thalweg.losses"];
+
+/// The limit on open files while the transactions of a backup are ended.
+const OPEN_FILES_MAX: usize = 8;
+
+/// Makes `target` a cleanly closed data directory with the current state of all topics. Its content is durable on return.
+pub(in crate::broker) fn write_backup(
     directory: &DataDirectory,
-    topics: &Topics,
+    engine: &Engine,
     target: &Path,
-    guard: impl Sized,
 ) -> Result<CheckpointReport> {
-    if target.as_os_str().is_empty() {
-        return Err(Error::illegal_argument("the target path of the checkpoint is empty"));
-    }
-    let target = std::path::absolute(target).map_err(|error| Error::io("find", target, error))?;
     let disk = &*directory.disk;
-    check_target_is_unused(directory, &target)?;
-    let staging = staging_path(&target);
-    check_target_is_replaceable(disk, &staging, &target)?;
-    let copied = build_backup_in_staging_dir(directory, topics, &staging).and_then(|report| {
-        drop(guard);
-        verify_logs(directory, &staging)?;
-        rename(disk, &staging, &target).map_err(|error| Error::io("rename the checkpoint to", &target, error))?;
-        sync_parents(disk, &target)?;
-        Ok(report)
-    });
-    if copied.is_err() {
-        let _ = disk.remove_dir(&staging); // best effort: a leftover `.tmp` directory is not mistaken for a backup
+    let (has_transactions, report) = engine.topics.with_consistent_cut(|cut| {
+        remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
+        Ok((cut.has_topic(TRANSACTION_STATE_TOPIC), cut.write_to(disk, target)?))
+    })?;
+    for name in COPIED_FILES {
+        let (from, to) = (directory.path.join(name), target.join(name));
+        let exists = copy_backup_file(disk, &from, &to).map_err(|error| Error::io("copy", &to, error))?;
+        if !exists && name == META_PROPERTIES {
+            return Err(Error::io("copy", &from, io::ErrorKind::NotFound.into()));
+        }
     }
-    copied
+    verify_logs(disk, target, &directory.path)?;
+    if has_transactions {
+        end_transactions(directory, engine, target)?;
+        let marker = target.join(BACKUP_MARKER);
+        write_backup_file(disk, &marker, &[]).map_err(|error| Error::io("create", &marker, error))?;
+    }
+    directory.write_clean_shutdown_marker_in(target)?; // also syncs the directory
+    Ok(report)
+}
+
+/// Returns whether writing a backup can create an entry with this name in its directory.
+pub(super) fn is_backup_entry(name: &str) -> bool {
+    COPIED_FILES.contains(&name)
+        || [BACKUP_MARKER, CLEAN_SHUTDOWN, TEMP_FILE_NAME, ON_DEMAND_TOPIC_TEMP, WALL_CLOCK_TEMP].contains(&name)
+        || parse_partition_dir(name).is_some()
+        || topic_name_from_file_name(name).is_some()
+        || is_backup_export(name)
+}
+
+/// Runs the recovery of transactions on the backup in `target`. A cut can fall between the markers of a commit, and only a broker
+/// of this release would complete it. Afterwards, a `ReadOnlyBroker`, an older release and Kafka see whole transactions too.
+fn end_transactions(directory: &DataDirectory, engine: &Engine, target: &Path) -> Result<()> {
+    let (disk, config) = (&directory.disk, BrokerConfig::new());
+    let open_files = OpenFiles::with_mode(ReadMode::Pread, OPEN_FILES_MAX, OPEN_FILES_MAX);
+    let disabled_journal = JournalContext {
+        directory: JournalDirectory::new(Arc::clone(disk), target),
+        open_files: Arc::clone(&open_files),
+        disk_usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        max_bytes: 0,
+    };
+    let layout = DirectoryLayout {
+        dir: target.into(),
+        disk: Arc::clone(disk),
+        open_files,
+        usage: Arc::default(),
+        disk_space_reserve: Arc::default(),
+        clock: Arc::clone(&engine.clock),
+        flusher: Arc::new(Flusher::new(OPEN_FILES_MAX, disabled_journal)),
+        fetch_limits: Arc::new(FetchLimits {
+            bytes_max: config.get_fetch_max_bytes(),
+            may_span_segments: false,
+            async_wait_deadlines: None,
+            append_watch: None,
+            resets_past_log_end_count: AtomicU64::new(0),
+        }),
+        journaled_ends: Arc::default(),
+        require_portable_topic_names: false,
+    };
+    let (topics, recovery) =
+        Topics::open(layout, CompactionManager::new(&config), LastShutdown::Close, JournalReplay::default())?;
+    let topics = Arc::new(topics);
+    let ended = recovery.failed.into_iter().next().map_or(Ok(()), Err).and_then(|()| {
+        TransactionCoordinator::open(&topics, &engine.clock, &Arc::default(), &config, true)?.end_all_in_backup()
+    });
+    let closed = topics.close();
+    topics.flusher().stop();
+    topics.close_files();
+    ended.and(closed)
 }
 
 /// Returns whether the directory is a backup whose open transactions have yet to be aborted.
@@ -66,116 +123,15 @@ pub(in crate::broker) fn remove_backup_marker(directory: &DataDirectory) -> Resu
     removed.map_err(|error| Error::io("remove", &mark, error))
 }
 
-/// Checks that `target` is missing or empty, and is not inside the data directory.
-fn check_target_is_unused(directory: &DataDirectory, target: &Path) -> Result<()> {
-    check_outside_data_directory(directory, target)?;
-    match directory.disk.list(target) {
-        Ok(entries) if entries.is_empty() => Ok(()),
-        Ok(_) => Err(Error::io("write the checkpoint", target, io::ErrorKind::DirectoryNotEmpty.into())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(Error::io("write the checkpoint", target, error)),
-    }
-}
-
-/// Checks that a directory can be renamed onto `target`, which is impossible for a mount point. If `target` exists,
-/// this creates the empty directory `staging` and renames it to `target`. A backup thus fails before it copies any
-/// data.
-fn check_target_is_replaceable(disk: &dyn Disk, staging: &Path, target: &Path) -> Result<()> {
-    if disk.entry(target).is_err() {
-        return Ok(());
-    }
-    disk.create_dir(staging).map_err(|error| Error::io("create the directory", staging, error))?;
-    rename(disk, staging, target).map_err(|error| {
-        let _ = disk.remove_dir(staging);
-        match error.kind() {
-            io::ErrorKind::ResourceBusy | io::ErrorKind::CrossesDevices => {
-                let reason = "the target of a checkpoint cannot be a mount point: use a subdirectory of it";
-                Error::illegal_argument(reason).at_file(target).caused_by(error)
-            }
-            _ => Error::io("write the checkpoint", target, error),
-        }
-    })
-}
-
-/// Renames a directory, and retries while the directory is busy. On Windows, a virus scanner that reads a new file in
-/// the directory makes the rename fail. Each failed attempt there takes 85 ms.
-fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    const ATTEMPTS: usize = 120;
-    for _ in 1..ATTEMPTS {
-        match disk.rename(from, to) {
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
-            renamed => return renamed,
-        }
-    }
-    disk.rename(from, to).map_err(|error| error.downcast::<io::Error>().unwrap_or_else(|error| error))
-}
-
-/// Checks that `path` is outside the data directory, even through symbolic links. Otherwise the backup would be part of
-/// its own source.
-fn check_outside_data_directory(directory: &DataDirectory, path: &Path) -> Result<()> {
-    if resolve_symlinks(path).starts_with(resolve_symlinks(&directory.path)) {
-        return Err(
-            Error::illegal_argument("the target of a checkpoint must be outside the data directory").at_file(path)
-        );
-    }
-    Ok(())
-}
-
-/// Resolves symbolic links in the longest prefix of `path` that exists.
-fn resolve_symlinks(path: &Path) -> PathBuf {
-    let resolved = path.ancestors().find_map(|ancestor| {
-        let rest = path.strip_prefix(ancestor).ok()?;
-        Some(ancestor.canonicalize().ok()?.join(rest))
-    });
-    resolved.unwrap_or_else(|| path.to_owned())
-}
-
-/// Returns a unique path next to `target` for the staging directory, so that concurrent backups do not collide.
-fn staging_path(target: &Path) -> PathBuf {
-    let mut name = OsString::from(target);
-    name.push(format!(".{}.tmp", Uuid::new_v4().simple()));
-    PathBuf::from(name)
-}
-
-fn build_backup_in_staging_dir(directory: &DataDirectory, topics: &Topics, staging: &Path) -> Result<CheckpointReport> {
-    let disk = &*directory.disk;
-    disk.create_dir(staging).map_err(|error| Error::io("create the directory", staging, error))?;
-    check_outside_data_directory(directory, staging)?; // check again: now that the parents exist, ".." may resolve differently
-    let report = topics.copy_to(staging)?;
-    let meta = staging.join(META_PROPERTIES);
-    copy_file(disk, &directory.path.join(META_PROPERTIES), &meta)
-        .and_then(|_| sync(disk, &meta))
-        .map_err(|error| Error::io("copy", &meta, error))?;
-    // Copy the `wall-clock` file, if there is one. It records recent jumps of the system clock. Without it, a broker
-    // that opens the backup could expire data too early.
-    let clocks = staging.join(WALL_CLOCK_FILE);
-    copy_file(disk, &directory.path.join(WALL_CLOCK_FILE), &clocks)
-        .and_then(|exists| if exists { sync(disk, &clocks) } else { Ok(()) })
-        .map_err(|error| Error::io("copy", &clocks, error))?;
-    if topics.get(TRANSACTION_STATE_TOPIC).is_ok() {
-        let mark = staging.join(BACKUP_MARKER);
-        disk.open(&mark, OpenMode::Create)
-            .and_then(|file| file.sync(SyncPoint::Backup))
-            .map_err(|error| Error::io("create", &mark, error))?;
-    }
-    directory.write_clean_shutdown_marker_in(staging)?; // also syncs the directory
-    Ok(report)
-}
-
 /// Verifies the checksums of all copied logs. This is needed because neither opening nor copying a log reads its sealed
 /// segments.
-fn verify_logs(directory: &DataDirectory, copy: &Path) -> Result<()> {
-    let disk = &*directory.disk;
+pub(super) fn verify_logs(disk: &dyn Disk, copy: &Path, source: &Path) -> Result<()> {
     for name in disk.names(copy).map_err(|error| Error::io("list", copy, error))? {
         let Some((topic, number)) = parse_partition_dir(&name) else { continue };
-        let verified = Log::verify_backup(disk, &copy.join(&name), &directory.path.join(&name));
+        let verified = Log::verify_backup(disk, &copy.join(&name), &source.join(&name));
         verified.map_err(|error| error.in_partition(&TopicPartition::new(topic, number)))?;
     }
     Ok(())
-}
-
-fn sync(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    disk.open(path, OpenMode::Write)?.sync(SyncPoint::Backup)
 }
 
 #[cfg(test)]
@@ -187,7 +143,7 @@ mod tests {
     use crate::clock::SystemClock;
     use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
     use crate::error::ErrorKind;
-    use crate::sync::{Arc, Ordering};
+    use crate::sync::Ordering;
     use crate::sys::{Faults, FaultyDisk};
     use crate::topic::OFFSETS_TOPIC;
     use crate::types::Offset;
@@ -246,32 +202,6 @@ mod tests {
         for _ in 0..10 {
             producer.send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
         }
-    }
-
-    #[test]
-    fn backup_to_a_mount_point_is_rejected_before_copying() {
-        let dir = tempfile::tempdir().unwrap();
-        let (broker, faults) = open(&dir.path().join("data"));
-        let target = dir.path().join("copy");
-        std::fs::create_dir(&target).unwrap();
-        let written = faults.write_count.load(Ordering::SeqCst);
-        *faults.next_rename_error.lock() = Some(io::ErrorKind::ResourceBusy);
-        let error = broker.checkpoint(&target).unwrap_err();
-        assert!(matches!(error.kind(), ErrorKind::IllegalArgument { .. }), "{error}");
-        assert_eq!(faults.write_count.load(Ordering::SeqCst), written);
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "a staging directory was left");
-        broker.checkpoint(&target).unwrap();
-    }
-
-    #[test]
-    fn rename_retries_while_directory_is_busy() {
-        let dir = tempfile::tempdir().unwrap();
-        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
-        std::fs::create_dir(&from).unwrap();
-        let disk = FaultyDisk::default();
-        *disk.faults().next_rename_error.lock() = Some(io::ErrorKind::CrossesDevices);
-        rename(&disk, &from, &to).unwrap();
-        assert!(to.is_dir());
     }
 
     #[test]

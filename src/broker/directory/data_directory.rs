@@ -17,7 +17,7 @@ use crate::sys::{
 };
 use crate::topic::{
     CLEAN_SHUTDOWN, DataDirectoryLock, LOCK, META_PROPERTIES, METRICS, SOCKET, TEMP_FILE_NAME, encode_topic_id,
-    identifies_data_directory, is_meta_properties, read_text,
+    identifies_data_directory, is_backup_export, is_meta_properties, read_text, reject_incomplete_backup,
 };
 use crate::wait::Waiter;
 
@@ -80,6 +80,9 @@ impl DataDirectory {
         check_writable(path, &names, &*disk)?;
         for left_by_killed_process in names.iter().filter(|name| [METRICS, SOCKET].contains(&name.as_str())) {
             let _ = disk.remove_file(&path.join(left_by_killed_process));
+        }
+        for export in names.iter().filter(|name| is_backup_export(name)) {
+            let _ = disk.remove_dir(&path.join(export));
         }
         let created = !names.iter().any(|name| identifies_data_directory(name));
         let is_journal_guard = || disk.entry(&path.join(CLEAN_SHUTDOWN)).is_ok_and(|entry| entry.is_dir);
@@ -199,6 +202,7 @@ fn list_entry_names(path: &Path, disk: &dyn Disk) -> Result<Vec<String>> {
 
 /// Fails unless `path` is an initialized data directory. An empty directory also fails.
 pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
+    reject_incomplete_backup(disk, path)?;
     let names = list_entry_names(path, disk)?;
     if names.iter().any(|name| identifies_data_directory(name)) {
         return Ok(());
@@ -209,6 +213,7 @@ pub(in crate::broker) fn check_is_data_directory(path: &Path, disk: &dyn Disk) -
 
 /// Fails if the directory has unrelated content and no file that identifies it as a data directory.
 fn reject_unrelated_directory(path: &Path, disk: &dyn Disk) -> Result<()> {
+    reject_incomplete_backup(disk, path)?;
     let names = list_entry_names(path, disk)?;
     if names.iter().any(|name| identifies_data_directory(name)) {
         return Ok(());

@@ -9,9 +9,11 @@
 //! # After a crash
 //!
 //! The clean-shutdown marker is missing, so the next open runs recovery. The rest of the current block of producer ids is
-//! skipped. An interrupted backup leaves only a `.tmp` directory next to its target.
+//! skipped. An interrupted backup leaves a directory that is [marked as incomplete](backup_target).
 
 pub(super) mod backup;
+pub(super) mod backup_export;
+pub(super) mod backup_target;
 pub(super) mod data_directory;
 #[cfg(test)]
 mod inode_exhaustion_tests;

@@ -181,6 +181,11 @@ impl Client {
         self.start(call).wait()
     }
 
+    /// Returns the path of the data directory.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.shared.directory
+    }
+
     /// Makes a long poll end soon with `Wakeup`, unless its response is already on the way.
     pub(crate) fn cancel(&self, id: CallId) {
         if self.check_not_forked().is_err() {

@@ -228,7 +228,7 @@ impl Tracker {
         due: Timestamp,
         wakeups: &mut Wakeups,
     ) -> Result<JobId> {
-        // Creating a topic could wait for a backup, so use the queue's own topic if that of the priority was deleted.
+        // Creating a topic could wait for a deletion, so use the queue's own topic if that of the priority was deleted.
         let topic = match self.context().topics.get(&entry.record.recurrence.priority.topic_of(self.name())) {
             Err(error) if is_missing(&error) => self.topic()?,
             topic => topic?,

@@ -47,7 +47,6 @@ impl Cleaner<'_> {
         replacements: Vec<ReplacementSegment>,
         now: Timestamp,
     ) -> std::result::Result<(u64, u64), CleanerAbort> {
-        let _copying = self.log.backup_lock.lock(); // taken first, because a backup can hold it for long
         let Ok(_removing) = self.log.retention.lock_for_deletion(self.log) else { return Err(CleanerAbort::Cancelled) };
         let bases: Vec<_> = replacements.iter().map(ReplacementSegment::base).collect();
         if !self.contains_segments(&group.segments) {
@@ -74,13 +73,7 @@ impl Cleaner<'_> {
             |segments: &[Arc<Segment>]| segments.iter().map(|segment| u64::from(segment.written_end().file_pos)).sum();
         let (before, after) = (bytes(&group.segments), bytes(&segments));
         self.publish_replacement(group, segments, before, after);
-        for segment in &group.segments {
-            self.log.context.disk_usage.track_deleted_segment_in_use(
-                segment.mark_removed(),
-                u64::from(segment.written_end().file_pos),
-                now,
-            );
-        }
+        self.log.retire_segments(&group.segments, now);
         complete_segment_swaps(self.log)?;
         Ok((before, after))
     }
@@ -120,7 +113,8 @@ impl Cleaner<'_> {
         bytes_before: u64,
         bytes_after: u64,
     ) {
-        let writer = self.log.writer.lock();
+        let mut writer = self.log.writer.lock();
+        self.log.save_for_cuts(&mut writer);
         let view = self.log.view.load_full();
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed);
         let is_replaced = |segment: &&Arc<Segment>| group.segments.iter().any(|old| Arc::ptr_eq(old, segment));

@@ -200,7 +200,7 @@ impl Checkpointer {
         store_checkpoint(log, build_checkpoint(log, recovery_point, log_start, base, end))?;
         let position = (recovery_point == end.offset).then_some(RecoveryPointPosition { base, end });
         self.publish_checkpoint(&mut sealed, recovery_point, position);
-        log.view.raise_log_start(log_start);
+        log.publish_log_start(log_start);
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl Checkpointer {
         log.group_commit.advance_durable_offset_to_log_start(log_start);
         let position = *sealed;
         self.publish_checkpoint(&mut sealed, recovery_point, position);
-        log.view.raise_log_start(log_start);
+        log.publish_log_start(log_start);
         Ok(())
     }
 }
@@ -247,7 +247,7 @@ fn trim_preallocated_tail(log: &Log, segment: &Segment) -> Result<()> {
 }
 
 /// Returns the checkpoint of `log`, whose active segment starts at `active_base` and ends at `end`.
-pub(super) fn build_checkpoint(
+pub(in crate::log) fn build_checkpoint(
     log: &Log,
     recovery_point: Offset,
     log_start: Offset,

@@ -70,6 +70,17 @@ pub(in crate::log) struct ProducerStateManager {
     is_abandoned: bool,
 }
 
+/// The producer state of a log at one instant.
+#[derive(Debug)]
+pub(in crate::log) enum SavedProducers {
+    None,
+    Loaded(ProducerStates),
+    /// The state follows from the snapshot file at this offset and the batches after it.
+    InSnapshot(Offset),
+    /// The state follows from all batches.
+    InBatches,
+}
+
 impl ProducerStateManager {
     /// Creates the producer state of a log without records.
     pub(in crate::log) fn empty() -> Self {
@@ -293,15 +304,19 @@ impl ProducerStateManager {
         parse_snapshot(&encode_snapshot(states)).unwrap()
     }
 
-    /// Chooses the producer snapshot for a backup of the offsets `first_base..=end`. Returns the offset of the newest
-    /// snapshot in that range, if any, and whether the log may have producer state that the backup must preserve.
-    pub(in crate::log) fn backup_snapshot_offset_and_is_needed(
-        &self,
-        first_base: Offset,
-        end: Offset,
-    ) -> (Option<Offset>, bool) {
-        let fits = self.snapshot_offsets.iter().copied().filter(|offset| first_base <= *offset && *offset <= end);
-        (fits.max(), self.may_have_producers())
+    /// Returns the state for a cut, without I/O.
+    pub(in crate::log) fn save(&self) -> SavedProducers {
+        match (&self.states, self.snapshot_offsets.last()) {
+            _ if !self.may_have_producers() => SavedProducers::None,
+            (Some(states), _) => SavedProducers::Loaded(states.clone()),
+            (None, Some(offset)) => SavedProducers::InSnapshot(*offset),
+            (None, None) => SavedProducers::InBatches,
+        }
+    }
+
+    /// Returns whether the snapshot file at `offset` still belongs to this log.
+    pub(in crate::log) fn has_snapshot(&self, offset: Offset) -> bool {
+        !self.is_abandoned && self.snapshot_offsets.contains(&offset)
     }
 
     fn may_have_producers(&self) -> bool {
@@ -381,7 +396,7 @@ impl LogContext {
         self.snapshot_bytes(offset).is_ok_and(|bytes| parse_snapshot(&bytes).is_err())
     }
 
-    fn snapshot_bytes(&self, offset: Offset) -> io::Result<Vec<u8>> {
+    pub(in crate::log) fn snapshot_bytes(&self, offset: Offset) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&self.dir.join(snapshot_name(offset)), OpenMode::Read)?;
         let len = file.len()?;
         let mut bytes = vec![0; usize::try_from(len.min(SNAPSHOT_BYTES_MAX)).unwrap_or_default()];

@@ -14,9 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::log::log::LogContext;
-use crate::log::recovery::quarantine::copy_file;
 use crate::log::recovery::stale_tail::erase_stale_bytes_past_eof;
-use crate::segment::SegmentFile;
+use crate::segment::{Segment, SegmentFile};
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint};
 use crate::types::Offset;
 
@@ -68,13 +67,34 @@ pub(in crate::log) fn append_txn_index_entry(
     }
 }
 
-/// Copies the transaction index of the segment at `base`, if there is one, into a backup that ends at offset `end`.
-pub(in crate::log) fn copy_txn_index(context: &LogContext, base: Offset, end: Offset, target: &Path) -> io::Result<()> {
-    let (disk, to) = (&*context.disk, index_path(target, base));
-    if !copy_file(disk, &index_path(&context.dir, base), &to)? {
-        return Ok(());
+/// Returns the content of a segment's transaction index, if it has one.
+pub(in crate::log) fn read_txn_index(segment: &Segment) -> io::Result<Option<Vec<u8>>> {
+    if segment.has_swap_suffix() {
+        return Ok(None); // the file belongs to the segment that this one replaces
     }
-    let file = disk.open(&to, OpenMode::Write)?;
+    let context = segment.context();
+    let file = match context.disk.open(&index_path(&context.dir, context.base), OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    // An entry is smaller than its marker, and at most one precedes its marker.
+    let len = file.len()?.min(u64::from(segment.written_end().file_pos) + ENTRY_LEN);
+    let mut content = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    let read = file.read_at(&mut content, 0)?;
+    content.truncate(read);
+    Ok(Some(content))
+}
+
+/// Writes the transaction index of the segment at `base` into the backup in `dir`, which ends at offset `end`.
+pub(in crate::log) fn write_txn_index_copy(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: Offset,
+    content: &[u8],
+    end: Offset,
+) -> io::Result<()> {
+    let file = disk.open(&index_path(dir, base), OpenMode::Create)?;
+    file.write_at(content, 0)?;
     truncate_entries(&*file, end)?;
     file.sync(SyncPoint::Backup)
 }

@@ -386,13 +386,7 @@ fn remove_segments_below_log_start(log: &Log, now: Timestamp) -> Result<Retentio
         write_snapshot(log, SegmentSealScope::Rolled);
     }
     remove_snapshots_below(log, first_base);
-    for segment in &deleted {
-        log.context.disk_usage.track_deleted_segment_in_use(
-            segment.mark_removed(),
-            u64::from(segment.written_end().file_pos),
-            now,
-        );
-    }
+    log.retire_segments(&deleted, now);
     drop(sealing);
     let mut removed = RetentionStats::default();
     for segment in deleted {

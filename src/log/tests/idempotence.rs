@@ -439,13 +439,15 @@ fn backup_preserves_producer_state() {
         let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut log = open_with(dir.path(), config.clone(), LastShutdown::Crash);
         let offsets = fill(&log, 7);
-        log.sync_to(log.log_end()).unwrap(); // a backup has only visible records
         if closes {
             log.close().unwrap();
             drop(log);
             log = open_with(dir.path(), config.clone(), LastShutdown::Close);
         }
-        log.back_up_to(target.path()).unwrap();
+        let instant = Arc::<crate::log::CutInstant>::default();
+        let joined = log.join_cut(&instant);
+        instant.begin();
+        log.write_backup(&log.collect_cut(joined).unwrap(), target.path()).unwrap();
         let copy = open_with(target.path(), config, LastShutdown::Close);
         assert_eq!(snapshot_files(target.path()).len(), 1);
         assert_deduplicates(&copy, &offsets);

@@ -152,6 +152,7 @@ impl Log {
                 is_duplicate: true,
             });
         }
+        self.save_for_cuts(&mut writer);
         let guard = AppendPanicGuard { log: self, was_panicking: std::thread::panicking() };
         let rolled_on_open = self.open_for_writing(&mut writer)?;
         let file_pos = writer.end().file_pos;

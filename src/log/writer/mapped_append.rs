@@ -132,6 +132,9 @@ impl Log {
     #[cold]
     fn open_write_map(&self, writer: &mut LogWriter) {
         writer.close_write_map();
+        if writer.cuts.has_unsaved() {
+            return; // mapped appends do not save the log's state for a cut
+        }
         writer.mapped_append_state.small_pwrite_count = WRITES_BEFORE_MAPPING; // so that a failure is not retried on every append
         let config = self.config();
         if self.should_roll_queue_segment_early(writer.end().file_pos) {
@@ -180,6 +183,11 @@ impl Log {
 }
 
 impl LogWriter {
+    /// Sends batches down the regular path until a new map is opened. It makes no system call.
+    pub(in crate::log) fn suspend_mapped_appends(&mut self) {
+        self.mapped_append_state = MappedAppendState::default();
+    }
+
     /// Closes the segment's writable memory map. Batches are written with `pwrite` until a new map is opened.
     pub(in crate::log) fn close_write_map(&mut self) {
         self.mapped_append_state = MappedAppendState::default();

@@ -20,6 +20,7 @@ mod roll;
 use std::time::Duration;
 
 use self::mapped_append::MappedAppendState;
+use super::cut::JoinedCuts;
 use super::producer::manager::ProducerStateManager;
 use crate::segment::{Segment, SegmentEnd, SegmentWriter};
 use crate::sync::Arc;
@@ -49,6 +50,7 @@ pub(super) struct LogWriter {
     mapped_append_state: MappedAppendState,
     /// Whether the log has been closed and rejects appends.
     closed: bool,
+    pub(super) cuts: JoinedCuts,
 }
 
 impl LogWriter {
@@ -63,6 +65,7 @@ impl LogWriter {
             producers,
             mapped_append_state: MappedAppendState::default(),
             closed: false,
+            cuts: JoinedCuts::default(),
         }
     }
 

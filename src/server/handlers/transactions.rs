@@ -3,7 +3,7 @@
 //!
 //! Records and offsets are acknowledged only when they are durable, so that the transaction can survive any restart.
 //!
-//! A request never waits for another request with the same `transactional.id`, or for a backup. It gets a retriable
+//! A request never waits for another request with the same `transactional.id`. It gets a retriable
 //! error instead.
 
 use super::commits::{check_commit_size, validate_partition_commit};

@@ -26,7 +26,7 @@ fn dead_letter_settings() -> TopicConfig {
 pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
     match topics.get(name) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
-            // Do not use `Topics::create` here. It can block until a running backup ends, and producers may be waiting
+            // Do not use `Topics::create` here. It can block until another topic change ends, and producers may be waiting
             // for this thread.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
             topics

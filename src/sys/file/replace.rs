@@ -117,7 +117,7 @@ pub(crate) fn rewrite_in_place(file: &dyn DiskFile, len: u64) -> io::Result<()> 
 }
 
 /// Copies the first `len` bytes of one file to another, or to itself.
-fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
+pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
     const CHUNK_LEN: u64 = 256 * 1024;
     let (mut buffer, mut position) = (vec![0; CHUNK_LEN as usize], 0);
     while position < len {

@@ -10,9 +10,15 @@ mod windows;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) use errno::error_from_errno;
 #[cfg(unix)]
-pub(crate) use unix::{access, free_bytes, handles_allowed, inode, is_out_of_handles, owner};
+pub(crate) use unix::{
+    access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, inode, is_out_of_handles,
+    is_readable_by_owner_of, owner, restrict_to_readers_of,
+};
 #[cfg(windows)]
-pub(crate) use windows::{access, free_bytes, handles_allowed, inode, is_out_of_handles, owner};
+pub(crate) use windows::{
+    access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, inode, is_out_of_handles,
+    is_readable_by_owner_of, owner, restrict_to_readers_of,
+};
 
 /// The owner of a file, for the error message shown to a user who cannot write to it.
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use super::FileOwner;
+use crate::sys::FileId;
 
 /// Checks that a file is not marked read-only. Windows reports other permission problems only on access, and the
 /// attribute has no meaning on a directory.
@@ -16,6 +17,26 @@ pub(crate) fn access(path: &Path, is_dir: bool) -> io::Result<()> {
 /// Returns `None`, because the owner is not queried on Windows.
 pub(crate) fn owner(_path: &Path) -> Option<FileOwner> {
     None
+}
+
+/// Returns `None`, because only the local socket needs this, and Windows has none.
+pub(crate) fn file_id_at(_path: &Path) -> Option<FileId> {
+    None
+}
+
+/// Does nothing: a directory inherits the ACL of its parent.
+pub(crate) fn restrict_to_readers_of(_dir: &Path, _file: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing, because the owner is not queried on Windows.
+pub(crate) fn give_to_owner_of(_path: &Path, _other: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Returns whether `file` is a regular file, because the owner is not queried on Windows.
+pub(crate) fn is_readable_by_owner_of(file: &File, _dir: &Path) -> io::Result<bool> {
+    Ok(file.metadata()?.is_file())
 }
 
 /// Returns the file index, which distinguishes this file from one that later replaces it at the same path.

@@ -31,6 +31,12 @@ pub(crate) const SOCKET: &str = "thalweg.sock";
 /// The file that marks a directory as a backup that may contain open transactions. The first broker that opens the
 /// backup aborts those transactions, and then removes this file.
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
+/// The file that marks a backup as incomplete. Nothing opens, verifies or repairs a directory that has it.
+pub(crate) const INCOMPLETE_BACKUP_MARKER: &str = "thalweg.incomplete";
+/// The end of the name of a directory in which a backup is built. It has the same effect as the marker.
+pub(crate) const INCOMPLETE_BACKUP_SUFFIX: &str = ".incomplete.tmp";
+/// The start of the name of a subdirectory with a backup that another process is copying.
+pub(crate) const BACKUP_EXPORT_PREFIX: &str = "thalweg.export";
 /// The extension of topic files, which store a topic's id, partition count and settings. The topic file decides whether
 /// a topic exists.
 pub(crate) const TOPIC_FILE_EXTENSION: &str = ".topic";
@@ -52,4 +58,10 @@ pub(crate) fn is_meta_properties(text: &str) -> bool {
 /// Returns whether a file with this name identifies its directory as a data directory of thalweg or Kafka.
 pub(crate) fn identifies_data_directory(name: &str) -> bool {
     [META_PROPERTIES, CLEAN_SHUTDOWN].contains(&name) || topic_name_from_file_name(name).is_some()
+}
+
+/// Returns whether `name` is that of a subdirectory with a backup for another process.
+pub(crate) fn is_backup_export(name: &str) -> bool {
+    let id = name.strip_prefix(BACKUP_EXPORT_PREFIX).and_then(|rest| rest.strip_suffix(INCOMPLETE_BACKUP_SUFFIX));
+    id.and_then(|id| id.strip_prefix('.')).is_some_and(|id| id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

@@ -20,7 +20,7 @@
 //! A topic file can be in the state `creating` or `deleting`, and empty directories can exist that no topic file lists.
 //! [`load`] rolls back the creation, schedules the rest of the deletion, and removes those directories.
 
-mod backup;
+pub(super) mod backup;
 pub(super) mod file_names;
 pub(super) mod import;
 pub(super) mod journal_replay;

@@ -121,7 +121,7 @@ fn backup_fails_if_a_partition_failed_to_load() {
 }
 
 /// Sets the stop flag on drop, so that the other threads also stop if this one panics.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(super) struct StopOnDrop<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

@@ -2,6 +2,8 @@
 
 mod after_shutdown;
 mod backup;
+mod backup_consistency;
+mod backup_target;
 mod create_topics;
 mod metrics;
 mod stats;

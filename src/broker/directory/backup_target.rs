@@ -1,0 +1,225 @@
+//! The directory that a backup is written into, which passes for a data directory only once the backup is whole.
+//!
+//! An existing directory is filled in place, so it keeps its mode, owner and ACL, and can be a mount point or the destination of a
+//! symbolic link. A new one is built under another name and renamed. In both cases, the file `thalweg.incomplete` is durable before
+//! any other, and is removed after all others are. Its writer locks it, which tells a running backup from an interrupted one.
+
+use std::fs::TryLockError;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use uuid::Uuid;
+
+use super::backup::is_backup_entry;
+use super::data_directory::sync_parents;
+use crate::error::{Error, Result};
+use crate::sync::Arc;
+use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, give_to_owner_of, restrict_to_readers_of};
+use crate::topic::{BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, SOCKET};
+
+/// A path that was found to be fit for a backup.
+#[derive(Debug)]
+pub(crate) struct BackupTarget<'a> {
+    disk: &'a dyn Disk,
+    data_directory: &'a Path,
+    path: PathBuf,
+    state: TargetState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TargetState {
+    Missing,
+    Empty,
+    /// It has an incomplete backup, and nothing else.
+    Incomplete,
+}
+
+impl<'a> BackupTarget<'a> {
+    /// Checks that `path` is outside the data directory, and is missing, empty or an incomplete backup. Changes nothing.
+    pub(crate) fn check(disk: &'a dyn Disk, data_directory: &'a Path, path: &Path) -> Result<Self> {
+        if path.as_os_str().is_empty() {
+            return Err(Error::illegal_argument("the target path of the checkpoint is empty"));
+        }
+        let path = std::path::absolute(path).map_err(|error| Error::io("find", path, error))?;
+        let path = path.components().collect(); // drops a trailing slash
+        let mut target = BackupTarget { disk, data_directory, path, state: TargetState::Missing };
+        target.check_outside_data_directory()?;
+        target.state = match entries(disk, &target.path) {
+            Ok(names) if names.is_empty() => TargetState::Empty,
+            Ok(names)
+                if names.iter().any(|name| name == INCOMPLETE_BACKUP_MARKER)
+                    && names.iter().all(|name| name == INCOMPLETE_BACKUP_MARKER || is_backup_entry(name)) =>
+            {
+                TargetState::Incomplete
+            }
+            Ok(_) => return Err(target.io_error(io::ErrorKind::DirectoryNotEmpty.into())),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(target.io_error(error)),
+            Err(error) if target.path.is_symlink() || target.path.file_name().is_none() => {
+                return Err(Error::io("find the directory behind", &target.path, error));
+            }
+            Err(_) => TargetState::Missing,
+        };
+        Ok(target)
+    }
+
+    /// Returns the absolute path without symbolic links.
+    pub(crate) fn real_path(&self) -> PathBuf {
+        resolve_symlinks(&self.path)
+    }
+
+    /// Calls `write` with the directory to fill, and durably publishes the result. `write` must sync everything but that directory
+    /// itself. After an error, the target is as it was, incomplete or whole.
+    pub(crate) fn fill<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let written = match self.state {
+            TargetState::Missing => self.fill_and_rename(write)?,
+            TargetState::Empty | TargetState::Incomplete => self.fill_in_place(&self.path, write)?,
+        };
+        sync_parents(self.disk, &if self.path.is_symlink() { self.real_path() } else { self.path.clone() })?;
+        Ok(written)
+    }
+
+    /// Like [`fill`](Self::fill), for an owner of commit 58814e4d. That release replaces its target with a directory that has
+    /// default permissions, so it gets a path inside the directory to fill.
+    pub(crate) fn fill_through_older_release<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        self.fill(|dir| {
+            if self.state == TargetState::Missing {
+                give_to_owner_of(dir, &self.data_directory.join(SOCKET)).map_err(|error| self.io_error(error))?;
+            }
+            let inner = dir.join(staging_name(BACKUP_EXPORT_PREFIX));
+            let backup = inner.join("backup");
+            let written = write(&resolve_symlinks(&backup))?;
+            let move_up = || {
+                for name in self.disk.names(&backup)? {
+                    self.disk.rename(&backup.join(&name), &dir.join(&name))?;
+                }
+                self.disk.remove_dir(&inner)
+            };
+            move_up().map(|()| written).map_err(|error| self.io_error(error))
+        })
+    }
+
+    fn fill_and_rename<T>(&self, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let staging = self.path.with_file_name(staging_name(&name));
+        self.disk.create_dir(&staging).map_err(|error| Error::io("create the directory", &staging, error))?;
+        let build = || {
+            self.check_outside_data_directory()?; // now that the parents exist, ".." may resolve differently
+            restrict_to_readers_of(&staging, &self.data_directory.join(META_PROPERTIES)).map_err(|error| {
+                let reason = format!("{error}; create the target as an empty directory to use it as it is");
+                Error::io("restrict access to", &staging, io::Error::new(error.kind(), reason))
+            })?;
+            let written = self.fill_in_place(&staging, write)?;
+            if self.path.exists() {
+                return Err(self.io_error(io::ErrorKind::AlreadyExists.into())); // a rename would discard its permissions
+            }
+            rename(self.disk, &staging, &self.path)
+                .map_err(|error| Error::io("rename the checkpoint to", &self.path, error))?;
+            Ok(written)
+        };
+        build().inspect_err(|_| _ = self.disk.remove_dir(&staging)) // what remains is rejected by its name
+    }
+
+    fn fill_in_place<T>(&self, dir: &Path, write: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let _marker = self.lock_marker(dir).map_err(|error| self.io_error(error))?;
+        let sync = || self.disk.sync_dir(dir, SyncPoint::Backup);
+        let remove_marker = || sync().and_then(|()| self.disk.remove_file(&dir.join(INCOMPLETE_BACKUP_MARKER)));
+        let build = || {
+            remove_backup_entries(self.disk, dir).and_then(|()| sync()).map_err(|error| self.io_error(error))?;
+            let written = write(dir)?;
+            remove_marker().map(|()| written).map_err(|error| self.io_error(error))
+        };
+        let written =
+            build().inspect_err(|_| _ = remove_backup_entries(self.disk, dir).and_then(|()| remove_marker()))?;
+        sync().map(|()| written).map_err(|error| self.io_error(error))
+    }
+
+    /// Creates or takes over the marker. Fails if another backup runs in `dir`, or has finished there since the check.
+    fn lock_marker(&self, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        let (path, takes_over) = (dir.join(INCOMPLETE_BACKUP_MARKER), self.state == TargetState::Incomplete);
+        let marker = self.disk.open(&path, if takes_over { OpenMode::Write } else { OpenMode::Create })?;
+        let busy = || io::Error::new(io::ErrorKind::DirectoryNotEmpty, "another backup has taken this directory");
+        match marker.as_file().try_lock() {
+            Err(TryLockError::WouldBlock) => return Err(busy()),
+            Err(TryLockError::Error(_)) if takes_over => return Err(io::ErrorKind::DirectoryNotEmpty.into()),
+            Ok(()) | Err(TryLockError::Error(_)) => {} // not every file system has locks
+        }
+        if self.disk.open(&path, OpenMode::Read)?.inode()? != marker.inode()? {
+            return Err(busy());
+        }
+        if !takes_over && 1 < entries(self.disk, dir)?.len() {
+            return self.disk.remove_file(&path).and(Err(busy()));
+        }
+        Ok(marker)
+    }
+
+    /// Fails if the backup would be part of its own source, even through symbolic links.
+    fn check_outside_data_directory(&self) -> Result<()> {
+        if self.real_path().starts_with(resolve_symlinks(self.data_directory)) {
+            let reason = "the target of a checkpoint must be outside the data directory";
+            return Err(Error::illegal_argument(reason).at_file(&self.path));
+        }
+        Ok(())
+    }
+
+    fn io_error(&self, error: io::Error) -> Error {
+        Error::io("write the checkpoint", &self.path, error)
+    }
+}
+
+/// Returns a unique name that marks a directory as an incomplete backup, and fits into 255 bytes.
+pub(super) fn staging_name(prefix: &str) -> String {
+    let prefix: String = prefix.char_indices().take_while(|(index, _)| *index < 200).map(|(_, char)| char).collect();
+    format!("{prefix}.{}{INCOMPLETE_BACKUP_SUFFIX}", Uuid::new_v4().simple())
+}
+
+/// Removes what a backup has written into `dir`, except for the marker.
+pub(super) fn remove_backup_entries(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.list(dir)?.iter().filter(|entry| is_backup_entry(&entry.name)).try_for_each(|entry| {
+        let path = dir.join(&entry.name);
+        if entry.is_dir && !path.is_symlink() { disk.remove_dir(&path) } else { disk.remove_file(&path) }
+    })
+}
+
+/// Lists `dir` without the entry that an empty file system has.
+fn entries(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+    Ok(disk.names(dir)?.into_iter().filter(|name| name != "lost+found").collect())
+}
+
+/// Renames a directory, and retries while the directory is busy. On Windows, a virus scanner that reads a new file in
+/// the directory makes the rename fail. Each failed attempt there takes 85 ms.
+fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    const ATTEMPTS: usize = 120;
+    for _ in 1..ATTEMPTS {
+        match disk.rename(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+            renamed => return renamed,
+        }
+    }
+    disk.rename(from, to).map_err(|error| error.downcast::<io::Error>().unwrap_or_else(|error| error))
+}
+
+/// Resolves symbolic links in the longest prefix of `path` that exists.
+fn resolve_symlinks(path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|ancestor| {
+        let rest = path.strip_prefix(ancestor).ok()?;
+        Some(ancestor.canonicalize().ok()?.components().chain(rest.components()).collect())
+    });
+    resolved.unwrap_or_else(|| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::FaultyDisk;
+
+    #[test]
+    fn rename_retries_while_directory_is_busy() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        std::fs::create_dir(&from).unwrap();
+        let disk = FaultyDisk::default();
+        *disk.faults().next_rename_error.lock() = Some(io::ErrorKind::CrossesDevices);
+        rename(&disk, &from, &to).unwrap();
+        assert!(to.is_dir());
+    }
+}

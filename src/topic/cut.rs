@@ -1,0 +1,85 @@
+//! The consistent cut: a state of all topics, including internal ones, that killing the process could have left.
+//!
+//! If one append or deletion finished before another began, no cut has only the second. Topic changes wait while the logs join
+//! the cut, which does no I/O. Nothing waits while the cut is read. `log::cut` explains how a log takes part.
+
+use super::directory::topic_file::TopicFile;
+use super::{Partition, Topics, none_if_unknown};
+use crate::error::{Error, Result};
+use crate::log::{CutInstant, Log, LogCut};
+use crate::sync::Arc;
+
+/// How many cuts are taken before it is an error that deletions overtake them.
+const ATTEMPTS_MAX: usize = 5;
+
+/// The state of all topics at one instant.
+#[derive(Debug)]
+pub(crate) struct ConsistentCut {
+    pub(super) topics: Vec<(Arc<str>, TopicFile)>,
+    /// The partitions that have a directory.
+    pub(super) partitions: Vec<(Arc<Partition>, LogCut)>,
+}
+
+impl ConsistentCut {
+    pub(crate) fn has_topic(&self, name: &str) -> bool {
+        self.topics.iter().any(|(other, _)| **other == *name)
+    }
+}
+
+impl Topics {
+    /// Takes a cut, makes it durable in every durability mode, and passes it to `read`. Starts again with a new cut if that fails
+    /// because a file was deleted and could not be kept.
+    ///
+    /// # Errors
+    ///
+    /// - A disk error, or the error of a topic or partition that is unavailable, corrupt or has failed.
+    /// - `IllegalState` while a topic deletion is unfinished, because the cut would contain that topic's committed offsets
+    ///   without the topic file that marks them as deleted.
+    /// - `Closed` after shutdown.
+    pub(crate) fn with_consistent_cut<T>(&self, mut read: impl FnMut(ConsistentCut) -> Result<T>) -> Result<T> {
+        let mut attempt = 1;
+        loop {
+            let instant = Arc::<CutInstant>::default();
+            match self.take_cut(&instant).and_then(|cut| self.sync_cut(&cut).and_then(|()| read(cut))) {
+                Err(_) if instant.is_overtaken() && attempt < ATTEMPTS_MAX => attempt += 1,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn take_cut(&self, instant: &Arc<CutInstant>) -> Result<ConsistentCut> {
+        let admin = self.lock_admin()?;
+        if let Some(name) = admin.deletions.keys().min() {
+            return Err(Error::illegal_state(format!(
+                "cannot create a checkpoint while files of the deleted topic {name} remain: delete it again, or \
+                 reopen the broker"
+            )));
+        }
+        if let Some((_, error)) = self.unreadable().first() {
+            return Err(Error::clone(error));
+        }
+        let creation = self.on_demand_creation.lock();
+        let (all, mut joined) = (self.all(), Vec::new());
+        for (partition, log) in all.iter().flat_map(|topic| topic.logs()) {
+            let log = log.loaded()?;
+            if partition.has_directory() {
+                joined.push((partition, log, log.join_cut(instant)));
+            }
+        }
+        let topics = all.iter().map(|topic| (Arc::clone(topic.name()), topic.to_topic_file())).collect();
+        instant.begin();
+        drop((creation, admin));
+        let partitions =
+            joined.into_iter().map(|(partition, log, cut)| Ok((Arc::clone(partition), log.collect_cut(cut)?)));
+        Ok(ConsistentCut { topics, partitions: partitions.collect::<Result<_>>()? })
+    }
+
+    /// Syncs the logs up to the cut, so that a power cut cannot leave a copy ahead of them. Deleted topics need no sync.
+    fn sync_cut(&self, cut: &ConsistentCut) -> Result<()> {
+        let ends: Vec<_> = cut.partitions.iter().map(|(partition, log)| (Arc::clone(partition), log.end())).collect();
+        let synced = self.flusher().sync_thread.sync_to_with_callback(&ends, Partition::handle_sync_result_under_lock);
+        ends.iter().zip(synced).try_for_each(|((partition, _), synced)| {
+            none_if_unknown(partition.log().and_then(Log::check_not_failed).and(synced)).map(drop)
+        })
+    }
+}
