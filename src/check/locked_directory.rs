@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker, SharedLock};
-use crate::topic::{CLEAN_SHUTDOWN, DataDirectoryLock, JournalReplay, identifies_data_directory, replay_journals};
+use crate::topic::{
+    CLEAN_SHUTDOWN, DataDirectoryLock, JournalReplay, identifies_data_directory, reject_incomplete_backup,
+    replay_journals,
+};
 
 /// A data directory that is locked for the lifetime of this value, so that no broker can open it.
 #[derive(Debug)]
@@ -74,6 +77,7 @@ impl LockedDirectory {
 
 /// Lists the data directory at `path`. Fails with `NotADataDirectory` or an I/O error.
 pub(super) fn list_data_directory(disk: &dyn Disk, path: &Path) -> Result<Vec<DiskEntry>> {
+    reject_incomplete_backup(disk, path)?;
     let entries = disk.list(path).map_err(|error| Error::io("list the data directory", path, error))?;
     if !entries.iter().any(|entry| identifies_data_directory(&entry.name)) {
         let found = entries.into_iter().next().map_or("nothing".to_owned(), |entry| entry.name);

@@ -13,15 +13,15 @@ use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher,
-    JournalReplay, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics,
-    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
+    JournalReplay, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC,
+    Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
 
 /// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
 /// records, a broker that opens the backup could expire data too early.
-const COPIED_FILES: [&str; 3] = [META_PROPERTIES, WALL_CLOCK_FILE, "thalweg.losses"];
+const COPIED_FILES: [&str; 4] = [META_PROPERTIES, RECOVERED_ENDS, WALL_CLOCK_FILE, "thalweg.losses"];
 
 /// The limit on open files while the transactions of a backup are ended.
 const OPEN_FILES_MAX: usize = 8;
