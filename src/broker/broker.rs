@@ -16,7 +16,7 @@ use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::jobs::Jobs;
-use crate::log::{DiskUsage, JournalContext, JournalDirectory, SpaceReclaimUrgency};
+use crate::log::{DiskUsage, JournalContext, JournalDirectory, OnMissingFiles, SpaceReclaimUrgency};
 use crate::schedule::Schedule;
 use crate::share::ShareGroups;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, RwLock};
@@ -96,13 +96,13 @@ impl Broker {
         let open_files = OpenFiles::with_mode(config.get_read_mode(), handles_max, config.get_max_mapped_segments());
         let usage = Arc::new(DiskUsage::new(config.get_store_max_bytes()));
         let reserve = Arc::new(DiskSpaceReserve::open(&disk, path, config.get_store_reserve_bytes()));
-        let replay = replay_journals(&disk, path, &reserve)?;
+        let replay = replay_journals(&disk, path, &reserve, OnMissingFiles::Wait, clock.now())?;
         let journal = JournalContext {
             directory: JournalDirectory::new(Arc::clone(&disk), path),
             open_files: Arc::clone(&open_files),
             disk_usage: Arc::clone(&usage),
             disk_space_reserve: Arc::clone(&reserve),
-            max_bytes: config.get_journal_max_bytes(),
+            max_bytes: if replay.unavailable.is_empty() { config.get_journal_max_bytes() } else { 0 },
         };
         let flusher = Arc::new(Flusher::new(handles_max, journal));
         let mut threads = Threads::start(

@@ -24,6 +24,7 @@ mod client_schemas;
 mod directory;
 mod engine;
 mod monitoring;
+mod possible_losses;
 mod read_only;
 mod schemas;
 
@@ -39,4 +40,5 @@ pub(crate) use engine::Engine;
 #[cfg(feature = "kafka")]
 pub(crate) use engine::MirrorMetrics;
 pub use monitoring::stats::BrokerStats;
+pub use possible_losses::{clear_possible_losses, possible_losses};
 pub use read_only::ReadOnlyBroker;

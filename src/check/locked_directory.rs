@@ -3,7 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
+use crate::log::OnMissingFiles;
 use crate::sync::Arc;
 use crate::sys::{CopyOnWriteDisk, Disk, DiskEntry, DiskSpaceReserve, OpenMode, RunningMarker, SharedLock};
 use crate::topic::{
@@ -55,8 +57,9 @@ impl LockedDirectory {
     }
 
     /// Replays the journals as an open does. The result of a preview names the files as they are on the real disk.
-    pub(super) fn replay_journals(&self) -> Result<JournalReplay> {
-        let mut replay = replay_journals(&self.disk, &self.path, &DiskSpaceReserve::default())?;
+    pub(super) fn replay_journals(&self, on_missing_files: OnMissingFiles) -> Result<JournalReplay> {
+        let mut replay =
+            replay_journals(&self.disk, &self.path, &DiskSpaceReserve::default(), on_missing_files, SystemClock.now())?;
         if let Some(preview) = &self.preview {
             for damaged in &mut replay.damaged {
                 damaged.file = preview.original_path(&damaged.file);

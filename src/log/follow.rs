@@ -19,7 +19,10 @@
 use std::io;
 
 use super::flush::checkpoint::Checkpoint;
-use super::log::{Log, LogContext, RecoveredState};
+use super::journal::CLEAN_SHUTDOWN;
+use super::log::{DamagedRange, Log, LogContext, RecoveredState};
+use super::recovery::missing_segments::MissingSegment;
+use super::recovery::recover::corruption_error;
 use super::recovery::swap_files::SwapRecoveryPlan;
 use super::view::SegmentList;
 use crate::error::{Error, ErrorKind, Result};
@@ -63,9 +66,11 @@ impl Log {
     ///
     /// # Errors
     ///
-    /// An I/O error if the directory or a segment cannot be read.
+    /// An I/O error if the directory, the checkpoint or a segment cannot be read, and `CorruptRecord` if the last segment is
+    /// missing.
     pub(crate) fn open_read_only(mut context: LogContext) -> Result<Self> {
         let identity = read_partition_metadata(&context)?;
+        let checkpoint = read_checkpoint(&context)?;
         let (scanned, known_files, gaps_below) = DirectoryScan::scan_until_listing_is_stable(&context, None)?;
         context.offset_gaps_allowed_below = gaps_below;
         let (view, Some(follower)) = scanned else {
@@ -74,7 +79,8 @@ impl Log {
         };
         let sealed = view.segments().split_last().map_or(&[][..], |(_, sealed)| sealed).to_vec();
         let active = Arc::clone(view.active());
-        let mut log = Log::new(context, sealed, active, RecoveredState::empty()); // `refresh_from_disk` loads the rest
+        let damaged_ranges = find_missing_ranges(&context, &view, checkpoint)?;
+        let mut log = Log::new(context, sealed, active, RecoveredState { damaged_ranges, ..RecoveredState::empty() }); // `refresh_from_disk` loads the rest
         log.read_only_state = Some(
             ReadOnlyLogState { active_segment_follower: follower, known_files, partition_metadata_bytes: identity }
                 .into(),
@@ -106,19 +112,16 @@ impl Log {
     /// write may be in progress or may have been interrupted. Does nothing if this process writes the log.
     pub(crate) fn check_log_end_intact(&self) -> Result<()> {
         let Some(follower_state) = &self.read_only_state else { return Ok(()) };
-        let durable = load_checkpoint(&self.context).map_or(0, |checkpoint| checkpoint.recovery_point);
+        let durable = read_checkpoint(&self.context)?.map_or(0, |checkpoint| checkpoint.recovery_point);
         self.refresh_from_disk()?;
         let follower = &mut follower_state.lock().active_segment_follower;
         let is_damaged = follower.ends_in_corrupt_batch(exposes_only_durable_records(&self.context));
         let is_damaged = is_damaged.map_err(|error| read_error(&self.context, follower.segment().base(), error))?;
-        let offset = self.log_end();
+        let offset = self.view.load().log_end();
         let reason = if is_damaged {
             "the batch at this offset is invalid, and more data follows it".to_owned()
         } else if offset.max(self.log_start()) < durable {
-            format!(
-                "the log has no valid batch from this offset on, although its checkpoint shows that it had records \
-             up to offset {durable}"
-            )
+            describe_short_log(durable)
         } else {
             return Ok(());
         };
@@ -137,7 +140,7 @@ impl Log {
         let follower_state = &mut *follower_state.lock();
         // Read the checkpoint before listing the directory, so that the segments which the checkpoint declares sealed
         // were already sealed when they were listed.
-        let checkpoint = load_checkpoint(&self.context);
+        let checkpoint = read_checkpoint(&self.context)?;
         let listed = list_segment_files(&self.context)?;
         let view = self.view.load_full();
         if segment_file_ids(&listed) == follower_state.known_files
@@ -159,6 +162,7 @@ impl Log {
             self.view.replace(&self.writer.lock(), view);
         }
         let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
+        let first_base = self.view.damaged_ranges().iter().map(|missing| missing.from).fold(first_base, Offset::min);
         let log_start = checkpoint.map_or(first_base, |checkpoint| checkpoint.log_start.max(first_base));
         self.view.raise_log_start(log_start.min(self.high_watermark()));
         Ok(())
@@ -210,13 +214,13 @@ impl DirectoryScan<'_> {
         previous: Option<(&SegmentList, &ReadOnlyLogState)>,
     ) -> Result<(ScannedSegments, Vec<SegmentFileId>, Offset)> {
         loop {
-            let checkpoint = load_checkpoint(context);
+            let checkpoint = read_checkpoint(context)?;
             let listed = list_segment_files(context)?;
             // Read the checkpoint again after listing the directory, to get the offset below which offset gaps are
             // allowed. The writing process raises that offset before compaction creates a gap, so it covers the gaps in
             // all listed segments.
             let gaps_below =
-                load_checkpoint(context).map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
+                read_checkpoint(context)?.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
             let context = LogContext { offset_gaps_allowed_below: gaps_below, ..context.clone() };
             let Some(files) = without_replaced_segments(&context, &listed, checkpoint)? else { continue };
             let scanned = DirectoryScan { context: &context, checkpoint }.build_segment_list(&files, previous);
@@ -342,8 +346,57 @@ fn read_error(context: &LogContext, base: Offset, error: io::Error) -> Error {
     Error::io("read the segment", &path, error).in_partition(&context.partition)
 }
 
-fn load_checkpoint(context: &LogContext) -> Option<Checkpoint> {
-    Checkpoint::load(&*context.disk, &context.dir).ok()?.0
+fn read_checkpoint(context: &LogContext) -> Result<Option<Checkpoint>> {
+    Ok(Checkpoint::load(&*context.disk, &context.dir).map_err(|error| directory_error(context, error))?.0)
+}
+
+/// Returns the offsets whose segments are missing from `view`. `earlier` is the checkpoint from before `view` was built.
+///
+/// The writing process updates the checkpoint after it appends and before it deletes. So the end is compared with the earlier
+/// checkpoint, and the start with a later one.
+fn find_missing_ranges(
+    context: &LogContext,
+    view: &SegmentList,
+    earlier: Option<Checkpoint>,
+) -> Result<Vec<DamagedRange>> {
+    let LogContext { disk, dir, .. } = context;
+    let find = || {
+        let checkpoint = Checkpoint::load(&**disk, dir)?.0;
+        let was_closed = disk.entry(&dir.with_file_name(CLEAN_SHUTDOWN)).is_ok_and(|marker| !marker.is_dir);
+        match MissingSegment::find_all(&**disk, dir, &disk.names(dir)?, checkpoint, was_closed) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((checkpoint, Vec::new())), // the log is being changed
+            missing => Ok((checkpoint, missing?)),
+        }
+    };
+    let (later, mut missing) = find().map_err(|error| directory_error(context, error))?;
+    missing.retain(|segment| !segment.is_noticed_by_readers(context.offset_gaps_allowed_below));
+    if !missing.is_empty() {
+        let (_, again) = find().map_err(|error| directory_error(context, error))?; // a listing can miss a renamed file
+        missing.retain(|segment| again.contains(segment));
+    }
+    let first_base = view.segments().first().map_or(0, |first| first.base());
+    let log_start = later.filter(Checkpoint::has_file_positions).map_or(first_base, |checkpoint| checkpoint.log_start);
+    if log_start < first_base {
+        missing.push(MissingSegment { path: dir.to_path_buf(), base: log_start, end: Some(first_base) });
+    }
+    let to_range = |segment: &MissingSegment| match segment.end {
+        Some(to) => Ok(DamagedRange { from: segment.base, to, error: segment.error(context) }),
+        None => Err(segment.error(context)),
+    };
+    let mut ranges = missing.iter().map(to_range).collect::<Result<Vec<_>>>()?;
+    let (end, durable) = (view.active().written_end(), earlier.map_or(0, |checkpoint| checkpoint.recovery_point));
+    if end.offset.max(log_start) < durable {
+        let error = corruption_error(context, &view.active().path(), end, describe_short_log(durable));
+        ranges.push(DamagedRange { from: end.offset, to: durable, error });
+    }
+    Ok(ranges)
+}
+
+fn describe_short_log(durable: Offset) -> String {
+    format!(
+        "the log has no valid batch from this offset on, although its checkpoint shows that it had records up to offset \
+         {durable}"
+    )
 }
 
 /// Name of Kafka's file with the topic id, which never changes during the life of a partition.

@@ -94,7 +94,8 @@ pub(crate) use flush::checkpoint::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, Checkp
 pub(crate) use flush::group_commit::SyncLeader;
 pub(crate) use follow::PARTITION_METADATA_FILE;
 pub(crate) use journal::{
-    CLEAN_SHUTDOWN, JournalContent, JournalContext, JournalDirectory, JournaledLog, LogId, LogOwner, SharedJournal,
+    CLEAN_SHUTDOWN, JournalContent, JournalContext, JournalDirectory, JournalScope, JournaledLog, LogId, LogOwner,
+    OnMissingFiles, SharedJournal,
 };
 pub(crate) use leader_epochs::{LEADER_EPOCH_FILE, LeaderEpochs};
 pub(crate) use log::{Log, LogContext};
@@ -102,10 +103,14 @@ pub use producer::aborted_txns::AbortedTransaction;
 pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offset};
 pub(crate) use producer::state::ProducerBatch;
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
+pub use recovery::losses::PossibleLoss;
+pub(crate) use recovery::losses::{LOSSES_FILE, LossRecorder};
+pub(crate) use recovery::missing_segments::MissingSegment;
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::SwapRecoveryPlan;
+pub(crate) use recovery::torn_write::{SECTOR_BYTES, declared_batch_size, has_unwritten_sector};
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::usage::DiskUsage;
 pub(crate) use writer::{AppendInfo, FollowingBatches};

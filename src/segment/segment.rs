@@ -522,7 +522,12 @@ impl Segment {
             Err(_) if self.is_removed() => return Ok(()), // the data is no longer needed
             synced => synced?,
         }
-        if has_file && !self.is_dir_entry_synced.load(Ordering::Relaxed) {
+        if has_file { self.sync_dir_entry() } else { Ok(()) }
+    }
+
+    /// Makes the name of the segment's file durable, unless it already is.
+    pub(crate) fn sync_dir_entry(&self) -> io::Result<()> {
+        if !self.is_dir_entry_synced.load(Ordering::Relaxed) {
             self.context.disk.sync_dir(&self.context.dir, SyncPoint::SegmentName)?;
             self.is_dir_entry_synced.store(true, Ordering::Relaxed);
         }

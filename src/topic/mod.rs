@@ -47,7 +47,8 @@ pub(crate) use directory::file_names::{
     WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties,
     topic_name_from_file_name,
 };
-pub(crate) use directory::journal_replay::{JournalReplay, JournaledEnds, LOST_JOURNAL_MESSAGE, replay_journals};
+pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};
+pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
 pub(crate) use directory::lock::DataDirectoryLock;
 pub use directory::report::{CheckpointReport, RecoveryReport};

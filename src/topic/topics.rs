@@ -15,7 +15,7 @@ use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{LastShutdown, Log, RetentionStats};
+use crate::log::{LastShutdown, Log, PossibleLoss, RetentionStats};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};
 use crate::sys::{SyncMethod, SyncStats};
 use crate::types::{Timestamp, TopicPartition};
@@ -159,6 +159,11 @@ impl Topics {
     #[cfg(feature = "server")]
     pub(crate) fn dir(&self) -> &std::path::Path {
         &self.layout.dir
+    }
+
+    /// Reads the possible losses that are on record. Another process can clear them at any time.
+    pub(crate) fn possible_losses(&self) -> Vec<PossibleLoss> {
+        PossibleLoss::read_all(&*self.layout.disk, &self.layout.dir)
     }
 
     /// Returns whether all topic files could be read. If not, a topic that is missing from the registry may still

@@ -21,7 +21,7 @@ use crate::types::{ReadMode, TopicPartition};
 
 /// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
 /// records, a broker that opens the backup could expire data too early.
-const COPIED_FILES: [&str; 4] = [META_PROPERTIES, RECOVERED_ENDS, WALL_CLOCK_FILE, "thalweg.losses"];
+const COPIED_FILES: [&str; 4] = [META_PROPERTIES, RECOVERED_ENDS, WALL_CLOCK_FILE, crate::log::LOSSES_FILE];
 
 /// The limit on open files while the transactions of a backup are ended.
 const OPEN_FILES_MAX: usize = 8;

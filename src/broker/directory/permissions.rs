@@ -27,7 +27,7 @@ pub(super) fn check_writable(path: &Path, names: &[String], disk: &dyn Disk) -> 
                 continue; // an unrelated directory whose name resembles a partition
             }
             check_write_access(&path, true)?;
-            let names = found.map_err(|error| Error::io("list", &path, error))?;
+            let Ok(names) = found else { continue }; // opening the log reports it, for this partition only
             let logs = names.iter().filter(|name| SegmentFile::Log.parse_base_offset(name).is_some());
             let temp_files = names.iter().filter(|name| *name == TEMP_FILE_NAME);
             logs.max()

@@ -81,6 +81,12 @@ pub(in crate::broker) fn collect(engine: &Engine, recovery: &RecoveryReport) -> 
     );
     let cut = recovery.cut_bytes() as f64;
     collector.gauge("thalweg_recovery_cut_bytes", "Bytes that recovery truncated from logs at startup", cut);
+    let losses = engine.topics.possible_losses().len() as f64;
+    collector.gauge(
+        "thalweg_possible_losses",
+        "Possible losses that recovery has found and no operator has cleared",
+        losses,
+    );
     collector.0
 }
 

@@ -1,53 +1,16 @@
-//! The rules that tell lost data from the traces of a power cut or of compaction.
+//! The rule that tells a missing segment from a gap left by compaction.
 
-use std::io;
 use std::ops::Range;
 use std::path::Path;
 
 use super::classify::{FileKind, classify};
 use crate::log::Checkpoint;
-use crate::record::{BatchHeader, HEADER_LEN};
-use crate::segment::{SegmentEnd, has_valid_batch_after_damage};
-use crate::sys::{Disk, DiskFile};
+use crate::sys::Disk;
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, read_text};
-use crate::types::{FilePos, Offset};
-
-/// The unit that a device writes atomically.
-pub(super) const SECTOR_BYTES: u64 = 512;
+use crate::types::Offset;
 
 /// Kafka's record of the compacted offsets, which shows that a Kafka broker has used the data directory.
 pub(in crate::check) const KAFKA_CLEANER_CHECKPOINT: &str = "cleaner-offset-checkpoint";
-
-/// Returns the size that the unvalidated batch header at `pos` declares, or `None` if its length field is zero.
-pub(in crate::check) fn declared_batch_size(file: &dyn DiskFile, pos: u64) -> io::Result<Option<u64>> {
-    let mut bytes = [0; HEADER_LEN];
-    file.read_at(&mut bytes, pos)?;
-    let header = BatchHeader::from_prefix_unchecked(&bytes).filter(|_| bytes[8..12] != [0; 4]);
-    Ok(header.map(|header| header.size().max(HEADER_LEN) as u64))
-}
-
-/// Returns whether a part of the invalid batch at `start` seems never to have reached the device.
-///
-/// A power cut keeps any subset of the unsynced sectors, and the others read as zeros. Intact batches can therefore follow
-/// such a batch. A batch that is invalid without a blank sector was changed after it had been written.
-pub(in crate::check) fn has_unwritten_sector(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
-    let first = u64::from(start.file_pos);
-    let Some(size) = declared_batch_size(file, first)? else { return Ok(true) };
-    let end = first.saturating_add(size).min(file.len()?);
-    let leading_zeros = u64::from(start.offset.leading_zeros() / 8);
-    let (mut pos, mut sector) = (first, [0; SECTOR_BYTES as usize]);
-    while pos < end {
-        let next = (pos + 1).next_multiple_of(SECTOR_BYTES);
-        let read = file.read_at(&mut sector[..(next - pos) as usize], pos)?;
-        if first + leading_zeros < next && sector.iter().take(read).all(|byte| *byte == 0) {
-            // If another batch comes first, the declared size is corrupt, and these zeros lie outside the batch.
-            let before = start.file_pos..FilePos::try_from(pos).unwrap_or(FilePos::MAX);
-            return Ok(!has_valid_batch_after_damage(file, before, start.offset, start.offset.saturating_add(1))?);
-        }
-        pos = next;
-    }
-    Ok(false)
-}
 
 /// Returns whether records are missing in `gap`, the offsets between two segments in the compacted part of the log in `dir`.
 ///

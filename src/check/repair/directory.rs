@@ -9,7 +9,7 @@ use super::partition::PartitionRepair;
 use super::topic_file::{rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::JournalDirectory;
+use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
 use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_name_from_file_name};
@@ -76,6 +76,7 @@ impl RepairOptions {
     /// - If the first segments are missing, the log starts at the first remaining segment.
     /// - If the log ends below its recovery point, that end is accepted and a new leader epoch starts.
     /// - If the log ends below its start offset, it becomes an empty log at its start offset.
+    /// - If files of the journal or files that its replay needs are missing or unreadable, the rest is restored.
     /// - If no file of the log remains, it becomes an empty log at offset 0.
     pub fn accept_loss(mut self, accept_loss: bool) -> Self {
         self.accept_loss = accept_loss;
@@ -290,7 +291,11 @@ impl RepairContext<'_> {
             return Ok(Vec::new());
         };
         self.begin_step(None, &path.join(name), what)?;
-        let replay = self.directory.replay_journals()?; // a dry run replays in memory
+        let on_missing_files = if self.options.accept_loss { OnMissingFiles::AcceptLoss } else { OnMissingFiles::Wait };
+        let replay = self.directory.replay_journals(on_missing_files)?; // a dry run replays in memory
+        for error in &replay.unavailable {
+            self.record_unrepaired(None, error.file().unwrap_or(path), error.to_string());
+        }
         for damaged in replay.damaged {
             self.record_unrepaired(None, &damaged.file, damaged.what);
         }

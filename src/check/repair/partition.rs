@@ -10,11 +10,14 @@ use super::log_dir::LogDir;
 use super::segment::RewritePolicy;
 use crate::check::finding::Severity;
 use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
-use crate::check::inspect::missing_data::{has_unwritten_sector, is_compacted_segment_missing};
+use crate::check::inspect::missing_data::is_compacted_segment_missing;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use crate::error::{Error, Result};
-use crate::log::{CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan};
+use crate::log::{
+    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan,
+    has_unwritten_sector,
+};
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, is_partially_created_partition_dir, read_text};
@@ -500,7 +503,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
 
     fn execute(&mut self, log_scan: &LogScan, plan: RepairPlan) -> Result<()> {
         match plan {
-            RepairPlan::Keep => self.correct_checkpoint(log_scan),
+            RepairPlan::Keep => self.replace_missing_last_segment().and_then(|()| self.correct_checkpoint(log_scan)),
             RepairPlan::Reset { offset, reason } => {
                 let lost = self.records_lost_from(self.segments.first().map_or(offset, |(base, _)| *base), log_scan)?;
                 self.context.record_loss(lost);
@@ -545,6 +548,22 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             active_segment_base_offset: self.segments.get(segment).map_or(0, |(base, _)| *base),
             active_segment_size: end.file_pos,
         }
+    }
+
+    /// Replaces the active segment with an empty one, if it is missing and the options accept its loss.
+    fn replace_missing_last_segment(&mut self) -> Result<()> {
+        let (disk, dir) = (self.disk(), self.dir.clone());
+        let missing =
+            disk.names(&dir).and_then(|names| MissingSegment::find_all(disk, &dir, &names, self.checkpoint, false));
+        let missing = missing.map_err(|error| self.io_error("look for missing segments in", &dir, error))?;
+        let Some(last) = missing.into_iter().find(|segment| segment.end.is_none()) else { return Ok(()) };
+        if !self.context.options.accept_loss {
+            let what = format!("{}; to continue without it, use the option to accept the loss", last.describe());
+            self.record_unrepaired(&last.path, &what);
+        } else if self.begin_step(&last.path, format!("{}: a new leader epoch starts there", last.describe()))? {
+            last.accept_loss(disk, &dir).map_err(|error| self.io_error("replace", &last.path, error))?;
+        }
+        Ok(())
     }
 
     /// Rewrites the checkpoint if it is corrupt, or if it refers to offsets that the segments no longer contain.

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::log_dir::LogDir;
 use super::lost_markers::{AbortedTransactionIndex, RestoredMarker};
 use super::salvage::SegmentSalvage;
-use crate::check::inspect::missing_data::has_unwritten_sector;
+use crate::log::has_unwritten_sector;
 use crate::log::{DamageClassifier, LeaderEpochs, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};

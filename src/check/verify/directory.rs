@@ -9,7 +9,7 @@ use crate::check::finding::{Finding, Severity};
 use crate::check::inspect::missing_data::KAFKA_CLEANER_CHECKPOINT;
 use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_unsynced_writes};
 use crate::error::Result;
-use crate::log::JournalDirectory;
+use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
@@ -68,10 +68,13 @@ pub fn verify(directory: impl AsRef<Path>) -> Result<Verification> {
 
 /// Replays the journals in memory, and reports what the next open will be unable to restore.
 fn preview_journal_replay(directory: &LockedDirectory, verification: &mut Verification) {
-    let replay = match directory.replay_journals() {
+    let replay = match directory.replay_journals(OnMissingFiles::Wait) {
         Ok(replay) => replay,
         Err(error) => return verification.push(Finding::read_failure(error.file().unwrap_or(&directory.path), &error)),
     };
+    for error in &replay.unavailable {
+        verification.push(Finding::new(Severity::Error, error.file().unwrap_or(&directory.path), error.to_string()));
+    }
     for damaged in replay.damaged {
         verification.push(Finding::new(Severity::Error, damaged.file, damaged.what));
     }
@@ -104,6 +107,7 @@ impl<'a> DirectoryCheck<'a> {
         self.check_directory_entries();
         self.check_meta_properties();
         self.check_journals();
+        self.report_possible_losses();
         self.check_topics();
         (self.verification, self.partitions)
     }
@@ -119,7 +123,7 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 8] = [
+        const KNOWN_FILE_NAMES: [&str; 9] = [
             LOCK,
             METRICS,
             META_PROPERTIES,
@@ -128,6 +132,7 @@ impl<'a> DirectoryCheck<'a> {
             CLEAN_SHUTDOWN,
             RUNNING_MARKER_FILE,
             SOCKET,
+            LOSSES_FILE,
         ];
         for DiskEntry { name, is_dir, .. } in self.entries {
             if *is_dir
@@ -193,6 +198,16 @@ impl<'a> DirectoryCheck<'a> {
             }
             Some(Err(error)) => self.verification.push(Finding::read_failure(current.path(), error)),
             _ => {}
+        }
+    }
+
+    fn report_possible_losses(&mut self) {
+        for loss in PossibleLoss::read_all(&**self.disk, self.path) {
+            self.report(
+                Severity::Warning,
+                LOSSES_FILE,
+                format!("a possible loss is on record until it is cleared: {loss}"),
+            );
         }
     }
 

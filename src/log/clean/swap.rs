@@ -147,12 +147,28 @@ impl Cleaner<'_> {
 
     /// Records in the checkpoint that offsets below `end` may have gaps. Must be called before any gap is created.
     pub(super) fn allow_offset_gaps_below(&self, end: Offset) -> Result<()> {
+        self.check_no_segment_is_missing_below(end)?;
         let before = self.log.view.allow_offset_gaps_below(end);
         if before < end {
             self.log
                 .checkpointer
                 .rewrite_checkpoint(self.log)
                 .inspect_err(|_| self.log.view.forbid_offset_gaps_from(before))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a segment ends before the next one starts. Allowing gaps there would hide that records are missing.
+    fn check_no_segment_is_missing_below(&self, end: Offset) -> Result<()> {
+        let view = self.log.view.load_full();
+        let pairs = view.segments().iter().zip(view.segments().iter().skip(1));
+        for (segment, next) in pairs.take_while(|(segment, _)| segment.base() < end) {
+            match self.log.check_gap_to_next_segment(segment, next.base()) {
+                Err(failure) if !segment.is_removed() => {
+                    return Err(self.log.read_error(segment, segment.base(), failure));
+                }
+                _ => {}
+            }
         }
         Ok(())
     }

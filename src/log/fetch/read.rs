@@ -377,7 +377,7 @@ impl Log {
 
     /// Checks that the batches of `segment` reach the base offset of the next segment, unless compaction may have left
     /// a gap there.
-    fn check_gap_to_next_segment(
+    pub(in crate::log) fn check_gap_to_next_segment(
         &self,
         segment: &Arc<Segment>,
         next_base: Offset,

@@ -267,6 +267,10 @@ pub(in crate::log) fn build_checkpoint(
 
 fn store_checkpoint(log: &Log, checkpoint: Checkpoint) -> Result<()> {
     let LogContext { disk, dir, disk_space_reserve: reserve, .. } = &log.context;
+    // Recovery reports the segment that a checkpoint names as missing if it does not exist.
+    if let Some(active) = log.view.load_full().segments_from(checkpoint.active_segment_base_offset).first() {
+        active.sync_dir_entry().map_err(|error| on_checkpoint_error(log, error))?;
+    }
     // If the disk is full, release reserved disk space for this write, but keep half of `store.reserve.bytes` for
     // offset commits. Without a limit, retrying could release the whole reserve, because another process may take each
     // released part before this write does.

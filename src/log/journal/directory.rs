@@ -1,10 +1,10 @@
 //! The journal's subdirectory of the data directory.
 //!
-//! It holds the files `0`, `1` and so on, and an empty marker file `version-2.<id>`. The journal exists exactly as long as
+//! It holds the files `0`, `1` and so on, their [inventory](super::inventory), and an empty marker file `version-2.<id>`. The journal exists exactly as long as
 //! the marker does, which makes its removal atomic. Apache Kafka refuses a data directory with this subdirectory, so it
 //! cannot miss the records that only the journal has.
 //!
-//! If the replay into some logs fails, the journal is *deferred*: it gets an empty file for each of those logs, and another
+//! If the replay into some logs fails, the journal is *deferred*: it gets two empty files for each of those logs, and another
 //! name. Each later open tries these logs again, and ignores the entries of all others.
 //!
 //! # The guard
@@ -13,12 +13,13 @@
 //! journal must unlink that marker before they open a log, so they fail instead of missing records. The guard is created
 //! after a journal and removed before the last one. A guard without a journal therefore shows that the journal was lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
+use super::inventory::{Inventory, JournalScope};
 use crate::error::{Error, Result};
 use crate::sync::Arc;
 use crate::sys::{BlockBuffer, Disk, DiskFile, OpenMode, SyncPoint};
@@ -30,6 +31,9 @@ const JOURNAL_DIRECTORY: &str = "thalweg.journal";
 pub(crate) const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 
 const DEFERRED_SUFFIX: &str = ".deferred";
+
+/// Each deferred log is listed twice, so that the loss of one entry does not drop its records.
+const DEFERRED_LOG_SUFFIXES: [&str; 2] = [".copy", ""];
 
 /// The topic id and the partition number of a log.
 pub(crate) type LogId = (Uuid, i32);
@@ -43,6 +47,22 @@ const CACHED_FILL_BYTES: usize = 16 << 10;
 
 /// The size of those pieces if they bypass the page cache. Larger writes would delay the frames that queue behind them.
 const DIRECT_FILL_BYTES: usize = 512 << 10;
+
+/// The result of listing a journal's subdirectory.
+#[derive(Debug)]
+pub(super) enum JournalListing {
+    /// There is no journal, or only what an interrupted creation or removal has left.
+    Absent,
+    /// A journal may exist, but its id is unknown for the given reason.
+    Unidentified(String),
+    Found {
+        id: u64,
+        /// The number of each file that must be read, with its minimum length in bytes.
+        files: BTreeMap<u32, u64>,
+        /// The logs that remain to be replayed, or `None` if the journal is not deferred.
+        deferred_logs: Option<BTreeSet<LogId>>,
+    },
+}
 
 /// The location of a data directory's journal, which may not exist.
 #[derive(Clone, Debug)]
@@ -87,6 +107,10 @@ impl JournalDirectory {
         &*self.disk
     }
 
+    pub(super) fn file_path(&self, number: u32) -> PathBuf {
+        self.path.join(number.to_string())
+    }
+
     fn marker_path(&self, id: u64) -> PathBuf {
         self.path.join(format!("{MARKER_PREFIX}{FORMAT_VERSION}.{id:016x}"))
     }
@@ -99,16 +123,27 @@ impl JournalDirectory {
         }
     }
 
-    /// Returns the id and the files of the journal, or `None` if the subdirectory has no marker.
+    /// Lists the journal.
     ///
     /// # Errors
     ///
-    /// `Storage` if the journal has another format version or several markers, or an I/O error.
-    pub(super) fn find(&self) -> Result<Option<(u64, Vec<PathBuf>)>> {
-        let entries = self.disk.list(&self.path).map_err(|error| Error::io("list the journal", &self.path, error))?;
-        let markers: Vec<_> = entries.iter().filter_map(|entry| entry.name.strip_prefix(MARKER_PREFIX)).collect();
+    /// `Storage` if the journal has another format version or several markers.
+    pub(super) fn list(&self) -> Result<JournalListing> {
+        let unreadable = |error| JournalListing::Unidentified(format!("the journal cannot be listed: {error}"));
+        let names = match self.names() {
+            Ok(Some(names)) => names,
+            Ok(None) => return Ok(JournalListing::Absent),
+            Err(error) => return Ok(unreadable(error)),
+        };
+        let markers: Vec<_> = names.iter().filter_map(|name| name.strip_prefix(MARKER_PREFIX)).collect();
         let marker = match markers[..] {
-            [] => return Ok(None),
+            [] => {
+                return Ok(match self.is_marker_missing(&names) {
+                    Ok(true) => JournalListing::Unidentified("the journal's file version-* is missing".to_owned()),
+                    Ok(false) => JournalListing::Absent,
+                    Err(error) => unreadable(error),
+                });
+            }
             [marker] => marker,
             _ => {
                 let reason = "the journal has several files named version-*; remove those that were added to it";
@@ -123,14 +158,40 @@ impl JournalDirectory {
             );
             Error::storage(reason).at_file(&self.path)
         })?;
-        // A FIFO has the length 0, and opening it would block.
-        let files = entries.iter().filter(|entry| !entry.is_dir && entry.len > 0 && entry.name.parse::<u32>().is_ok());
-        Ok(Some((id, files.map(|entry| self.path.join(&entry.name)).collect())))
+        // A file is complete before the next one is created, so only the last one can be empty after a crash.
+        let numbers: BTreeSet<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let existing = numbers.iter().map(|number| (*number, u64::from(Some(number) != numbers.last())));
+        let mut files: BTreeMap<_, _> = existing.collect();
+        files.extend(Inventory::from_names(&names).files);
+        Ok(JournalListing::Found { id, files, deferred_logs: self.deferred_logs(&names) })
     }
 
-    /// Returns whether the journal with this id still exists.
+    /// Returns whether `names`, which include no marker, are more than an interrupted removal leaves. A removal first deletes
+    /// the guard or, if another journal needs that, the inventory of its files.
+    fn is_marker_missing(&self, names: &[String]) -> io::Result<bool> {
+        Ok(self.has_guard()?
+            && (names.iter().any(|name| Inventory::is_file_entry(name))
+                || names.iter().any(|name| name.parse::<u32>().is_ok())
+                    && !self.has_other_journal_with(|name| name.starts_with(MARKER_PREFIX))?))
+    }
+
+    /// Returns whether a journal may exist whose id is unknown.
+    pub(crate) fn is_unidentified(&self) -> bool {
+        !matches!(self.list(), Ok(JournalListing::Absent | JournalListing::Found { .. }))
+    }
+
+    /// Returns the logs that the journal can have records of. If that is unknown, the result includes all logs.
+    pub(crate) fn scope(&self) -> JournalScope {
+        let Ok(Some(names)) = self.names() else { return JournalScope::default() };
+        JournalScope {
+            topics: Some(Inventory::from_names(&names).topics).filter(|topics| !topics.is_empty()),
+            logs: self.deferred_logs(&names).filter(|logs| !logs.is_empty()),
+        }
+    }
+
+    /// Returns whether the journal with this id may still exist.
     pub(crate) fn contains(&self, id: u64) -> bool {
-        self.disk.entry(&self.marker_path(id)).is_ok()
+        !self.disk.entry(&self.marker_path(id)).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     /// Durably creates a journal without files, and returns its id.
@@ -148,7 +209,8 @@ impl JournalDirectory {
 
     /// Returns whether the data directory has a guard, but no journal. No crash leaves that state.
     pub(crate) fn is_lost(&self) -> io::Result<bool> {
-        Ok(self.has_guard()? && self.paths_of_journals_with_marker()?.is_empty())
+        let is_part = |name: &str| name.starts_with(MARKER_PREFIX) || name.parse::<u32>().is_ok();
+        Ok(self.has_guard()? && !self.has_entry(is_part)? && !self.has_other_journal_with(is_part)?)
     }
 
     fn has_guard(&self) -> io::Result<bool> {
@@ -158,20 +220,21 @@ impl JournalDirectory {
         }
     }
 
-    fn paths_of_journals_with_marker(&self) -> io::Result<Vec<PathBuf>> {
-        let mut paths = Vec::new();
-        for name in self.disk.names(&self.data_dir)?.iter().filter(|name| Self::is_journal_name(name)) {
-            let path = self.data_dir.join(name);
-            if self.disk.names(&path)?.iter().any(|name| name.starts_with(MARKER_PREFIX)) {
-                paths.push(path);
-            }
-        }
-        Ok(paths)
+    fn has_entry(&self, matches: impl Fn(&str) -> bool) -> io::Result<bool> {
+        Ok(self.names()?.iter().flatten().any(|name| matches(name)))
+    }
+
+    /// Returns whether another journal of the data directory has a matching entry, or cannot be listed.
+    fn has_other_journal_with(&self, matches: impl Fn(&str) -> bool) -> io::Result<bool> {
+        let names = self.disk.names(&self.data_dir)?;
+        let paths = names.iter().filter(|name| Self::is_journal_name(name)).map(|name| self.data_dir.join(name));
+        let mut others = paths.filter(|path| *path != self.path).map(|path| JournalDirectory { path, ..self.clone() });
+        Ok(others.any(|other| other.has_entry(&matches).unwrap_or(true)))
     }
 
     /// Durably removes the guard, unless another journal needs it. No segment may need this journal any more.
     fn release_guard(&self) -> io::Result<()> {
-        if self.paths_of_journals_with_marker()?.iter().any(|path| *path != self.path) {
+        if self.has_other_journal_with(|name| name.starts_with(MARKER_PREFIX) || Inventory::is_file_entry(name))? {
             return Ok(());
         }
         if self.has_guard()? {
@@ -183,8 +246,8 @@ impl JournalDirectory {
     /// Durably creates a file of `len` zeros. A frame then overwrites existing blocks, so its sync writes no metadata.
     ///
     /// The file bypasses the page cache if it can, because it is rarely read. `len` must be a multiple of the block size.
-    pub(super) fn add_file(&self, number: usize, len: usize) -> io::Result<Arc<dyn DiskFile>> {
-        let path = self.path.join(number.to_string());
+    pub(super) fn add_file(&self, number: u32, len: usize) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.file_path(number);
         let create = || {
             let file = self.disk.open(&path, OpenMode::Create)?;
             let piece_len = if file.try_bypass_page_cache() { DIRECT_FILL_BYTES } else { CACHED_FILL_BYTES };
@@ -199,10 +262,30 @@ impl JournalDirectory {
         create().inspect_err(|_| _ = self.disk.remove_file(&path)) // free the disk space
     }
 
+    /// Durably adds entries to the inventory.
+    pub(super) fn add_to_inventory(&self, entries: &[String]) -> io::Result<()> {
+        for entry in entries {
+            self.disk.open(&self.path.join(entry), OpenMode::Create)?;
+        }
+        self.disk.sync_dir(&self.path, SyncPoint::JournalName)
+    }
+
+    /// Durably removes the selected files from the inventory, after which they may be deleted.
+    pub(super) fn remove_from_inventory(&self, is_selected: impl Fn(u32) -> bool) -> io::Result<()> {
+        let inventory = Inventory::from_names(&self.disk.names(&self.path)?);
+        for (number, len) in inventory.files.into_iter().filter(|(number, _)| is_selected(*number)) {
+            self.disk.remove_file(&self.path.join(Inventory::file_entry(number, len)))?;
+        }
+        self.disk.sync_dir(&self.path, SyncPoint::JournalRemoved)
+    }
+
     /// Durably removes the journal, or what an interrupted creation or removal has left of it.
     pub(crate) fn remove(&self) -> io::Result<()> {
         let Some(names) = self.names()? else { return Ok(()) };
         self.release_guard()?;
+        if self.has_guard()? {
+            self.remove_from_inventory(|_| true)?; // see `is_marker_missing`
+        }
         for marker in names.iter().filter(|name| name.starts_with(MARKER_PREFIX)) {
             self.disk.remove_file(&self.path.join(marker))?;
         }
@@ -215,32 +298,25 @@ impl JournalDirectory {
         !self.path.ends_with(JOURNAL_DIRECTORY)
     }
 
-    fn deferred_log_path(&self, (topic_id, partition): LogId) -> PathBuf {
-        self.path.join(format!("{}_{partition}", topic_id.simple()))
-    }
-
-    fn listed_logs(&self) -> io::Result<BTreeSet<LogId>> {
-        let parse = |name: &String| {
-            let (topic_id, partition) = name.split_once('_')?;
-            Some((topic_id.parse().ok()?, partition.parse().ok()?))
-        };
-        Ok(self.names()?.unwrap_or_default().iter().filter_map(parse).collect())
-    }
-
     /// Returns the logs that remain to be replayed, or `None` if the journal is not deferred.
-    pub(super) fn deferred_logs(&self) -> io::Result<Option<BTreeSet<LogId>>> {
-        self.is_deferred().then(|| self.listed_logs()).transpose()
+    fn deferred_logs(&self, names: &[String]) -> Option<BTreeSet<LogId>> {
+        self.is_deferred().then(|| names.iter().filter_map(|name| parse_deferred_log(name)).collect())
     }
 
     /// Durably limits later replays to `logs`, and frees the journal's name for a new journal. All other logs may change
     /// afterwards.
     pub(crate) fn defer(&self, logs: &BTreeSet<LogId>) -> io::Result<()> {
-        let listed = self.listed_logs()?;
-        for log in listed.difference(logs) {
-            self.disk.remove_file(&self.deferred_log_path(*log))?;
+        let mut listed = BTreeSet::from_iter(self.disk.names(&self.path)?);
+        listed.retain(|name| parse_deferred_log(name).is_some());
+        let entries = |(topic_id, partition): &LogId| {
+            DEFERRED_LOG_SUFFIXES.map(|suffix| format!("{}_{partition}{suffix}", topic_id.simple()))
+        };
+        let needed: BTreeSet<_> = logs.iter().flat_map(entries).collect();
+        for name in listed.difference(&needed) {
+            self.disk.remove_file(&self.path.join(name))?;
         }
-        for log in logs.difference(&listed) {
-            self.disk.open(&self.deferred_log_path(*log), OpenMode::Create)?;
+        for name in needed.difference(&listed) {
+            self.disk.open(&self.path.join(name), OpenMode::Create)?;
         }
         self.disk.sync_dir(&self.path, SyncPoint::DeferredJournal)?;
         if !self.is_deferred() {
@@ -253,7 +329,7 @@ impl JournalDirectory {
     /// the old one if the subdirectory does not exist.
     pub(crate) fn quarantine(&self) -> io::Result<PathBuf> {
         self.release_guard()?;
-        if self.names()?.is_none() {
+        if matches!(self.names(), Ok(None)) {
             return Ok(self.path.clone());
         }
         self.rename(crate::log::QUARANTINE_SUFFIX, SyncPoint::JournalRemoved)
@@ -265,4 +341,10 @@ impl JournalDirectory {
         self.disk.sync_dir(&self.data_dir, point)?;
         Ok(target)
     }
+}
+
+fn parse_deferred_log(name: &str) -> Option<LogId> {
+    let name = DEFERRED_LOG_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix))?;
+    let (topic_id, partition) = name.split_once('_')?;
+    Some((topic_id.parse().ok()?, partition.parse().ok()?))
 }

@@ -13,6 +13,7 @@ use uuid::Uuid;
 use zerocopy::big_endian::{I32, I64, U16, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::log::recovery::torn_write::{has_blank_part, is_within_one_sector};
 use crate::record::Batch;
 use crate::segment::SegmentEnd;
 use crate::sys::{BLOCK_BYTES, BlockBuffer};
@@ -183,8 +184,38 @@ pub(super) struct Frame {
     pub(super) oldest_needed: Sequence,
     /// The position of the entries in the file, or `None` if they are incomplete or fail their checksum.
     pub(super) entries: Option<Range<usize>>,
-    /// Whether the file ends within the frame. A crash cannot cause that, because a file gets its full length first.
-    pub(super) is_truncated: bool,
+    /// The position of the header and the entries in the file.
+    pub(super) extent: Range<usize>,
+}
+
+impl Frame {
+    /// Returns whether a crash can explain why the entries in `file` are invalid, provided that this is the newest frame.
+    pub(super) fn may_be_torn(&self, file: &[u8]) -> bool {
+        // A file gets its full length first. It holds only zeros after the frames until a retirement allows its reuse.
+        let Some(bytes) = file.get(self.extent.clone()) else { return false };
+        !is_within_one_sector(self.extent.start, bytes.len())
+            && (self.oldest_needed > 0 || has_blank_part(self.extent.start, bytes))
+    }
+
+    /// Returns the position of the next frame, if that is in the same file.
+    pub(super) fn next_position(&self) -> usize {
+        self.extent.end.next_multiple_of(FRAME_ALIGNMENT)
+    }
+}
+
+/// Returns whether the frame `sequence` was written at `position` of `file`, although no valid header has that number. The
+/// header was then corrupted in one field, and the others still fit.
+pub(super) fn has_corrupt_header(file: &[u8], position: usize, journal_id: u64, sequence: Sequence) -> bool {
+    let Some((header, rest)) = file.get(position..).and_then(|bytes| FrameHeader::ref_from_prefix(bytes).ok()) else {
+        return false;
+    };
+    let is_next = header.magic == MAGIC && header.sequence == sequence;
+    // A crash can leave either part of a header that spans two sectors. The checksums are in its last part.
+    let entries = rest.get(..header.entries_len.get() as usize).filter(|entries| !entries.is_empty());
+    let is_complete = is_within_one_sector(position, FRAME_HEADER_LEN)
+        || is_next && entries.is_some_and(|entries| header.entries_crc == crc32fast::hash(entries));
+    let corrected = FrameHeader { magic: MAGIC, sequence: sequence.into(), ..*header };
+    is_complete && (is_next || header.header_crc == corrected.expected_crc(journal_id))
 }
 
 /// Returns whether a file starts like a frame, of any journal.
@@ -210,7 +241,7 @@ pub(super) fn find_frames(file: &[u8], journal_id: u64) -> Vec<Frame> {
         frames.push(Frame {
             sequence: header.sequence.get(),
             oldest_needed: header.oldest_needed.get(),
-            is_truncated: file.len() < range.end,
+            extent: start - FRAME_HEADER_LEN..range.end,
             entries: is_intact.then_some(range),
         });
     }

@@ -13,13 +13,13 @@
 //! | [`writer`] | copying batches, group commit, and retirement |
 //! | [`pacing`] | when a sync waits for a thread that is about to commit again |
 //! | [`space`] | the choice of a file for the next frame |
-//! | [`directory`], [`format`] | the files and their bytes |
-//! | [`content`], [`replay`] | reading a journal after a crash, and restoring the segments from it |
+//! | [`directory`], [`inventory`], [`format`] | the files and their bytes |
+//! | [`file`](mod@file), [`content`], [`replay`] | reading a journal after a crash, and restoring the segments from it |
 //!
 //! # Invariants
 //!
 //! - An entry starts where its segment is already durable, or where an earlier entry ends. It never leaves a hole.
-//! - A frame is written only after the previous frame is durable.
+//! - A frame is written only after the previous frame is durable, and the inventory lists its file and topics.
 //! - A file is reused only after a durable frame has recorded that all its frames are retired.
 //! - After a failed write or sync, no further frame is written.
 //! - The journal is removed only after every segment that it covers is synced, sealed or deleted.
@@ -33,7 +33,9 @@
 
 mod content;
 mod directory;
+mod file;
 mod format;
+mod inventory;
 mod pacing;
 mod replay;
 mod shared;
@@ -42,5 +44,7 @@ mod writer;
 
 pub(crate) use content::{JournalContent, JournaledLog};
 pub(crate) use directory::{CLEAN_SHUTDOWN, JournalDirectory, LogId};
+pub(crate) use inventory::JournalScope;
+pub(crate) use replay::OnMissingFiles;
 pub(crate) use shared::{JournalContext, SharedJournal};
 pub(crate) use writer::LogOwner;

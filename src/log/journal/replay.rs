@@ -12,6 +12,26 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
+/// What a replay does if files that it needs are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnMissingFiles {
+    /// It keeps the journal for a later replay, because the files may come back.
+    Wait,
+    /// It restores what it can, and reports the rest as lost.
+    AcceptLoss,
+}
+
+impl OnMissingFiles {
+    /// Fails with `problem`, unless the loss is accepted.
+    fn fail_unless_accepted(self, problem: &str) -> io::Result<()> {
+        let advice = "put the files back and open the directory again, or repair it with the option to accept the loss";
+        match self {
+            OnMissingFiles::Wait => Err(io::Error::other(format!("{problem}; {advice}"))),
+            OnMissingFiles::AcceptLoss => Ok(()),
+        }
+    }
+}
+
 /// The result of replaying the entries of one log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReplayOutcome {
@@ -25,8 +45,12 @@ pub(crate) struct ReplayOutcome {
 impl JournaledLog<'_> {
     /// Appends the journaled batches that the segments in `dir` lack. They are durable on return. Valid batches are
     /// never overwritten, so the call can be repeated after an error or a crash.
-    pub(crate) fn replay(&self, disk: &dyn Disk, dir: &Path) -> io::Result<ReplayOutcome> {
+    pub(crate) fn replay(&self, disk: &dyn Disk, dir: &Path, on_missing: OnMissingFiles) -> io::Result<ReplayOutcome> {
         let (checkpoint, checkpoint_damage) = Checkpoint::load(disk, dir)?;
+        if checkpoint.is_none() && last_segment_base(disk, dir)?.is_none() {
+            on_missing
+                .fail_unless_accepted("the partition's directory has no log, so its device may not be mounted")?;
+        }
         // Segments that the checkpoint has passed are durable, and may since have been compacted or deleted.
         let is_needed = |entry: &&Entry<'_>| {
             checkpoint.is_none_or(|checkpoint| {
@@ -40,9 +64,7 @@ impl JournaledLog<'_> {
         // Without an intact checkpoint, any segment but the last may have been compacted or deleted.
         let writable_from = match checkpoint {
             Some(_) => 0,
-            None => {
-                disk.names(dir)?.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).max().unwrap_or(0)
-            }
+            None => last_segment_base(disk, dir)?.unwrap_or(0),
         };
         let mut outcome = ReplayOutcome::default();
         for entries in entries.chunk_by(|a, b| a.location.segment_base == b.location.segment_base) {
@@ -56,6 +78,9 @@ impl JournaledLog<'_> {
                 is_writable: writable_from <= base,
                 entries,
             };
+            if segment.is_writable && segment.lacks_durable_bytes(checkpointed.is_some(), self.may_lack_entries)? {
+                on_missing.fail_unless_accepted(&format!("the segment {base:020}.log is missing or was shortened"))?;
+            }
             let restored = segment.run()?;
             outcome.restored_bytes += restored.restored_bytes;
             outcome.first_unrestored_offset = outcome.first_unrestored_offset.or(restored.first_unrestored_offset);
@@ -63,6 +88,16 @@ impl JournaledLog<'_> {
         // A segment may be new or replaced, and a killed process may not have synced the name of the checkpoint.
         disk.sync_dir(dir, SyncPoint::ReplayedSegmentName)?;
         Ok(outcome)
+    }
+}
+
+fn last_segment_base(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Offset>> {
+    match disk.names(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(io::Error::other(
+            "the partition's directory is missing; restore it, or create an empty one and repair the data directory with \
+             the option to accept the loss",
+        )),
+        names => Ok(names?.iter().filter_map(|name| SegmentFile::Log.parse_base_offset(name)).max()),
     }
 }
 
@@ -79,6 +114,22 @@ struct SegmentReplay<'a> {
 }
 
 impl SegmentReplay<'_> {
+    /// Returns whether the file is missing or too short, in a way that no crash explains. Bytes that precede an entry and are in
+    /// no other entry were synced directly, unless the journal `may_lack_entries`.
+    fn lacks_durable_bytes(&self, is_in_checkpoint: bool, may_lack_entries: bool) -> io::Result<bool> {
+        let (mut durable_len, mut journaled_end) = (self.checkpointed_end.map_or(0, |end| end.file_pos), 0);
+        for Entry { location, end, .. } in self.entries.iter().filter(|_| !may_lack_entries) {
+            if journaled_end < location.start.file_pos {
+                durable_len = durable_len.max(location.start.file_pos);
+            }
+            journaled_end = journaled_end.max(end.file_pos);
+        }
+        match self.disk.entry(self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(is_in_checkpoint || durable_len > 0),
+            entry => Ok(entry?.len < u64::from(durable_len)),
+        }
+    }
+
     fn run(&self) -> io::Result<ReplayOutcome> {
         let first = self.entries.first().map(|entry| entry.location.start);
         match self.disk.entry(self.path) {

@@ -1,6 +1,6 @@
 //! The writing of one journal: copying batches into frames, syncing the frames, and retiring them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::io;
 
@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::directory::JournalDirectory;
 use super::format::{EntryLocation, FRAME_HEADER_LEN, FrameBuffer, Sequence, entry_len};
+use super::inventory::Inventory;
 use super::pacing::{self, SyncPacer};
 use super::space::{FramePosition, JournalSpace};
 use crate::clock::Stopwatch;
@@ -69,6 +70,10 @@ struct WriterState<O> {
     oldest_needed: Sequence,
     /// The segments with entries since the last retirement began, keyed by their address.
     covered: HashMap<usize, CoveredSegment<O>, foldhash::fast::RandomState>,
+    /// The topics that have had an entry.
+    topics: HashSet<Uuid, foldhash::fast::RandomState>,
+    /// The inventory entries that must be durable before the next frame is written.
+    unlisted: Vec<String>,
     /// Bytes of the entries since the last retirement began.
     unretired_bytes: usize,
     /// Whether entries are refused, because the journal is about to be removed.
@@ -124,6 +129,8 @@ impl<O: LogOwner> JournalWriter<O> {
             next_sequence: 0,
             oldest_needed: 0,
             covered: HashMap::default(),
+            topics: HashSet::default(),
+            unlisted: Vec::new(),
             unretired_bytes: 0,
             is_closed: false,
             pacer: SyncPacer::default(),
@@ -141,9 +148,15 @@ impl<O: LogOwner> JournalWriter<O> {
 
     /// Adds a file of `len` bytes. Only one thread at a time may call this or [`retire`](JournalWriter::retire).
     pub(super) fn add_file(&self, len: usize) -> io::Result<()> {
-        let number = self.state.lock().space.file_count();
+        let number = self.state.lock().space.file_count() as u32;
         let file = self.directory.add_file(number, len)?;
+        let entry = [Inventory::file_entry(number, len as u64)];
+        // The first frame lists its topic anyway, so the first file shares that sync. A frame also retries a failure.
+        let is_listed = number > 0 && self.directory.add_to_inventory(&entry).is_ok();
         let mut state = self.state.lock();
+        if !is_listed {
+            state.unlisted.extend(entry);
+        }
         state.files.push(file);
         state.space.add_file(len);
         Ok(())
@@ -216,13 +229,15 @@ impl<O: LogOwner> JournalWriter<O> {
         let (file, oldest_needed) = (state.files.get(position.file).cloned(), state.oldest_needed.min(sequence));
         let commits = state.pacer.on_sync_started();
         let previous = std::mem::take(&mut state.last_written);
+        let unlisted = std::mem::take(&mut state.unlisted);
         on_taken(sequence);
         drop(state);
+        let listed = if unlisted.is_empty() { Ok(()) } else { self.directory.add_to_inventory(&unlisted) };
         buffer.finish(self.id, sequence, oldest_needed);
         let first_block = (position.position / BLOCK_BYTES * BLOCK_BYTES) as u64;
         let watch = Stopwatch::start();
         let written = match file.zip(buffer.whole_blocks_after(&previous)) {
-            Some((file, blocks)) => file.write_at(blocks, first_block).map(|()| file),
+            Some((file, blocks)) => listed.and_then(|()| file.write_at(blocks, first_block)).map(|()| file),
             None => Err(io::Error::other("internal error: the frame has no valid position")),
         };
         let file = match written {
@@ -356,8 +371,12 @@ impl<O: LogOwner> WriterState<O> {
             return None;
         }
         self.unretired_bytes += len;
-        let new = || CoveredSegment { owner: Arc::downgrade(owner), segment: Arc::clone(&segment), end, sequence };
-        let covered = self.covered.entry(key).or_insert_with(new);
+        let covered = self.covered.entry(key).or_insert_with(|| {
+            if self.topics.insert(location.topic_id) {
+                self.unlisted.push(Inventory::topic_entry(location.topic_id));
+            }
+            CoveredSegment { owner: Arc::downgrade(owner), segment: Arc::clone(&segment), end, sequence }
+        });
         (covered.end, covered.sequence) = (end, sequence);
         Some(StagedBatches { log, segment, end, sequence })
     }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`recover`] | [`Log::open`](super::Log::open) and the scan from the recovery point |
 //! | [`decision`] | the classification of damage, shared with `verify` and `repair` |
+//! | [`missing_segments`], [`torn_write`] | damage that resembles compaction or a crash |
 //! | [`truncate`] | truncation after the last valid batch |
 //! | [`quarantine`] | the `.corrupt` files that preserve removed bytes |
 //! | [`preallocated_tail`] | trailing zeros, which are neither data nor damage |
@@ -12,6 +13,7 @@
 //! | [`after_kill`] | the fast path after a process kill, which trusts the page cache |
 //! | [`unverified_tail`] | the deferred check that the data trusted by that fast path is on disk |
 //! | [`report`] | what recovery found and changed |
+//! | [`losses`] | the record of possible losses, which outlives the report |
 //!
 //! # Invariants
 //!
@@ -27,11 +29,14 @@
 pub(super) mod after_kill;
 pub(super) mod decision;
 pub(super) mod device_cache;
+pub(super) mod losses;
+pub(super) mod missing_segments;
 mod preallocated_tail;
 pub(super) mod quarantine;
 pub(super) mod recover;
 pub(super) mod report;
 pub(super) mod stale_tail;
 pub(super) mod swap_files;
+pub(super) mod torn_write;
 mod truncate;
 pub(super) mod unverified_tail;

@@ -13,6 +13,7 @@
 //! | a segment that does not start where the previous one ends | removed from the log and quarantined | `on.corruption` |
 //! | the end of the log, without damage | the end of the log | `on.corruption` |
 //! | the first segment starts after the log start offset | - | `on.corruption`: the log start offset advances |
+//! | a [missing segment](super::missing_segments) | `on.corruption` | `on.corruption` |
 //! | the log ends below the log start offset | - | left unchanged, regardless of `on.corruption` |
 //!
 //! Zeros after the batches of a segment are a preallocated tail, and no data is missing, in two cases: the next segment
@@ -46,10 +47,13 @@ use std::path::{Path, PathBuf};
 
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
 use super::device_cache::open_with_cache_matching_device;
+use super::losses::LossRecorder;
+use super::missing_segments::{MissingSegment, apply_policy_to_missing_segments};
 use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
 use super::stale_tail::{erase_stale_bytes_left_by_old_release, truncate_txn_indexes};
 use super::swap_files::recover_interrupted_segment_swaps;
+use super::torn_write::has_unwritten_sector;
 use super::truncate::QuarantineScope;
 use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
 use crate::error::{Error, ErrorKind, Result};
@@ -88,14 +92,15 @@ impl Log {
     ///
     /// `Io` if a system call fails, and `CorruptRecord` if nothing readable is left.
     pub(crate) fn open(context: LogContext, last_shutdown: LastShutdown) -> Result<(Self, PartitionRecovery)> {
-        Log::open_with_fallback_checkpoint(context, last_shutdown, || None)
+        Log::open_with_fallback_checkpoint(context, last_shutdown, None, || None)
     }
 
     /// Like [`open`](Log::open), but if the log has no checkpoint file, calls `imported` to get one. It is built from
-    /// the offsets that the log's previous writer, such as a Kafka broker, recorded.
+    /// the offsets that the log's previous writer, such as a Kafka broker, recorded. Possible losses go to `losses`.
     pub(crate) fn open_with_fallback_checkpoint(
         mut context: LogContext,
         last_shutdown: LastShutdown,
+        losses: Option<LossRecorder<'_>>,
         imported: impl FnOnce() -> Option<Checkpoint>,
     ) -> Result<(Self, PartitionRecovery)> {
         let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
@@ -104,6 +109,13 @@ impl Log {
             .map_err(|error| io_error("read the checkpoint", error))?;
         let leftovers = recover_interrupted_segment_swaps(&context, &names, checkpoint, last_shutdown)?;
         if leftovers.count > 0 {
+            names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
+        }
+        let was_closed = last_shutdown == LastShutdown::Close;
+        let mut missing = MissingSegment::find_all(&*context.disk, &context.dir, &names, checkpoint, was_closed)
+            .map_err(|error| io_error("look for missing segments in", error))?;
+        let accepted = apply_policy_to_missing_segments(&context, checkpoint, &mut missing, losses)?;
+        if !accepted.is_empty() {
             names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         }
         let (epochs, damaged_epochs) = LeaderEpochs::load(&*context.disk, &context.dir)
@@ -119,6 +131,7 @@ impl Log {
         }
         let mut recovery = PartitionRecovery::new(&context.partition, found.len().max(1));
         (recovery.leftovers, recovery.damaged_files) = (leftovers.count, leftovers.quarantined);
+        recovery.damaged_files.extend(accepted);
         let own = checkpoint.filter(|_| damage.is_none());
         let checkpoint = checkpoint.or_else(|| {
             // Raise an imported log start offset to the first segment. A Kafka broker deletes segments before it
@@ -143,6 +156,7 @@ impl Log {
         let mut log_recovery = LogRecovery {
             context: &context,
             last_shutdown,
+            losses,
             checkpoint,
             epochs,
             recovery,
@@ -153,11 +167,11 @@ impl Log {
             was_closed_cleanly: true,
             is_checkpoint_stale: own.is_none(),
         };
-        let trusted = if last_shutdown == LastShutdown::Close {
-            log_recovery.open_active_segment_if_checkpoint_matches(last)?
-        } else {
-            None
-        };
+        for segment in &missing {
+            let end = segment.end.unwrap_or(segment.base);
+            log_recovery.record_damage(segment.base, end, &segment.path, 0, &segment.describe());
+        }
+        let trusted = if was_closed { log_recovery.open_active_segment_if_checkpoint_matches(last)? } else { None };
         if is_legacy && trusted.is_some() {
             erase_stale_bytes_left_by_old_release(&context, last.0);
         }
@@ -314,6 +328,7 @@ pub(in crate::log) struct LogRecovery<'a> {
     pub(in crate::log) context: &'a LogContext,
     pub(in crate::log) last_shutdown: LastShutdown,
     pub(in crate::log) checkpoint: Option<Checkpoint>,
+    losses: Option<LossRecorder<'a>>,
     epochs: LeaderEpochs,
     pub(in crate::log) recovery: PartitionRecovery,
     /// The damaged offset ranges that recovery did not truncate or repair.
@@ -543,6 +558,13 @@ impl LogRecovery<'_> {
             }
             RecoveryAction::Truncate => QuarantineScope::Nothing,
         };
+        let is_crash = DamageClassifier::is_truncated_on_open(found, location)
+            && (found != DamageKind::Damaged || self.may_end_in_torn_write(scanned)?);
+        if !is_crash {
+            let what =
+                format!("{reason}; the log was truncated, so the records from offset {} on are lost", end.offset);
+            self.record_loss(&scanned.segment_context.path(SegmentFile::Log), &what)?;
+        }
         let never_acknowledged = location == DamageLocation::AfterRecoveryPoint
             && found == DamageKind::Torn
             && self.context.config.get_durability() == Durability::Fsync;
@@ -554,6 +576,19 @@ impl LogRecovery<'_> {
         self.truncate_log(scanned, following, reason, keep)?;
         self.is_checkpoint_stale |= end.offset < self.classifier().checkpointed_end_offset();
         Ok(true)
+    }
+
+    /// Returns whether an interrupted write can explain the first invalid batch of `scanned`.
+    fn may_end_in_torn_write(&self, scanned: &ScannedSegment) -> Result<bool> {
+        let path = scanned.segment_context.path(SegmentFile::Log);
+        let file = self.context.disk.open(&path, OpenMode::Read);
+        file.and_then(|file| has_unwritten_sector(&*file, scanned.end()))
+            .map_err(|error| self.io_error("read the segment", &path, error))
+    }
+
+    fn record_loss(&self, file: &Path, what: &str) -> Result<()> {
+        let recorded = self.losses.map_or(Ok(()), |losses| losses.record(file, what));
+        recorded.map_err(|error| error.in_partition(&self.context.partition))
     }
 
     /// Durably starts a new leader epoch, so that consumers can detect that the offsets from `offset` on are reused.
@@ -589,6 +624,8 @@ impl LogRecovery<'_> {
                 self.context.config.get_on_corruption(),
             ) {
                 RecoveryAction::MoveStart => {
+                    let what = format!("the segments with the offsets {log_start} to {} are missing", first.base() - 1);
+                    self.record_loss(&self.context.dir, &what)?;
                     self.recovery.moved_start = Some((log_start, first.base()));
                     self.is_checkpoint_stale = true;
                     log_start = first.base();

@@ -12,7 +12,7 @@ use super::file::SimulatedFile;
 use super::hold::{Gate, Held};
 use super::state::DiskState;
 use crate::sync::{Arc, Mutex};
-use crate::sys::{Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
+use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 
 /// A disk that can compute what a power cut would leave. It works on real directories, which play the role of the page
 /// cache, and never performs a real sync. Clones share the same disk.
@@ -135,6 +135,31 @@ impl SimulatedDisk {
         Ok(())
     }
 
+    /// Makes every later attempt to open the file, or to list or enter the directory, fail with `EIO`. A file that replaces
+    /// it is not affected.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it does not exist.
+    pub fn make_unreadable(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        state.unreadable.insert(inode);
+        Ok(())
+    }
+
+    /// Makes every later read of the file's 4 KiB block with the byte `position` fail with `EIO`. Memory maps are not affected.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file does not exist.
+    pub fn add_bad_block(&self, path: impl AsRef<Path>, position: u64) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let (_, inode) = state.look_up(path.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        state.node(inode).ok_or(io::ErrorKind::NotFound)?.bad_blocks.push(position / BLOCK_BYTES as u64);
+        Ok(())
+    }
+
     /// Simulates another process that opens and syncs a file. That process consumes any earlier write-back error, so
     /// descriptors opened later do not see it.
     ///
@@ -234,16 +259,19 @@ impl Disk for SimulatedDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DiskEntry>> {
         self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_readable(dir)?;
         RealDisk::default().list(dir)
     }
 
     fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
         self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_readable(dir)?;
         RealDisk::default().names(dir)
     }
 
     fn entry(&self, path: &Path) -> io::Result<DiskEntry> {
         self.state.lock().check_faults(OperationKind::List).map_err(|failed| failed.error)?;
+        self.state.lock().check_readable(path.parent().unwrap_or(path))?;
         RealDisk::default().entry(path)
     }
 
@@ -251,6 +279,7 @@ impl Disk for SimulatedDisk {
         let mut state = self.state.lock();
         let kind = if mode == OpenMode::Create { OperationKind::Create } else { OperationKind::Open };
         state.check_faults(kind).map_err(|failed| failed.error)?;
+        state.check_readable(path)?;
         let known = state.look_up(path).map(|(_, inode)| inode);
         let entry_name = state.entry_name(path);
         let real_mode = if mode == OpenMode::Direct { OpenMode::Read } else { mode };

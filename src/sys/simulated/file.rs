@@ -11,7 +11,7 @@ use super::fault::OperationKind;
 use super::hold::Gate;
 use super::state::DiskState;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::sys::{DiskFile, SyncPoint};
+use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint};
 use crate::types::Timestamp;
 
 /// An open file of the simulated disk. Reads come from the real file. Writes go to the real file and into the change
@@ -121,6 +121,10 @@ impl DiskFile for SimulatedFile {
     fn read_at(&self, buffer: &mut [u8], pos: u64) -> io::Result<usize> {
         self.check_faults(OperationKind::Read)?;
         let mut state = self.state.lock();
+        let blocks = pos / BLOCK_BYTES as u64..(pos + buffer.len() as u64).div_ceil(BLOCK_BYTES as u64);
+        if state.node(self.inode).is_some_and(|node| node.bad_blocks.iter().any(|bad| blocks.contains(bad))) {
+            return Err(crate::sys::error_from_errno(EIO));
+        }
         if self.is_direct_io && !state.ignores_drop_cache {
             let written_back =
                 state.device.file(self.inode).map(|content| content.content_after_write_back()).unwrap_or_default();

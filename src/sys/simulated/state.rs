@@ -36,6 +36,8 @@ pub(super) struct DiskState {
     inodes: Vec<InodeState>,
     allocated_link_ids: usize,
     pub(super) faults: PendingFaults,
+    /// The files and directories that cannot be opened or listed.
+    pub(super) unreadable: BTreeSet<Inode>,
     pub(super) disabled_sync_points: BTreeSet<SyncPoint>,
     pub(super) sync_counts: BTreeMap<SyncPoint, usize>,
     pub(super) ignores_drop_cache: bool,
@@ -65,9 +67,12 @@ pub(super) struct InodeState {
     /// Whether a sync has reported the latest write-back error.
     pub(super) is_error_reported: bool,
     pub(super) is_mapped: bool,
+    /// The numbers of the blocks whose reads fail.
+    pub(super) bad_blocks: Vec<u64>,
     pub(super) modified: Timestamp,
 }
 
+const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 impl DiskState {
@@ -83,6 +88,7 @@ impl DiskState {
             tree: HashMap::new(),
             inodes: Vec::new(),
             allocated_link_ids: 0,
+            unreadable: BTreeSet::new(),
             faults: PendingFaults::default(),
             disabled_sync_points: BTreeSet::new(),
             sync_counts: BTreeMap::new(),
@@ -108,6 +114,15 @@ impl DiskState {
             return Err(InjectedFailure::killed());
         }
         if self.faults.is_empty() { Ok(()) } else { self.faults.check_operation(kind) }
+    }
+
+    /// Fails if `path` or a directory above it is unreadable.
+    pub(super) fn check_readable(&mut self, path: &Path) -> io::Result<()> {
+        let is_unreadable = !self.unreadable.is_empty()
+            && path
+                .ancestors()
+                .any(|path| self.look_up(path).is_some_and(|(_, inode)| self.unreadable.contains(&inode)));
+        if is_unreadable { Err(crate::sys::error_from_errno(EIO)) } else { Ok(()) }
     }
 
     /// Counts a sync request at `point`. Returns false if the test has disabled the syncs at that point.

@@ -149,6 +149,8 @@ sync_points! {
     DeferredJournal,
     /// Syncs the log ends that are kept for unavailable groups after a crash. Without it, those groups can skip records.
     RecoveredEnds,
+    /// Syncs the record of a possible loss before recovery removes the evidence. Without it, the loss can go unreported.
+    PossibleLoss,
 }
 
 impl std::fmt::Display for SyncPoint {

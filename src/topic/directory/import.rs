@@ -7,7 +7,7 @@ use uuid::Uuid;
 use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
-use super::topic_file_copy::infer_partition_count;
+use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::CHECKPOINT_FILE;
 use crate::segment::SegmentFile;
@@ -49,7 +49,11 @@ impl DirectoryLayout {
             id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
         };
         let id = existing.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
-        let config = imported_topic_config(name); // Kafka does not store topic settings in the log directory
+        // Kafka does not store topic settings in the log directory. Limits of retention are never inferred, because the copy
+        // may be outdated, or may have come with old records from another data directory.
+        let copy = read_topic_file_copy(&*self.disk, &self.dir, name).filter(|copy| copy.id == id);
+        let config =
+            copy.map_or_else(|| imported_topic_config(name), |copy| copy.config.retention(None).retention_bytes(None));
         Ok(Some(TopicFile {
             state: TopicState::Live,
             id,
@@ -81,7 +85,7 @@ impl DirectoryLayout {
             // Tell these leftovers from Kafka's directories, none of which has a thalweg checkpoint file. In an
             // interrupted creation, only the directory that was being created can lack that file. Any others come from
             // earlier attempts that completed the directory but failed to write the topic file.
-            lacking(CHECKPOINT_FILE) <= 1
+            lacking(CHECKPOINT_FILE) <= 1 && lacking(TOPIC_FILE_REDUNDANT_COPY) == existing.len()
         } else {
             // Earlier releases created the partition of a dead-letter topic before its topic file, so they can also
             // leave such a directory. A missing redundant copy of the topic file shows that the creation did not

@@ -1,4 +1,12 @@
 //! The replay of the journal that an earlier process has left, into the partitions of a data directory.
+//!
+//! | finding | action |
+//! |---|---|
+//! | A partition's files are missing or unreadable, or it lacks space. | Its replay is deferred, and it stays closed. |
+//! | A needed part of the journal is missing or unreadable. | The journal stays in place, and its topics stay closed. |
+//! | Frames or batches are corrupt, or the whole journal was deleted. | The rest is restored, and the loss is recorded. |
+//!
+//! Files can come back, so only a repair that accepts the loss treats the first two cases like the third.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -10,29 +18,33 @@ use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION};
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::read_topic_file_copy;
-use crate::error::{Error, Result};
-use crate::log::{DamagedFile, JournalContent, JournalDirectory, JournaledLog, Log, LogId};
+use crate::error::{Error, ErrorKind, Result};
+use crate::log::{DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles};
 use crate::sync::Arc;
-use crate::sys::{Disk, DiskSpaceReserve, RunningMarker};
-use crate::topic::topic_name::check_topic_name;
-use crate::types::{Offset, TopicPartition};
+use crate::sys::{Disk, DiskSpaceReserve};
+use crate::topic::topic_name::{check_topic_name, parse_partition_dir};
+use crate::types::{Timestamp, TopicPartition};
 
 /// A damaged journal usually affects all its partitions alike, so a report names only the first few problems.
 const PROBLEMS_SHOWN_MAX: usize = 3;
 
 /// The report for a journal that [is lost](JournalDirectory::is_lost).
-pub(crate) const LOST_JOURNAL_MESSAGE: &str = "the journal or its file version-* was deleted before the journal was \
-    replayed; acknowledged records may be lost, so restore a backup or send them again";
+pub(crate) const LOST_JOURNAL_MESSAGE: &str = "the journal's files were deleted before the journal was replayed; \
+    acknowledged records may be lost, so restore a backup or send them again";
 
 /// The result of [`replay_journals`].
 #[derive(Debug, Default)]
 pub(crate) struct JournalReplay {
     /// Bytes of record batches that the segments lacked.
     pub(crate) restored_bytes: u64,
+    /// Bytes of last writes that were discarded, because they are incomplete.
+    pub(crate) torn_bytes: u64,
     /// The journals that could not restore all acknowledged records.
     pub(crate) damaged: Vec<DamagedFile>,
-    /// The partitions whose replay has failed and was deferred to the next open. They must not be opened or changed.
+    /// The partitions whose replay was deferred to the next open. They must not be opened or changed.
     pub(crate) deferred: HashMap<TopicPartition, Error>,
+    /// The errors of the journals that stay in place as a whole. If there is one, no new journal may be created.
+    pub(crate) unavailable: Vec<Error>,
 }
 
 /// Restores the batches that only a journal has, and removes the journals. The caller must have locked the directory, and
@@ -40,81 +52,133 @@ pub(crate) struct JournalReplay {
 ///
 /// # Errors
 ///
-/// An I/O error of a journal itself, or `Storage` if it has an unknown format. The call can then be repeated.
-pub(crate) fn replay_journals(disk: &Arc<dyn Disk>, dir: &Path, reserve: &DiskSpaceReserve) -> Result<JournalReplay> {
-    let mut replay = JournalReplay::default();
-    let last = JournalDirectory::new(Arc::clone(disk), dir);
-    if last.is_lost().map_err(|error| Error::io("look for a journal in", dir, error))? {
-        let kept = reserve.retry_io_releasing_space(|| last.quarantine());
-        let path = kept.map_err(|error| Error::io("quarantine the journal", last.path(), error))?;
-        replay.report_damage(DamagedFile::new(path, LOST_JOURNAL_MESSAGE));
+/// An I/O error from changing a journal, or `Storage` if it has an unknown format. The call can then be repeated.
+pub(crate) fn replay_journals(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    reserve: &DiskSpaceReserve,
+    on_missing_files: OnMissingFiles,
+    now: Timestamp,
+) -> Result<JournalReplay> {
+    let mut replayer =
+        Replayer { disk: &**disk, dir, reserve, on_missing_files, now, result: JournalReplay::default() };
+    let (last, mut journals) = (JournalDirectory::new(Arc::clone(disk), dir), JournalDirectory::find_all(disk, dir)?);
+    if journals.is_empty() {
+        journals.push(last); // it may have been deleted
     }
-    for journal in JournalDirectory::find_all(disk, dir)? {
-        replay.replay(&journal, &**disk, dir, reserve)?;
+    for journal in journals {
+        match replayer.replay(&journal) {
+            Err(error) if *error.kind() == ErrorKind::StorageFull => replayer.leave_in_place(&journal, error)?,
+            replayed => replayed?,
+        }
     }
-    Ok(replay)
+    Ok(replayer.result)
 }
 
-impl JournalReplay {
-    fn replay(
-        &mut self,
-        journal: &JournalDirectory,
-        disk: &dyn Disk,
-        dir: &Path,
-        reserve: &DiskSpaceReserve,
-    ) -> Result<()> {
-        let content = JournalContent::read(journal)?;
-        let mut problems: Vec<_> = content.iter().filter_map(JournalContent::damage).collect();
-        let mut deferred = BTreeSet::new();
-        if let Some(content) = &content {
-            content.remove_unneeded_files(journal);
+struct Replayer<'a> {
+    disk: &'a dyn Disk,
+    dir: &'a Path,
+    reserve: &'a DiskSpaceReserve,
+    on_missing_files: OnMissingFiles,
+    now: Timestamp,
+    result: JournalReplay,
+}
+
+impl Replayer<'_> {
+    fn replay(&mut self, journal: &JournalDirectory) -> Result<()> {
+        let io_error = |operation, error| Error::io(operation, journal.path(), error);
+        let Some(content) = JournalContent::read(journal)? else {
+            if journal.is_lost().map_err(|error| io_error("look for the journal", error))? {
+                return self.quarantine(journal, LOST_JOURNAL_MESSAGE);
+            }
+            return journal.remove().map_err(|error| io_error("remove the journal", error));
+        };
+        if let Some(problem) = content.missing_part().filter(|_| self.on_missing_files == OnMissingFiles::Wait) {
+            let reason = format!(
+                "{problem}; the journal may have acknowledged records there, so its topics stay closed: restore it and open \
+                 the directory again, or repair the directory with the option to accept the loss"
+            );
+            return self.leave_in_place(journal, Error::storage(reason).at_file(journal.path()));
         }
-        for log in content.iter().flat_map(JournalContent::logs) {
+        let (mut problems, mut deferred) = (Vec::from_iter(content.damage()), BTreeSet::new());
+        content.remove_unneeded_files(journal);
+        self.result.torn_bytes += content.torn_bytes();
+        let Replayer { disk, dir, on_missing_files, .. } = *self;
+        for log in content.logs() {
             let name = &log.partition;
-            let replay = || locate(disk, dir, &log)?.map(|partition_dir| log.replay(disk, &partition_dir)).transpose();
-            match reserve.retry_io_releasing_up_to_half(replay) {
+            let replay = || locate(disk, dir, &log)?.map(|dir| log.replay(disk, &dir, on_missing_files)).transpose();
+            match self.reserve.retry_io_releasing_up_to_half(replay) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => {
-                    self.restored_bytes += outcome.restored_bytes;
+                    self.result.restored_bytes += outcome.restored_bytes;
                     problems.extend(outcome.first_unrestored_offset.map(|offset| {
                         format!("the journal's records of {name} from offset {offset} on could not be restored")
                     }));
                 }
                 Err(error) => {
                     let error = Error::io("replay the journal into", &dir.join(name.to_string()), error);
-                    self.deferred.insert(name.clone(), error.in_partition(name));
+                    self.result.deferred.insert(name.clone(), error.in_partition(name));
                     deferred.insert(log.id());
                 }
             }
         }
-        let io_error = |operation, error| Error::io(operation, journal.path(), error);
-        let mut path = journal.path().to_owned();
-        if !deferred.is_empty() {
-            let outcome = reserve.retry_io_releasing_space(|| journal.defer(&deferred));
-            outcome.map_err(|error| io_error("defer the replay of the journal", error))?;
-        } else if problems.is_empty() {
-            journal.remove().map_err(|error| io_error("remove the journal", error))?;
-        } else {
-            let kept = reserve.retry_io_releasing_space(|| journal.quarantine());
-            path = kept.map_err(|error| io_error("quarantine the journal", error))?;
+        match (describe_loss(problems), deferred.is_empty()) {
+            (None, true) => journal.remove().map_err(|error| io_error("remove the journal", error)),
+            (Some(loss), true) => self.quarantine(journal, &loss),
+            (loss, false) => {
+                loss.map_or(Ok(()), |loss| self.record_loss(journal, &loss))?;
+                let outcome = self.reserve.retry_io_releasing_space(|| journal.defer(&deferred));
+                outcome.map_err(|error| io_error("defer the replay of the journal", error))
+            }
         }
-        if !problems.is_empty() {
-            let more =
-                problems.len().checked_sub(PROBLEMS_SHOWN_MAX + 1).map(|count| format!("and {} more", count + 1));
-            let shown: Vec<_> = problems.into_iter().take(PROBLEMS_SHOWN_MAX).chain(more).collect();
-            let what = format!(
-                "{}; acknowledged records may be lost, so restore a backup or send them again, and then delete the journal",
-                shown.join("; ")
-            );
-            self.report_damage(DamagedFile::new(path, what));
+    }
+
+    fn record_loss(&mut self, journal: &JournalDirectory, what: &str) -> Result<()> {
+        let Replayer { disk, dir, reserve, now, .. } = *self;
+        LossRecorder { disk, dir, reserve, now }.record(journal.path(), what)?;
+        self.result.damaged.push(DamagedFile::new(journal.path().to_owned(), what));
+        Ok(())
+    }
+
+    /// Records the loss, and then sets the journal aside.
+    fn quarantine(&mut self, journal: &JournalDirectory, loss: &str) -> Result<()> {
+        self.record_loss(journal, loss)?;
+        let kept = self.reserve.retry_io_releasing_space(|| journal.quarantine());
+        let kept = kept.map_err(|error| Error::io("quarantine the journal", journal.path(), error))?;
+        if let Some(damaged) = self.result.damaged.last_mut() {
+            damaged.file = kept;
         }
         Ok(())
     }
 
-    fn report_damage(&mut self, damaged: DamagedFile) {
-        tracing::error!("{damaged}");
-        self.damaged.push(damaged);
+    /// Keeps every partition closed that the journal may have records of, so that a later open can replay all of it.
+    fn leave_in_place(&mut self, journal: &JournalDirectory, error: Error) -> Result<()> {
+        let (scope, mut topic_ids) = (journal.scope(), HashMap::<&str, Option<Uuid>>::new());
+        let names = self.disk.names(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+        for (topic, number) in names.iter().filter_map(|name| parse_partition_dir(name)) {
+            let read_id = || {
+                let text = read_text(self.disk, &topic_file_path(self.dir, topic)).ok()?;
+                Some(TopicFile::from_text(&text).ok()?.id)
+            };
+            if topic_ids.entry(topic).or_insert_with(read_id).is_none_or(|id| scope.contains((id, number))) {
+                let name = TopicPartition::new(topic, number);
+                self.result.deferred.insert(name.clone(), error.clone().in_partition(&name));
+            }
+        }
+        self.result.unavailable.push(error);
+        Ok(())
     }
+}
+
+fn describe_loss(problems: Vec<String>) -> Option<String> {
+    let more = problems.len().checked_sub(PROBLEMS_SHOWN_MAX + 1).map(|count| format!("and {} more", count + 1));
+    let shown: Vec<_> = problems.into_iter().take(PROBLEMS_SHOWN_MAX).chain(more).collect();
+    let advice = "acknowledged records may be lost, so restore a backup or send them again";
+    (!shown.is_empty()).then(|| format!("{}; {advice}", shown.join("; ")))
+}
+
+fn topic_file_path(dir: &Path, topic: &str) -> PathBuf {
+    dir.join(format!("{topic}{TOPIC_FILE_EXTENSION}"))
 }
 
 /// Returns the directory of a journaled log, or `None` if its topic was deleted. The name may then belong to a new topic.
@@ -128,7 +192,7 @@ fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Opt
         text => text.map(Some),
     };
     let partition_dir = dir.join(log.partition.to_string());
-    let text = read(dir.join(format!("{topic}{TOPIC_FILE_EXTENSION}")))?;
+    let text = read(topic_file_path(dir, topic))?;
     let file = text
         .as_ref()
         .and_then(|text| TopicFile::from_text(text).ok().or_else(|| read_topic_file_copy(disk, dir, topic)));
@@ -143,66 +207,4 @@ fn locate(disk: &dyn Disk, dir: &Path, log: &JournaledLog<'_>) -> io::Result<Opt
         _ => id_in_directory == Some(log.topic_id),
     };
     Ok(exists.then_some(partition_dir))
-}
-
-/// The offsets up to which the logs of a directory must reach according to its journal. A read-only broker cannot replay
-/// the journal, so it uses them to refuse a partition that lacks acknowledged records.
-#[derive(Debug, Default)]
-pub(crate) struct JournaledEnds {
-    /// For each log, its journaled end offset, and the journal with its id.
-    ends: HashMap<LogId, (Offset, JournalDirectory, u64)>,
-    /// The location of a journal that was deleted before its replay. Any log may lack records then.
-    lost: Option<JournalDirectory>,
-}
-
-impl JournaledEnds {
-    /// Reads the journals, unless the page cache is known to hold everything that they cover.
-    pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self> {
-        if RunningMarker::is_page_cache_intact(&**disk, dir) {
-            return Ok(JournaledEnds::default());
-        }
-        let (mut ends, last) = (HashMap::new(), JournalDirectory::new(Arc::clone(disk), dir));
-        let lost = is_lost(&last)?.then_some(last);
-        for journal in JournalDirectory::find_all(disk, dir)? {
-            let content = match JournalContent::read(&journal) {
-                Err(error) if error.is_not_found() => None, // the owner has just removed it
-                content => content?,
-            };
-            let Some(content) = content else { continue };
-            ends.extend(content.logs().iter().map(|log| (log.id(), (log.end_offset(), journal.clone(), content.id()))));
-        }
-        Ok(JournaledEnds { ends, lost })
-    }
-
-    /// Fails if the journal has records beyond the end of `log` or is lost, and no broker has dealt with that since.
-    pub(super) fn check_log_is_complete(&self, log: &Log, topic_id: Uuid) -> Result<()> {
-        // Check again, because a running owner can remove its journal between the two steps of one check.
-        if let Some(journal) = &self.lost
-            && is_lost(journal)?
-        {
-            let reason = format!(
-                "{LOST_JOURNAL_MESSAGE}; to read the remaining ones, open the directory with a broker or repair it"
-            );
-            return Err(Error::storage(reason).at_file(journal.path()).in_partition(log.partition()));
-        }
-        let Some((end, directory, id)) = self.ends.get(&(topic_id, log.partition().partition())) else { return Ok(()) };
-        if *end <= log.log_end() || !directory.contains(*id) {
-            return Ok(());
-        }
-        let reason = format!(
-            "after a crash, the records from offset {} to {} are only in the journal; to restore them, open the \
-             directory with a broker or repair it",
-            log.log_end(),
-            end - 1
-        );
-        Err(Error::storage(reason).at_file(directory.path()).in_partition(log.partition()))
-    }
-}
-
-/// Like [`JournalDirectory::is_lost`], for a reader beside an owner that may be removing its journal.
-fn is_lost(journal: &JournalDirectory) -> Result<bool> {
-    match journal.is_lost() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        is_lost => is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error)),
-    }
 }

@@ -11,7 +11,7 @@ use super::file_names::{
     LEADER_EPOCH_FILE, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
     TOPIC_FILE_REDUNDANT_COPY,
 };
-use super::journal_replay::JournaledEnds;
+use super::journaled_ends::JournaledEnds;
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{read_topic_file_copy, topic_file_copy_path};

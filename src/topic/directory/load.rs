@@ -14,7 +14,7 @@ use super::report::RecoveryReport;
 use super::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata};
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
-use crate::log::{Checkpoint, DamagedFile, LastShutdown, Log};
+use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, LossRecorder, PossibleLoss};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
 use crate::sys::{DiskEntry, write_redundant_copy};
@@ -23,6 +23,9 @@ use crate::topic::topic_map::TopicMap;
 use crate::topic::topic_name::{is_deleted_dir, is_kafka_future_or_stray_dir, parse_deleted_partition_dir};
 use crate::topic::topics::PendingDeletion;
 use crate::types::TopicPartition;
+
+pub(super) const MISSING_DIRECTORY_MESSAGE: &str =
+    "the directory of the partition is missing: restore it, or its records are lost";
 
 /// The state and the results of loading a data directory's topics.
 pub(in crate::topic) struct TopicLoader<'a> {
@@ -69,6 +72,8 @@ impl<'a> TopicLoader<'a> {
             report: RecoveryReport {
                 replayed_bytes: replay.restored_bytes,
                 is_journal_damaged: !replay.damaged.is_empty(),
+                torn_journal_bytes: replay.torn_bytes,
+                failed: replay.unavailable,
                 damaged_files: replay.damaged,
                 ..RecoveryReport::default()
             },
@@ -90,7 +95,17 @@ impl<'a> TopicLoader<'a> {
             let opened = loader.open_without_topic_file(name, &existing);
             loader.record_result(name, opened);
         }
+        loader.report_possible_losses();
         Ok(loader)
+    }
+
+    fn report_possible_losses(&mut self) {
+        self.report.possible_losses = PossibleLoss::read_all(&*self.layout.disk, &self.layout.dir);
+        for loss in &self.report.possible_losses {
+            tracing::error!("a possible loss is on record in {}: {loss}", self.layout.dir.display());
+            self.report.is_journal_damaged |= loss.file.to_str().is_some_and(JournalDirectory::is_journal_name);
+        }
+        self.report.is_journal_damaged |= matches!(&self.report.possible_losses[..], [only] if only.found_at.is_none());
     }
 
     fn record_result(&mut self, name: &str, opened: Result<Option<Topic>>) {
@@ -305,15 +320,21 @@ impl<'a> TopicLoader<'a> {
         let missing =
             |reason: &str| Err(Error::storage(reason.to_owned()).at_file(&log_context.dir).in_partition(partition));
         let opened = if !exists {
-            missing("the directory of the partition is missing: restore it, or its records are lost")
+            missing(MISSING_DIRECTORY_MESSAGE)
         } else if let Some(error) = self.deferred_replays.remove(partition) {
             Err(error)
         } else if origin == TopicOrigin::Native && self.has_lost_segments_and_checkpoint(partition) {
             missing("all segments of the partition are missing: restore them, or their records are lost")
         } else {
-            let TopicLoader { layout: DirectoryLayout { disk, dir, .. }, kafka_checkpoints, report, .. } = self;
+            let TopicLoader {
+                layout: DirectoryLayout { disk, dir, disk_space_reserve: reserve, clock, .. },
+                kafka_checkpoints,
+                report,
+                ..
+            } = self;
             let load = || KafkaCheckpoints::load(&**disk, dir, &mut report.damaged_files);
-            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, || {
+            let losses = LossRecorder { disk: &**disk, dir, reserve, now: clock.now() };
+            Log::open_with_fallback_checkpoint(log_context, self.previous_exit, Some(losses), || {
                 kafka_checkpoints.get_or_insert_with(load).for_partition(partition)
             })
         };

@@ -5,6 +5,7 @@
 //! | [`file_names`], [`topic_file`], [`topic_file_copy`], [`small_file`] | names and formats |
 //! | [`layout`], [`new_partitions`] | the file operations of topic changes |
 //! | [`lock`], [`load`], [`report`] | opening a directory |
+//! | [`journal_replay`], [`journaled_ends`] | the journal of an earlier process |
 //! | [`import`], [`kafka_checkpoints`] | logs without a topic file, such as Kafka's |
 //! | [`read_only`], [`backup`] | reading and copying a directory that is in use |
 //!
@@ -24,6 +25,7 @@ pub(super) mod backup;
 pub(super) mod file_names;
 pub(super) mod import;
 pub(super) mod journal_replay;
+pub(super) mod journaled_ends;
 mod kafka_checkpoints;
 pub(super) mod layout;
 pub(super) mod load;

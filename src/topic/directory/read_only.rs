@@ -11,6 +11,7 @@ use super::file_names::topic_name_from_file_name;
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
+use super::load::MISSING_DIRECTORY_MESSAGE;
 use super::topic_file::{TopicFile, TopicState};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
@@ -54,7 +55,14 @@ impl DirectoryLayout {
         if !file.has_partition_directory(name.partition()) {
             return Ok(self.partition_without_directory(name, &file));
         }
-        let log = Log::open_read_only(self.log_context(name, &file.config))?;
+        let log = Log::open_read_only(self.log_context(name, &file.config)).map_err(|error| {
+            // A deletion changes the topic file before it removes any directory.
+            let is_missing = matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. })
+                && self.find_topic(name.topic()).is_ok_and(|topic| topic.file.id == file.id);
+            let missing =
+                || Error::storage(MISSING_DIRECTORY_MESSAGE).at_file(&self.partition_dir(name)).in_partition(name);
+            if is_missing { missing() } else { error }
+        })?;
         self.journaled_ends.check_log_is_complete(&log, file.id)?;
         if !has_file
             && let Some(known) = KafkaCheckpoints::load(&*self.disk, &self.dir, &mut Vec::new()).for_partition(name)

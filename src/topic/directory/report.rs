@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::log::{DamagedFile, PartitionRecovery};
+use crate::log::{DamagedFile, PartitionRecovery, PossibleLoss};
 
 /// The result of opening and recovering a data directory. `Display` prints a short summary.
 #[derive(Clone, Debug, Default)]
@@ -35,9 +35,14 @@ pub struct RecoveryReport {
     pub clamped_offsets: usize,
     /// Bytes of record batches that were missing from segments after a crash, and were restored from the journal.
     pub replayed_bytes: u64,
-    /// Whether this open found a journal damaged or deleted, so that acknowledged records may be lost.
-    /// [`damaged_files`](RecoveryReport::damaged_files) has the details. Later opens do not report it again.
+    /// Bytes of the journal's last write that were discarded, because a crash seems to have interrupted it.
+    pub torn_journal_bytes: u64,
+    /// Whether [`possible_losses`](RecoveryReport::possible_losses) includes a damaged or deleted journal, or may include one
+    /// because none of the record can be read.
     pub is_journal_damaged: bool,
+    /// The possible losses of acknowledged records that this or an earlier recovery has found, oldest first. Every open reports
+    /// them until they are [cleared](crate::admin::clear_possible_losses).
+    pub possible_losses: Vec<PossibleLoss>,
 }
 
 impl RecoveryReport {
@@ -46,7 +51,7 @@ impl RecoveryReport {
         self.partitions.iter().map(|partition| partition.scanned_bytes).sum()
     }
 
-    /// Returns whether every partition was opened, none is corrupt, and no journal was damaged. Data that recovery
+    /// Returns whether every partition was opened, none is corrupt, and no damaged journal is on record. Data that recovery
     /// truncated does not count as corruption.
     pub fn is_whole(&self) -> bool {
         !self.is_journal_damaged && self.are_partitions_whole()
@@ -114,6 +119,16 @@ impl fmt::Display for RecoveryReport {
         }
         if self.replayed_bytes > 0 {
             write!(f, "\n  {} bytes restored from the journal", self.replayed_bytes)?;
+        }
+        if self.torn_journal_bytes > 0 {
+            write!(
+                f,
+                "\n  discarded an incomplete write of {} bytes at the end of the journal",
+                self.torn_journal_bytes
+            )?;
+        }
+        for loss in &self.possible_losses {
+            write!(f, "\n  possible loss, on record until it is cleared: {loss}")?;
         }
         if self.clamped_offsets > 0 {
             write!(f, "\n  {} committed offsets lowered to the end of their partitions", self.clamped_offsets)?;

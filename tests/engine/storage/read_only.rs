@@ -125,8 +125,10 @@ fn read_only_open_rejects_non_data_directory() {
 fn partially_written_batch_is_invisible_to_read_only_broker() {
     let store = TestDir::new();
     let broker = store.open_with_topic(1, no_fsync());
+    let checkpoint = std::fs::read(store.file("thalweg-checkpoint")).unwrap();
     send_each(&broker, (0..3).map(value));
     broker.close().unwrap();
+    std::fs::write(store.file("thalweg-checkpoint"), checkpoint).unwrap(); // it never covers a write in progress
     let path = store.file("00000000000000000000.log");
     let whole = std::fs::read(&path).unwrap();
     let batch = 12 + u32::from_be_bytes(whole[8..12].try_into().unwrap()) as usize;

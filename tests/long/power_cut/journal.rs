@@ -198,7 +198,7 @@ fn negative_control_omitting_any_journal_sync_is_detected() {
 }
 
 #[test]
-fn deleted_journal_or_marker_is_reported() {
+fn deleted_or_emptied_journal_is_reported() {
     for deletes_all in [true, false] {
         let (mut scenario, mut acknowledged) = (Scenario::begin(None), Acknowledged::default());
         create_topic(&mut scenario, TopicConfig::new());
@@ -206,11 +206,9 @@ fn deleted_journal_or_marker_is_reported() {
         (0..2).for_each(|partition| acknowledged.send(&scenario, &broker, partition, 100));
         let scenario = cut_power(scenario, broker, None);
         let journal = scenario.data.join(JOURNAL);
-        if deletes_all {
-            std::fs::remove_dir_all(&journal).unwrap();
-        } else {
-            let mut files = std::fs::read_dir(&journal).unwrap().map(|entry| entry.unwrap().path());
-            std::fs::remove_file(files.find(|file| file.to_str().unwrap().contains("version-")).unwrap()).unwrap();
+        std::fs::remove_dir_all(&journal).unwrap();
+        if !deletes_all {
+            std::fs::create_dir(&journal).unwrap();
         }
         let found = thalweg::verify(&scenario.data).unwrap();
         assert_eq!(found.worst(), Some(thalweg::Severity::Error), "{found}");
@@ -222,9 +220,8 @@ fn deleted_journal_or_marker_is_reported() {
         assert!(!broker.recovery().is_whole());
         let damaged = &broker.recovery().damaged_files;
         assert!(damaged[0].what.contains("deleted before the journal was replayed"), "{damaged:?}");
-        assert_eq!(damaged[0].file.join("0").exists(), !deletes_all, "the remaining files are kept");
         broker.close().unwrap();
-        assert!(Broker::open(&scenario.data).unwrap().recovery().damaged_files.is_empty());
+        assert_eq!(Broker::open(&scenario.data).unwrap().recovery().possible_losses.len(), 1);
     }
 }
 
@@ -244,6 +241,8 @@ fn deferred_journal_without_its_list_of_partitions_is_reported_and_kept() {
         paths.find(|path| path.to_str().unwrap().ends_with(suffix)).unwrap()
     };
     std::fs::remove_file(find(&find(&scenario.data, ".deferred"), "_1")).unwrap();
+    assert!(thalweg::verify(&scenario.data).unwrap().worst() < Some(thalweg::Severity::Error), "one entry is enough");
+    std::fs::remove_file(find(&find(&scenario.data, ".deferred"), "_1.copy")).unwrap();
     assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(thalweg::Severity::Error));
     let broker = Broker::open(&scenario.data).unwrap();
     assert!(broker.recovery().is_journal_damaged, "{}", broker.recovery());

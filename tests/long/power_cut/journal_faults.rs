@@ -210,12 +210,12 @@ fn journal_counts_toward_the_store_limit() {
 }
 
 #[test]
-fn corrupt_last_frame_is_a_torn_write() {
+fn corrupt_last_frame_within_one_sector_is_reported() {
     let scenario = crashed();
     corrupt_journaled_value(&scenario, "six");
     let broker = scenario.open();
     assert_eq!(values(&broker, "t", 0), ["one", "two"]);
-    assert!(journal_damage(&broker).is_none());
+    assert!(journal_damage(&broker).is_some());
 }
 
 /// Defends D6.
@@ -306,5 +306,5 @@ fn journal_with_a_wrong_marker_or_a_truncated_file_is_not_dropped_silently() {
 
     let scenario = crashed();
     fs::File::options().write(true).open(scenario.data.join(JOURNAL).join("0")).unwrap().set_len(220).unwrap();
-    assert!(journal_damage(&scenario.open()).is_some());
+    assert!(scenario.open().recovery().failed[0].to_string().contains("file 0 has only 220 bytes"));
 }

@@ -31,6 +31,7 @@ mod metadata_files;
 mod model;
 mod negative_controls;
 mod parallel_files;
+mod possible_losses;
 mod random;
 mod removed_segments;
 mod scenario;

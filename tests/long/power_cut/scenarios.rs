@@ -52,6 +52,7 @@ pub(crate) const SCENARIOS: &[(ScenarioFn, &[SyncPoint])] = &[
         journal_life,
         &[SyncPoint::Journal, SyncPoint::JournalName, SyncPoint::JournaledSegment, SyncPoint::JournalRemoved],
     ),
+    (crate::possible_losses::loss_is_recorded, &[SyncPoint::PossibleLoss]),
     (deferred_replay, &[SyncPoint::DeferredJournal]),
     (journal_replay, &[SyncPoint::ReplayedSegment, SyncPoint::ReplayedSegmentName]),
 ];
@@ -404,8 +405,8 @@ fn truncate_in_place_on_full_disk(skipped_sync: Option<SyncPoint>) -> Result<(),
     assert_eq!(content.len(), 3 * SECTOR);
     content[2 * SECTOR - 9] ^= 1;
     fs::write(&file, &content).unwrap();
-    // Let the epoch file and the `.corrupt` file be created, and fail the segment's copy.
-    scenario.disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).after(2));
+    // Let the record of the loss, the epoch file and the `.corrupt` file be created, and fail the segment's copy.
+    scenario.disk.fail(Fault::of(OperationKind::Create).errno(ENOSPC).after(3));
     let broker = scenario.open();
     assert!(scenario.disk.count(SyncPoint::CutSegment) > 0, "the segment should have been truncated in place");
     send(&broker, &value("d"))?;

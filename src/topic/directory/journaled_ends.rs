@@ -1,0 +1,102 @@
+//! The check by which a read-only broker, which cannot replay a journal, refuses the partitions that need a replay.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use uuid::Uuid;
+
+use super::journal_replay::LOST_JOURNAL_MESSAGE;
+use crate::error::{Error, Result};
+use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
+use crate::sync::Arc;
+use crate::sys::{Disk, RunningMarker};
+use crate::types::Offset;
+
+/// The offsets up to which the logs of a directory must reach according to its journals.
+#[derive(Debug, Default)]
+pub(crate) struct JournaledEnds {
+    /// For each log, its journaled end offset, and the journal with its id.
+    ends: HashMap<LogId, (Offset, JournalDirectory, u64)>,
+    /// The journals that cannot be read completely, so that the ends of their logs are unknown.
+    incomplete: Vec<IncompleteJournal>,
+    /// The location of a journal that was deleted before its replay. Any log may lack records then.
+    lost: Option<JournalDirectory>,
+}
+
+#[derive(Debug)]
+struct IncompleteJournal {
+    directory: JournalDirectory,
+    id: Option<u64>,
+    scope: JournalScope,
+    problem: String,
+}
+
+impl JournaledEnds {
+    /// Reads the journals, unless the page cache is known to hold everything that they cover.
+    pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self> {
+        let mut found = JournaledEnds::default();
+        if RunningMarker::is_page_cache_intact(&**disk, dir) {
+            return Ok(found);
+        }
+        let last = JournalDirectory::new(Arc::clone(disk), dir);
+        // A journal that cannot be listed is found below.
+        found.lost = last.is_lost().unwrap_or(false).then_some(last);
+        for journal in JournalDirectory::find_all(disk, dir)? {
+            let Some(content) = JournalContent::read(&journal)? else { continue };
+            if let Some(id) = content.id() {
+                found.ends.extend(content.logs().iter().map(|log| (log.id(), (log.end_offset(), journal.clone(), id))));
+            }
+            // A journal that its owner is writing or removing can seem damaged, but not twice in the same state.
+            if let Some(problem) = content.damage()
+                && JournalContent::read(&journal)?.is_some_and(|again| again.is_same_state(&content))
+            {
+                let (id, scope) = (content.id(), journal.scope());
+                found.incomplete.push(IncompleteJournal { directory: journal, id, scope, problem });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails if a journal has or may have records beyond the end of `log`, and no broker has dealt with that since.
+    pub(super) fn check_log_is_complete(&self, log: &Log, topic_id: Uuid) -> Result<()> {
+        let log_id = (topic_id, log.partition().partition());
+        let refuse = |journal: &JournalDirectory, reason: String| {
+            let reason = format!("{reason}, open the directory with a broker or repair it");
+            Err(Error::storage(reason).at_file(journal.path()).in_partition(log.partition()))
+        };
+        // Check again, because a running owner can remove its journal between the two steps of one check.
+        if let Some(journal) = &self.lost
+            && is_lost(journal)?
+        {
+            return refuse(journal, format!("{LOST_JOURNAL_MESSAGE}; to read the remaining ones"));
+        }
+        for IncompleteJournal { directory, id, scope, problem } in &self.incomplete {
+            let remains = || id.map_or_else(|| directory.is_unidentified(), |id| directory.contains(id));
+            if scope.contains(log_id) && remains() {
+                return refuse(
+                    directory,
+                    format!("{problem}, so the partition may lack its newest records; to find out"),
+                );
+            }
+        }
+        match self.ends.get(&log_id) {
+            Some((end, journal, id)) if log.log_end() < *end && journal.contains(*id) => {
+                let offsets = format!("from offset {} to {}", log.log_end(), end - 1);
+                refuse(
+                    journal,
+                    format!("after a crash, the records {offsets} are only in the journal; to restore them"),
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Like [`JournalDirectory::is_lost`], for a reader beside an owner that may be removing its journal.
+fn is_lost(journal: &JournalDirectory) -> Result<bool> {
+    match journal.is_lost() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        is_lost => is_lost.map_err(|error| Error::io("look for the journal", journal.path(), error)),
+    }
+}
