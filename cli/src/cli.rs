@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand};
 #[cfg(feature = "mirror")]
 use crate::commands::mirror;
 use crate::commands::{
-    backup, bench, consume, groups, log, produce, queue, serve, stats, top, topics, ui, users, verify,
+    backup, bench, consume, groups, log, losses, produce, queue, serve, stats, top, topics, ui, users, verify,
 };
 use crate::output::Output;
 #[cfg(unix)]
@@ -74,6 +74,7 @@ pub(crate) enum Command {
     Log(log::Log),
     Backup(backup::Backup),
     Verify(verify::Verify),
+    Losses(losses::Losses),
     #[cfg(feature = "mirror")]
     Mirror(mirror::Mirror),
     Serve(serve::Serve),

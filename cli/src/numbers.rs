@@ -115,6 +115,7 @@ impl MetricsSnapshot {
         }
         metrics.add("kafka_controller_kafkacontroller_globaltopiccount", &[], topics.len() as f64);
         metrics.add("kafka_server_replicamanager_partitioncount", &[], f64::from(partitions));
+        metrics.add("thalweg_possible_losses", &[], broker.possible_losses().len() as f64);
         metrics.add("thalweg_store_bytes", &[], all_bytes as f64);
         for group in &broker.describe_groups()? {
             metrics.add_group(group);

@@ -5,6 +5,7 @@ pub(crate) mod bench;
 pub(crate) mod consume;
 pub(crate) mod groups;
 pub(crate) mod log;
+pub(crate) mod losses;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;
 pub(crate) mod produce;
@@ -25,6 +26,17 @@ use crate::cli::{Cli, Command};
 use crate::failure::{Result, failed};
 
 pub(crate) fn run(cli: &Cli) -> Result<()> {
+    use Command::{Bench, Completions, Losses, Man, Users, Verify};
+    if matches!(cli.command, Losses(_) | Verify(_) | Users(_) | Bench(_) | Completions { .. } | Man { .. }) {
+        return dispatch(cli);
+    }
+    let reported = losses::warn_of_possible_losses(&cli.common, 0);
+    let result = dispatch(cli);
+    losses::warn_of_possible_losses(&cli.common, reported); // the command may have recovered the directory
+    result
+}
+
+fn dispatch(cli: &Cli) -> Result<()> {
     match &cli.command {
         Command::Topics(topics) => topics.run(&cli.common),
         Command::Produce(produce) => produce.run(&cli.common),
@@ -35,6 +47,7 @@ pub(crate) fn run(cli: &Cli) -> Result<()> {
         Command::Stats(stats) => stats.run(&cli.common),
         Command::Backup(backup) => backup.run(&cli.common),
         Command::Verify(verify) => verify.run(&cli.common),
+        Command::Losses(losses) => losses.run(&cli.common),
         #[cfg(feature = "mirror")]
         Command::Mirror(mirror) => mirror.run(&cli.common),
         Command::Serve(serve) => serve.run(&cli.common),

@@ -355,3 +355,25 @@ fn lag_in_an_unavailable_partition_is_shown_as_unknown() {
         }
     }
 }
+
+#[test]
+fn possible_loss_is_shown_by_commands_and_pages_until_it_is_cleared() {
+    let dir = crate::Directory::new();
+    dir.text(&["produce", "t"], b"one\n");
+    // The guard of a journal without the journal shows that it was deleted.
+    let data = dir.path().join("data");
+    std::fs::remove_file(data.join(".kafka_cleanshutdown")).unwrap();
+    std::fs::create_dir(data.join(".kafka_cleanshutdown")).unwrap();
+    let warns =
+        |command: &[&str]| String::from_utf8(dir.run_with(command, b"").stderr).unwrap().contains("possible loss");
+    assert!(warns(&["produce", "t"]) && warns(&["topics"]) && warns(&["consume", "t"]));
+    assert_eq!(dir.run_failing(&["losses"]).0, 3);
+
+    let _application = Broker::open(&data).unwrap();
+    let ui = Ui::start(&data, &[]);
+    let pages_that_warn = || ["/", "/topics/t"].iter().filter(|path| ui.page(path).contains("possible loss")).count();
+    assert_eq!(pages_that_warn(), 2);
+    assert!(dir.text(&["losses", "--clear", "--json"], b"").contains(r#""file":"thalweg.journal""#));
+    assert_eq!((pages_that_warn(), warns(&["topics"])), (0, false));
+    assert_eq!(dir.text(&["losses"], b""), "no possible loss is on record\n");
+}

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use thalweg::admin::{GroupDescription, TopicDescription};
+use thalweg::admin::{GroupDescription, PossibleLoss, TopicDescription};
 use thalweg::queue::{JobBrowser, QueueSummary, ShareGroupDescription};
 use thalweg::{Connection, ErrorKind, ReadOnlyBroker, TopicPartition};
 
@@ -79,8 +79,10 @@ fn summary_and_findings(report: &str) -> Vec<String> {
         line.starts_with("removed: ")
             || line.starts_with("adopted: ")
             || line.ends_with("bytes restored from the journal")
+            || line.starts_with("discarded an incomplete write")
     };
-    let mut lines = report.lines().map(str::trim);
+    // Every page shows the possible losses that are still on record.
+    let mut lines = report.lines().map(str::trim).filter(|line| !line.starts_with("possible loss"));
     let summary = Vec::from_iter(lines.next().into_iter().chain(lines.clone().filter(is_routine))).join("; ");
     let findings = lines.filter(|line| !is_routine(line)).take(PROBLEMS_MAX).map(str::to_owned);
     std::iter::once(summary).chain(findings).collect()
@@ -107,6 +109,11 @@ impl Snapshot {
             finished_at: Instant::now(),
             cost: Duration::ZERO,
         }
+    }
+
+    /// Reads the possible losses that are on record now.
+    pub(in crate::ui) fn possible_losses(&self) -> Vec<PossibleLoss> {
+        self.reader.as_ref().map(ReadOnlyBroker::possible_losses).unwrap_or_default()
     }
 
     /// Asks for the process and its recovery each time, because a connection moves on to a restarted application.

@@ -95,7 +95,15 @@ pub(in crate::ui) fn render(request: &Request, page: Page) -> Markup {
                     p #connection.notice.warning hidden {}
                     @if let Some(report) = report { p #report.notice.success { (report) } }
                 }
-                main #main { (page.body) }
+                main #main {
+                    @if let Some(newest) = request.snapshot.possible_losses().last() {
+                        p #losses.notice.warning.wrap {
+                            "A possible loss of records is on record: " (name(&newest.to_string())) ". "
+                            code { "thalweg losses" } " lists and clears them."
+                        }
+                    }
+                    (page.body)
+                }
                 footer {
                     span.path { (name(&dashboard.directory.path().to_string_lossy())) }
                     span.keys {
