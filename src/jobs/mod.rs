@@ -19,6 +19,9 @@
 //! - A record with a durable outcome other than `Dead` is not delivered again.
 //! - An outcome other than `Done` is deleted only once the queue has durably stopped answering for jobs of its age.
 //! - The occurrence of a recurring job is durable before the entry's progress passes it.
+//! - While the store is not loaded, no job is delivered, sent from the schedule or archived as dead.
+//! - While a slot or partition that could hold a job is not loaded, its absence proves nothing. See [`facts`]. No key is granted
+//!   then, and no outcome expires.
 //!
 //! # After a crash
 //!
@@ -26,6 +29,7 @@
 //! deleted. That also completes interrupted replacements, and finds occurrences that an entry's progress does not cover.
 
 mod completion;
+mod facts;
 mod headers;
 mod id;
 mod keys;

@@ -39,7 +39,7 @@ pub(super) struct JobsContext {
     pub(super) store: JobStore,
     /// When the broker was opened.
     pub(super) opened_at: Timestamp,
-    /// Whether the store was corrupt at that time, so that the outcomes of earlier jobs are unknown.
+    /// Whether the store was corrupt or reset at that time, so that the outcomes of earlier jobs are unknown.
     pub(super) has_lost_outcomes: bool,
     /// Set once, before the waiters are woken.
     closed: AtomicBool,
@@ -53,7 +53,7 @@ impl JobsContext {
 
 impl Jobs {
     /// Loads the state of all queues. The schedule must not have started, and no finished job may be deleted meanwhile.
-    /// Also returns the corruption that was found in the stored state, if any.
+    /// Also returns the error of stored state that is corrupt or could not be loaded.
     ///
     /// # Errors
     ///
@@ -80,7 +80,7 @@ impl Jobs {
             timer: Arc::clone(timer),
             store,
             opened_at: clock.now(),
-            has_lost_outcomes: loaded.corruption.is_some(),
+            has_lost_outcomes: loaded.corruption.is_some() || loaded.was_reset,
             closed: AtomicBool::new(false),
         });
         let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
@@ -88,24 +88,55 @@ impl Jobs {
         shares.set_queue_observer(weak.clone());
         schedule.set_observer(weak);
         for topic in topics.all() {
-            if let Some(stored) = loaded.queues.remove(&topic.id()) {
+            jobs.stop_deliveries_if_not_loaded(&topic);
+            // Each queue stores that it has lost outcomes, because a later open cannot tell.
+            let is_affected = jobs.context.has_lost_outcomes && shares.is_share_group(topic.name());
+            if let Some(stored) = loaded.queues.remove(&topic.id()).or_else(|| is_affected.then(StoredQueue::default)) {
                 let tracker = Tracker::new(&jobs.context, &topic, stored);
                 jobs.trackers.write().insert(topic.id(), Arc::clone(&tracker));
                 tracker.recover()?;
             }
         }
-        for (queue, stored) in loaded.queues.iter().filter(|_| topics.are_all_readable()) {
+        // A topic that is unreadable, or whose files are all missing, was not deleted.
+        let consumed = shares.consumed_topic_ids();
+        let is_deleted = |queue| topics.are_all_readable() && consumed.as_ref().is_ok_and(|ids| !ids.contains(queue));
+        for (queue, stored) in loaded.queues.iter().filter(|(queue, _)| is_deleted(*queue)) {
             let _ = jobs.context.store.delete(*queue, &stored.keys(), clock.now()); // the next open tries again
         }
-        Ok((jobs, loaded.corruption))
+        let load_error = jobs.check_loaded().err();
+        if let Some(error) = &load_error {
+            tracing::error!("no queue delivers jobs until the stored job state is put back or repaired: {error}");
+        }
+        Ok((jobs, load_error.or(loaded.corruption)))
+    }
+
+    /// Fails if the stored state of jobs could not be loaded.
+    pub(crate) fn check_loaded(&self) -> Result<()> {
+        self.context.store.check_loaded()
+    }
+
+    /// Makes the deliveries of the queue with this topic fail if the stored state could not be loaded. That includes a new queue,
+    /// because its dead jobs could not be recorded, and would later count as done.
+    pub(crate) fn stop_deliveries_if_not_loaded(&self, topic: &Topic) {
+        if let Err(error) = self.check_loaded()
+            && topic.config().get_retention_share_hold()
+        {
+            self.context.shares.queue_controls(topic).set_unavailable(error);
+        }
     }
 
     /// Returns the tracker of the queue `name`.
     ///
     /// # Errors
     ///
-    /// `UnknownTopicOrPartition` if the queue's topic was deleted, and `Closed`.
+    /// `UnknownTopicOrPartition` if the queue's topic was deleted, `Closed`, and the error of a store that is not loaded.
     pub(crate) fn tracker(&self, name: &str) -> Result<Arc<Tracker>> {
+        let tracker = self.tracker_for_push(name)?;
+        self.check_loaded().map(|()| tracker)
+    }
+
+    /// Returns the tracker of the queue `name` even if the store is not loaded, because a plain push does not need it.
+    pub(crate) fn tracker_for_push(&self, name: &str) -> Result<Arc<Tracker>> {
         self.context.check_open()?;
         Ok(self.tracker_for(&*self.context.topics.get(name)?))
     }
@@ -135,12 +166,14 @@ impl Jobs {
         })
     }
 
-    /// Returns the tracker of the queue whose jobs the topic `name` stores, if there is such a queue.
-    pub(crate) fn tracker_of_topic(&self, name: &str) -> Option<Arc<Tracker>> {
+    /// Returns the tracker of the queue whose jobs the topic `name` stores, if there is such a queue. Fails if that is unknown,
+    /// or if the queue's stored state is not loaded.
+    pub(crate) fn tracker_of_topic(&self, name: &str) -> Result<Option<Arc<Tracker>>> {
         let (queue, _) = Priority::split_topic(name);
-        let topic = self.context.topics.get(queue).ok()?;
-        let is_queue = || topic.config().get_retention_share_hold() && self.context.shares.is_share_group(queue);
-        self.existing_tracker(topic.id()).or_else(|| is_queue().then(|| self.tracker_for(&topic)))
+        let Some(topic) = self.context.topics.find(queue)? else { return Ok(None) };
+        let is_queue = self.existing_tracker(topic.id()).is_some()
+            || topic.config().get_retention_share_hold() && self.context.shares.has_share_group(queue)?;
+        is_queue.then(|| self.check_loaded().map(|()| self.tracker_for(&topic))).transpose()
     }
 
     /// Schedules a record for any topic, like [`Schedule::add`].
@@ -156,13 +189,19 @@ impl Jobs {
             return self.schedule(&record.without_job_headers(), partition, at, stamp);
         }
         match self.tracker_of_topic(record.get_topic()) {
-            Some(tracker) => tracker.schedule_record(record, partition, at, stamp),
-            None => self.context.schedule.add(record, partition, at, stamp),
+            Ok(Some(tracker)) => tracker.schedule_record(record, partition, at, stamp),
+            // A queue whose state is not loaded has no index to update. The open that loads it finds the record.
+            Ok(None) | Err(_) => self.context.schedule.add(record, partition, at, stamp),
         }
     }
 
     /// Cancels a scheduled record of any topic, like [`Schedule::cancel`].
     pub(crate) fn cancel_scheduled(&self, id: ScheduledId) -> Result<bool> {
+        // A cancelled job needs an outcome, or it would count as done once the schedule has deleted it.
+        match self.context.schedule.target_of(id)? {
+            Some(topic) => drop(self.tracker_of_topic(&topic)?),
+            None => self.check_loaded()?,
+        }
         let is_cancelled = self.context.schedule.cancel(id)?;
         if is_cancelled {
             self.all_trackers().iter().try_for_each(|tracker| tracker.on_schedule_cancelled(id))?;
@@ -214,17 +253,21 @@ impl QueueObserver for Jobs {
     }
 
     fn record_death(&self, queue: &QueueControls, job: DeadJob<'_>) -> Result<DeathRecord> {
+        self.check_loaded()?;
         self.tracker_of_controls(queue).map_or(Ok(DeathRecord::default()), |tracker| tracker.record_death(&job))
     }
 }
 
 impl ScheduleObserver for Jobs {
-    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision {
-        self.tracker_of_topic(topic).map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers))
+    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> Result<SendDecision> {
+        Ok(self
+            .tracker_of_topic(topic)?
+            .map_or(SendDecision::Send, |tracker| tracker.before_scheduled_send(id, headers)))
     }
 
     fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]) {
-        if let Some(tracker) = self.tracker_of_topic(partition.name().topic()) {
+        // `before_send` has succeeded, so the lookup does too.
+        if let Ok(Some(tracker)) = self.tracker_of_topic(partition.name().topic()) {
             tracker.on_scheduled_sent(partition, base_offset, ids);
         }
     }

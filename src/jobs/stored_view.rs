@@ -5,21 +5,21 @@ use std::ops::Bound;
 
 use uuid::Uuid;
 
+use super::facts::{Answer, JobFacts, Place, UnreadSources};
 use super::id::{JobId, QueueTag};
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
 use super::status::JobStatus;
-use super::store::record::OutcomeKind;
-use super::store::{Loaded, StoredQueue, read_outcome};
+use super::store::{Loaded, StoredQueue, is_reset, read_outcome};
 use super::view::QueueView;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
 use crate::share::{
     JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
     read_dead_letter_topic, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, TopicDescription, replay};
+use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, TopicDescription, none_if_unknown, replay};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The state of a queue at the time of reading.
@@ -31,7 +31,10 @@ pub(crate) struct StoredQueueView {
     /// The partition of `__thalweg_jobs`, if it exists.
     store: Option<Arc<Partition>>,
     partitions: Vec<(JobLocation, StoredPartition)>,
-    dead_letters: Vec<StoredPartition>,
+    /// The errors of the other partitions, by priority and number. An unreadable topic has no number.
+    errors: BTreeMap<(Priority, Option<i32>), Error>,
+    unread: UnreadSources,
+    dead_letters: Result<Vec<StoredPartition>>,
     /// The unfinished jobs that are not where their ids say.
     moved: HashMap<JobId, JobLocation>,
     scheduled: BTreeMap<JobId, EntryPosition>,
@@ -51,49 +54,59 @@ impl StoredPartition {
     }
 }
 
-fn if_exists<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => Ok(None),
-        result => result.map(Some),
+/// Reads the job store. Corruption is an error, because it may hide the outcome of any job.
+fn read_store(layout: &DirectoryLayout) -> Result<(Option<Arc<Partition>>, Loaded)> {
+    let topic = none_if_unknown(layout.describe(JOBS_TOPIC))?;
+    let (store, mut loaded) =
+        (topic.map(|_| layout.open_read_only(&TopicPartition::new(JOBS_TOPIC, 0))).transpose()?, Loaded::default());
+    if let Some(store) = &store {
+        loaded.was_reset = is_reset(store.availability().loaded()?)?;
+        replay(store, &mut 0, &mut loaded)?;
     }
+    loaded.corruption.take().map_or(Ok((store, loaded)), Err)
 }
 
 /// Reads all queues of a directory, with one pass over each internal topic. One queue's error does not hide the others.
 pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<String, Result<StoredQueueView>>> {
     let groups = StoredShareGroups::read(layout)?;
-    let (store, mut loaded) =
-        (if_exists(layout.open_read_only(&TopicPartition::new(JOBS_TOPIC, 0)))?, Loaded::default());
-    store.iter().try_for_each(|store| replay(store, &mut 0, &mut loaded))?;
-    let mut schedule = read_unsent_entries(layout)?;
-    let has_schedule = if_exists(layout.describe(SCHEDULE_TOPIC))?.is_some();
-    let open_topic = |group: &str, name: &str| -> Result<Vec<StoredPartition>> {
-        let Some(topic) = if_exists(layout.describe(name))? else { return Ok(Vec::new()) };
+    let mut store = read_store(layout);
+    let (mut schedule, unread_slots) = read_unsent_entries(layout);
+    let has_schedule = !matches!(none_if_unknown(layout.describe(SCHEDULE_TOPIC)), Ok(None));
+    let open_topic = |group: &str, name: &str| -> Result<Vec<Result<StoredPartition>>> {
+        let Some(topic) = none_if_unknown(layout.describe(name))? else { return Ok(Vec::new()) };
         let open = |number| {
             let log = layout.open_read_only(&TopicPartition::new(name, number))?;
+            log.availability().loaded()?;
             let state = groups.unfinished_records(layout, group, Uuid::from_bytes(topic.id()), &log)?;
             Ok(StoredPartition { end: log.high_watermark()?, log, state })
         };
-        (0..topic.partitions()).map(open).collect()
+        Ok((0..topic.partitions()).map(open).collect())
     };
     let mut read_queue = |name: &str, topic: &TopicDescription| {
         let topic_id = Uuid::from_bytes(topic.id());
-        let letters = read_dead_letter_topic(layout, name)?.unwrap_or_else(|| format!("dlq.{name}"));
+        let (store, loaded) = store.as_mut().map_err(|error| error.clone())?;
+        let dead_letters = read_dead_letter_topic(layout, name).and_then(|letters| {
+            let letters = letters.unwrap_or_else(|| format!("dlq.{name}"));
+            open_topic(&redrive_tracking_group_id(&letters), &letters)?.into_iter().collect()
+        });
         let mut view = StoredQueueView {
             topic_id,
             read_at: layout.clock.now(),
             state: loaded.queues.remove(&topic_id).unwrap_or_default(),
             store: store.clone(),
             partitions: Vec::new(),
-            dead_letters: open_topic(&redrive_tracking_group_id(&letters), &letters)?,
+            errors: BTreeMap::new(),
+            unread: UnreadSources { slots: unread_slots.clone(), ..UnreadSources::default() },
+            dead_letters,
             moved: HashMap::new(),
             scheduled: BTreeMap::new(),
         };
+        if loaded.was_reset {
+            view.state.record.get_or_insert_default().remembered_since = view.read_at;
+        }
         for priority in Priority::ALL {
             let topic = priority.topic_of(name);
-            let locate = |stored: StoredPartition| {
-                (JobLocation { priority, partition: stored.log.name().partition(), offset: 0 }, stored)
-            };
-            view.partitions.extend(open_topic(name, &topic)?.into_iter().map(locate));
+            view.add_topic(priority, open_topic(name, &topic));
             let entries = schedule.remove(&*topic).into_iter().flatten();
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
@@ -107,7 +120,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     };
     let mut queues = BTreeMap::new();
     for name in groups.names() {
-        match if_exists(layout.describe(&name)).transpose() {
+        match none_if_unknown(layout.describe(&name)).transpose() {
             Some(Ok(topic)) if !topic.config().get_retention_share_hold() => {}
             Some(topic) => _ = queues.insert(name.clone(), topic.and_then(|topic| read_queue(&name, &topic))),
             None => {}
@@ -117,8 +130,22 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
 }
 
 impl StoredQueueView {
+    fn add_topic(&mut self, priority: Priority, partitions: Result<Vec<Result<StoredPartition>>>) {
+        let partitions = partitions.unwrap_or_else(|error| {
+            self.errors.insert((priority, None), error);
+            Vec::new()
+        });
+        for (partition, stored) in (0..).zip(partitions) {
+            match stored {
+                Ok(stored) => self.partitions.push((JobLocation { priority, partition, offset: 0 }, stored)),
+                Err(error) => _ = self.errors.insert((priority, Some(partition)), error),
+            }
+        }
+    }
+
     /// Reads the unfinished jobs, as a broker does when it builds the index.
     fn find_moved_jobs(&mut self) -> Result<()> {
+        self.unread.partition = self.errors.values().next().cloned();
         for (first, stored) in &self.partitions {
             let mut offset = stored.state.next_unfinished_offset(0);
             while offset < stored.end {
@@ -155,6 +182,7 @@ impl QueueView for StoredQueueView {
     }
 
     fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
+        self.errors.values().next().cloned().map_or(Ok(()), Err)?;
         Ok(self.partitions.iter().map(|(first, stored)| (*first, Arc::clone(&stored.log))).collect())
     }
 
@@ -174,7 +202,8 @@ impl QueueView for StoredQueueView {
     }
 
     fn dead_letters(&self) -> Result<Vec<(Arc<Partition>, UnfinishedOffsets)>> {
-        Ok(self.dead_letters.iter().map(|stored| (Arc::clone(&stored.log), stored.unfinished())).collect())
+        let partitions = self.dead_letters.as_ref().map_err(Error::clone)?;
+        Ok(partitions.iter().map(|stored| (Arc::clone(&stored.log), stored.unfinished())).collect())
     }
 
     fn status(&self, id: JobId) -> Result<JobStatus> {
@@ -183,32 +212,38 @@ impl QueueView for StoredQueueView {
                 "job {id} is of another queue, or of a deleted one with this name"
             )));
         }
-        let (outcome, progress) = (self.state.outcomes.get(&id), self.find(id).map(|(_, progress)| progress));
-        let is_finished = progress.as_ref().is_none_or(|progress| *progress == RecordProgress::Finished);
-        if let Some((outcome, store)) =
-            outcome.zip(self.store.as_ref()).filter(|(outcome, _)| outcome.kind.is_final() || is_finished)
-        {
-            return match outcome.kind {
-                OutcomeKind::Cancelled | OutcomeKind::Replaced => Ok(JobStatus::Cancelled),
-                _ => read_outcome(store, self.topic_id, id, *outcome, |outcome| outcome.to_status()),
-            };
+        let place = match (self.find(id), id.first_location()) {
+            _ if self.scheduled.contains_key(&id) => Place::Schedule,
+            // The files do not show whether the worker is still alive.
+            (Some((_, RecordProgress::Acquired { .. })), _) => Place::Queue(RecordProgress::Waiting),
+            (Some((_, progress)), _) => Place::Queue(progress),
+            (None, None) => Place::Queue(RecordProgress::Finished),
+            (None, Some(first)) => {
+                let error = [None, Some(first.partition)]
+                    .into_iter()
+                    .find_map(|number| self.errors.get(&(first.priority, number)));
+                error.cloned().map_or(Ok(Place::Nowhere), Err)?
+            }
+        };
+        let outcome = self.state.outcomes.get(&id).copied();
+        let facts = JobFacts {
+            id,
+            now: self.read_at,
+            queue: self.state.record.unwrap_or_default(),
+            place,
+            unread: Some(&self.unread),
+            outcome,
+            binding: outcome.map(|outcome| outcome.kind).filter(|kind| kind.is_final()),
+            is_being_replaced: false,
+            report: None,
+        };
+        match (facts.status()?, &self.store) {
+            (Answer::Unsettled(status) | Answer::Settled(status), _) => Ok(status),
+            (Answer::Stored(entry), Some(store)) => {
+                read_outcome(store, self.topic_id, id, entry, |outcome| outcome.to_status())
+            }
+            (Answer::Stored(_), None) => Err(Error::illegal_state("internal error: an outcome has no job store")),
         }
-        let record = self.state.record.unwrap_or_default();
-        let was_tracked = record.indexed_since.is_some_and(|since| (since..=self.read_at).contains(&id.timestamp()));
-        let has_succeeded = record.remembered_since <= id.timestamp()
-            && if id.scheduled_id().is_some() { was_tracked } else { progress.is_some() };
-        Ok(match progress {
-            _ if self.scheduled.contains_key(&id) => JobStatus::Scheduled { due_at: id.timestamp() },
-            Some(RecordProgress::Retrying { attempts, due_at, reason }) => {
-                JobStatus::Retrying { attempts, next_attempt_at: due_at, last_failure: reason }
-            }
-            Some(RecordProgress::Archiving { attempts, reason }) => {
-                JobStatus::Dead { attempts, last_failure: reason.unwrap_or_default() }
-            }
-            Some(RecordProgress::Waiting | RecordProgress::Acquired { .. }) => JobStatus::Waiting,
-            Some(RecordProgress::Finished) | None if has_succeeded => JobStatus::Done { result: None },
-            Some(RecordProgress::Finished) | None => JobStatus::Unknown,
-        })
     }
 
     fn locate(&self, id: JobId) -> Result<Option<JobLocation>> {
@@ -220,10 +255,12 @@ impl QueueView for StoredQueueView {
     }
 
     fn scheduled_count(&self) -> Result<Option<u64>> {
+        self.unread.slots.check_none()?;
         Ok(Some(self.scheduled.len() as u64))
     }
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
+        self.unread.slots.check_none()?;
         let following = self.scheduled.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         Ok(following.map(|(id, _)| *id).take(max).collect())
     }

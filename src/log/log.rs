@@ -213,6 +213,27 @@ impl Log {
         self.view.offset_gaps_allowed_below()
     }
 
+    /// Returns the lowest offset at which recovery or a repair has truncated this log. Offsets from there on were reused.
+    pub(crate) fn first_truncation(&self) -> Result<Option<Offset>> {
+        let first = |epochs: &LeaderEpochs| {
+            Some(epochs.end_offset_for_epoch(0, Offset::MAX)?.1).filter(|end| *end < Offset::MAX)
+        };
+        if !self.is_written_by_other_process() {
+            return Ok(first(&self.leader_epochs));
+        }
+        let (epochs, _) = LeaderEpochs::load(&*self.context.disk, &self.context.dir)
+            .map_err(|error| Error::io("read the leader epochs of", &self.context.dir, error))?;
+        Ok(first(&epochs))
+    }
+
+    /// Returns whether the only damage that recovery found is a last record whose bytes are present, but corrupt.
+    pub(crate) fn has_only_corrupt_last_record(&self) -> bool {
+        let active = Arc::clone(self.view.load().active());
+        let end = active.written_end();
+        matches!(&self.view.damaged_ranges()[..], [only] if (only.from, only.to) == (end.offset, end.offset + 1))
+            && self.context.disk.entry(&active.path()).is_ok_and(|file| u64::from(end.file_pos) < file.len)
+    }
+
     /// Returns the leader epoch in which the record at `offset` was appended, if it is known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
         self.leader_epochs.epoch_at(offset)

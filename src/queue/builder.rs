@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::calls::{PushJob, tracker};
+use super::calls::{PushJob, tracker_for_push};
 use super::cluster::{job_id_of, unsupported};
 use super::queue::{Backend, Queue};
 use crate::client::{OwnedRecord, ProducerRecord};
@@ -156,7 +156,7 @@ impl<'a> JobBuilder<'a> {
             Backend::Local(engine) => {
                 let key = key.as_ref().map(|(key, mode)| (key.as_slice(), *mode));
                 let job = NewJob { record: record.as_record(), priority, due_at, key, stamp: None };
-                PushAck::new(tracker(engine, queue.name()).and_then(|tracker| tracker.push(job)))
+                PushAck::new(tracker_for_push(engine, queue.name()).and_then(|tracker| tracker.push(job)))
             }
             Backend::Remote(client) => {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };

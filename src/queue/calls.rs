@@ -32,6 +32,12 @@ pub(super) fn tracker(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
     engine.jobs.tracker(queue)
 }
 
+/// Like [`tracker`], for the calls that work without the stored state of jobs.
+pub(super) fn tracker_for_push(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
+    engine.check_open()?;
+    engine.jobs.tracker_for_push(queue)
+}
+
 calls! {
     /// Creates a queue or changes its settings, and returns its topic's `max.message.bytes`.
     30 Idempotent OpenQueue { queue: Arc<str>, settings: Option<Properties>, topic: Properties } -> usize = |engine: &Engine| {
@@ -57,7 +63,7 @@ calls! {
         tracker.status(id)
     };
     35 Idempotent GetIdOfSent { queue: Arc<str>, sent: RecordMetadata } -> JobId = |engine: &Engine| {
-        tracker(engine, &queue)?.id_of_sent(&sent)
+        tracker_for_push(engine, &queue)?.id_of_sent(&sent)
     };
     36 Idempotent GetIdOfScheduled { queue: Arc<str>, scheduled: ScheduledId } -> JobId = |engine: &Engine| {
         tracker(engine, &queue)?.id_of_scheduled(scheduled)
@@ -72,6 +78,7 @@ calls! {
     39 Idempotent GetPaused { queue: Arc<str> } -> bool = |engine: &Engine| Ok(tracker(engine, &queue)?.is_paused());
     40 Idempotent CountJobs { queue: Arc<str> } -> u64 = |engine: &Engine| {
         engine.check_open()?;
+        engine.jobs.check_loaded()?; // cancelled jobs do not count
         // Count the overdue scheduled jobs first, and the jobs in the topic second. In the opposite order, a job that
         // moves from the schedule to the topic between the two counts would be missed.
         let overdue = Priority::ALL.iter().map(|priority| Ok(engine.schedule.overdue(&priority.topic_of(&queue))?.count));
@@ -115,7 +122,7 @@ wire_struct! { JobInfo { id, status, priority, key, value, headers } }
 impl PushJob {
     pub(crate) fn serve(self, engine: &Engine, is_repeated: bool) -> Result<PendingAppend> {
         let PushJob { queue, record, priority, due_at, key, stamp } = self;
-        let (tracker, stamp) = (tracker(engine, &queue)?, stamp.check()?);
+        let (tracker, stamp) = (tracker_for_push(engine, &queue)?, stamp.check()?);
         let pending = match if is_repeated { tracker.find_stamped(stamp, due_at)? } else { None } {
             Some(stored) => stored,
             None => {

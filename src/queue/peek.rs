@@ -120,6 +120,7 @@ pub(super) fn read_unfinished_records<T>(
     max: usize,
     convert: impl Fn(ConsumedRecord) -> Option<T>,
 ) -> Result<Vec<T>> {
+    partition.availability().loaded()?;
     let mut found = Vec::new();
     let (mut offset, end) = (next_unfinished(from.max(partition.log_start()?)), partition.high_watermark()?);
     while offset < end && found.len() < max {

@@ -324,6 +324,7 @@ impl Engine {
                 }
                 created => TopicConfig::clone(created?.config()),
             };
+        self.topics.find(name)?.inspect(|topic| self.jobs.stop_deliveries_if_not_loaded(topic));
         member.subscribe(&[name])?;
         Ok((member, topic))
     }
@@ -634,6 +635,7 @@ impl Queue {
     /// # Errors
     ///
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
+    /// Also the error of an [unavailable partition](crate::manual::jobs#missing-or-damaged-state) that the count depends on.
     pub fn len(&self) -> Result<u64> {
         self.call("counting jobs", CountJobs { queue: self.shared_name() })
     }

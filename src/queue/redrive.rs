@@ -11,7 +11,7 @@ use crate::share::{
     DEAD_LETTER_PREFIX, JOB_HEADER_PREFIX, append_dead_letter_or_redriven_record, finish_dead_letter_or_redriven_record,
 };
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition, PendingWrite, check_topic_name};
+use crate::topic::{FetchOptions, Partition, PendingWrite, check_topic_name, none_if_unknown};
 use crate::types::{ConsumedRecord, Offset};
 
 /// The state of one call to [`Broker::redrive`](crate::Broker::redrive).
@@ -96,8 +96,7 @@ impl<'a> DeadLetterRedrive<'a> {
         let (key, count) = (record.key.as_deref(), topic.partition_count());
         let number = key.map_or(origin.partition().rem_euclid(count), |key| partition_for_key(key, count));
         let partition = topic.partition(number)?;
-        let queue = job_id
-            .and_then(|id| Some((id, self.engine.jobs.tracker_of_topic(name).filter(|queue| queue.owns_id(id))?)));
+        let queue = job_id.zip(self.engine.jobs.tracker_of_topic(name)?).filter(|(id, queue)| queue.owns_id(*id));
         // Anywhere but in its own queue, the record is a new job without a key.
         let now = self.engine.clock.now();
         let id_header = queue.as_ref().map(|(id, _)| RedriveTicket::id_header(*id));
@@ -123,13 +122,12 @@ impl<'a> DeadLetterRedrive<'a> {
     }
 
     fn read_original_record(&self, dead: &DeadLetter) -> Result<Option<ConsumedRecord>> {
-        let read = || {
-            let partition = self.engine.topics.partition(&dead.origin)?;
-            partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1))?.decode(true)
-        };
-        let records = match read() {
+        let Some(partition) = self.engine.topics.find_partition(&dead.origin)? else { return Ok(None) };
+        none_if_unknown(partition.availability().loaded())?;
+        let fetched = partition.fetch(dead.offset, &FetchOptions::new().max_bytes(1));
+        let records = match fetched.and_then(|fetched| fetched.decode(true)) {
             Ok(records) => records,
-            Err(error) if is_original_unavailable(&error) => return Ok(None),
+            Err(error) if is_original_gone(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
         let record = records.iter().find(|record| record.offset() == dead.offset);
@@ -140,7 +138,7 @@ impl<'a> DeadLetterRedrive<'a> {
     }
 }
 
-fn is_original_unavailable(error: &Error) -> bool {
+fn is_original_gone(error: &Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::OffsetOutOfRange { .. }

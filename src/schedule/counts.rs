@@ -20,7 +20,7 @@ pub struct ScheduleStats {
 }
 
 impl ScheduleStats {
-    /// Returns the number of records that were deferred to the next hour, because their partition accepts no writes
+    /// Returns the number of records that were deferred to the next hour or open, because their target accepts no writes
     /// until the broker is reopened or the partition is repaired. A record counts again for each hour that it waits.
     pub fn deferred(&self) -> u64 {
         self.put_off

@@ -18,7 +18,10 @@
 //! # Invariants
 //!
 //! - An unsent entry is in the slot of its hour, or in the slot of the wheel's [position](schedule::WheelPosition) if
-//!   its hour has passed. The wheel visits each slot once every 256 hours, and leaves no due entry in it.
+//!   its hour has passed. The wheel visits each slot once every 256 hours, and leaves no due entry in it. The exceptions
+//!   are the [`left_slots`], which it visits after each open.
+//! - Nothing is sent from a slot that is not loaded, because a cancellation may be missing. Nothing is sent or scheduled while the
+//!   progress is unavailable.
 //! - A record that is committed as sent is durable in its topic, regardless of that topic's durability mode. An entry
 //!   is deleted only after it was sent or is durable elsewhere.
 //! - No entry is sent to a topic that was created after the entry. See [`deletions`].
@@ -35,6 +38,7 @@ mod counts;
 mod deletions;
 mod entry;
 mod id;
+mod left_slots;
 #[cfg(test)]
 #[cfg(feature = "simulation")]
 mod memory_tests;
@@ -46,6 +50,7 @@ mod read_only;
 mod schedule;
 mod sending;
 mod slot;
+mod unread;
 mod waiting;
 mod wheel;
 
@@ -59,3 +64,4 @@ pub(crate) use read_only::{
 };
 pub(crate) use schedule::Schedule;
 pub(crate) use sending::{check_record_fits_topic, encode_for_topic, encoding_error};
+pub(crate) use unread::UnreadSlots;

@@ -6,18 +6,19 @@ use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entr
 use super::id::ScheduledId;
 use super::overdue::read_skipping_corruption;
 use super::schedule::{Schedule, single_batch_fetch_options};
-use super::slot::wheel_slot_of_hour;
-use super::wheel::processed_entries_end_offset;
+use super::slot::hour_of;
+use super::unread::UnreadSlots;
 use crate::error::{ErrorKind, Result};
 use crate::record::{Headers, Record};
 use crate::sync::Arc;
-use crate::topic::Partition;
+use crate::topic::{Partition, none_if_unknown};
 use crate::types::Offset;
 
 /// The calls that the timing wheel makes into the jobs layer. It holds no lock during them.
 pub(crate) trait ScheduleObserver: Send + Sync {
     /// Decides what happens to a due record for `topic`. `headers` are those with which it was scheduled.
-    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> SendDecision;
+    /// After an error, the record is deferred.
+    fn before_send(&self, topic: &str, id: ScheduledId, headers: Headers<'_>) -> Result<SendDecision>;
 
     /// Reports that the records `ids` were appended to `partition`, at consecutive offsets from `base_offset`.
     fn on_sent(&self, partition: &Partition, base_offset: Offset, ids: &[ScheduledId]);
@@ -34,6 +35,14 @@ pub(crate) enum SendDecision {
     SendWithHeader(&'static str, String),
     /// The record counts as sent, but is not appended.
     Skip,
+}
+
+/// What a [scan](Schedule::scan) has found besides the records.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct ScanReport {
+    pub(crate) cancelled: HashSet<ScheduledId>,
+    pub(crate) unread: UnreadSlots,
 }
 
 /// A scheduled record as the schedule stores it.
@@ -75,6 +84,7 @@ impl Schedule {
         convert: impl FnOnce(StoredEntry<'_>) -> T,
     ) -> Result<Option<T>> {
         let Some(slot) = self.first_slot_of(id)? else { return Ok(None) };
+        slot.availability().loaded()?;
         let entries =
             match slot.fetch(id.offset(), &single_batch_fetch_options()).and_then(|fetched| fetched.decode(true)) {
                 Err(error)
@@ -93,15 +103,29 @@ impl Schedule {
         self.read_unmoved(id, |entry| entry.topic.to_owned())
     }
 
-    /// Syncs the schedule and visits each stored record whose topic exists. Returns the ids of the cancelled records.
+    /// Syncs the schedule and visits each stored record whose topic exists.
     ///
     /// A record that moves meanwhile is visited at least once. The call wakes no task, and holds no lock during a visit.
-    pub(crate) fn scan(&self, mut visit: impl FnMut(StoredEntry<'_>)) -> Result<HashSet<ScheduledId>> {
-        let mut cancelled = HashSet::new();
-        let Some(topic) = self.topic()? else { return Ok(cancelled) };
-        let progress = self.overdue.lock().wheel_progress();
-        let mut slots: Vec<_> =
-            topic.partitions().iter().filter(|slot| slot.log().is_ok()).map(|slot| (slot, 0)).collect();
+    pub(crate) fn scan(&self, mut visit: impl FnMut(StoredEntry<'_>)) -> Result<ScanReport> {
+        let mut report = ScanReport::default();
+        let topic = match self.topic() {
+            Ok(Some(topic)) => topic,
+            Ok(None) => return Ok(report),
+            Err(error) => return Ok(ScanReport { unread: UnreadSlots::all(error), ..report }),
+        };
+        let wheel = self.overdue.lock().wheel_progress();
+        let (left, now) = (self.left_slots.lock().clone(), self.clock.now());
+        let (due_slots, mut slots) = (left.due_slots(wheel.hour, hour_of(now)), Vec::new());
+        for (slot, log) in topic.logs() {
+            let number = slot.name().partition();
+            match log.loaded() {
+                Ok(log) => {
+                    report.unread.add_truncation(number, log)?;
+                    slots.push((slot, 0));
+                }
+                Err(error) => report.unread.add(number, due_slots.contains(&number), now, error),
+            }
+        }
         // The second pass finds the records that were copied to a slot which the first pass had already read.
         for _ in 0..2 {
             for (slot, offset) in &mut slots {
@@ -114,16 +138,17 @@ impl Schedule {
                     Err(error) if error.is_retriable() => return Err(error),
                     _ => {} // the unsynced records of a failed slot were not acknowledged
                 }
-                let (end, processed_end) = (end.min(slot.high_watermark()?), processed_entries_end_offset(self, slot));
+                let (end, progress) = (end.min(slot.high_watermark()?), left.progress_of(number, wheel));
                 while *offset < end {
                     let entries = read_skipping_corruption(slot, *offset)?;
                     for entry in &entries {
-                        cancelled.extend(cancelled_id(&entry));
-                        let is_sent = entry.offset() < processed_end
-                            || number == wheel_slot_of_hour(progress.hour)
-                                && progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
+                        report.cancelled.extend(cancelled_id(&entry));
+                        let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                         if let Some(stored) = StoredEntry::decode(&entry, number, is_sent)
-                            && self.target_topic(stored.topic, number, entry.offset()).is_ok()
+                            && !matches!(
+                                none_if_unknown(self.target_topic(stored.topic, number, entry.offset())),
+                                Ok(None)
+                            )
                         {
                             visit(stored);
                         }
@@ -132,6 +157,6 @@ impl Schedule {
                 }
             }
         }
-        Ok(cancelled)
+        Ok(report)
     }
 }

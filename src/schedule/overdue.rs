@@ -12,8 +12,7 @@ use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
 use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
-use super::slot::{end_of_hour, hour_of, slots_that_may_have_due_entries, wheel_slot_of_hour};
-use super::wheel::processed_entries_end_offset;
+use super::slot::{end_of_hour, hour_of, wheel_slot_of_hour};
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::Record;
@@ -147,26 +146,22 @@ impl OverdueIndex {
     /// whether the whole partition has now been counted.
     fn scan_next_entries_of_slot(&mut self, schedule: &Schedule, slot: &Partition, now: Timestamp) -> Result<bool> {
         let number = slot.name().partition();
-        // Skip a schedule partition that cannot be opened. The timing wheel skips it too, and logs the error.
-        let (Ok(log_start), Ok(end)) = (slot.log_start(), slot.high_watermark()) else { return Ok(true) };
-        let progress = Some(self.progress).filter(|progress| wheel_slot_of_hour(progress.hour) == number);
-        let start = log_start.max(progress.map_or(0, |progress| progress.sent_or_moved_below_offset));
+        let (log_start, end) = (slot.availability().loaded()?.log_start(), slot.high_watermark()?);
+        let progress = schedule.left_slots.lock().progress_of(number, self.progress);
+        let start = log_start.max(progress.sent_or_moved_below_offset);
         if end <= start || self.counts_by_wheel_slot.get(&number).is_some_and(|counts| !counts.is_valid(start, now)) {
             self.counts_by_wheel_slot.remove(&number);
         }
         if end <= start {
             return Ok(true);
         }
-        let counts = self.counts_by_wheel_slot.entry(number).or_insert_with(|| {
-            WheelSlotOverdueCounts::new(start.max(processed_entries_end_offset(schedule, slot)), now)
-        });
+        let counts = self.counts_by_wheel_slot.entry(number).or_insert_with(|| WheelSlotOverdueCounts::new(start, now));
         counts.count_entries_due_until(now);
         let from = counts.scan_end_offset.max(start);
         if from < end {
             let entries = read_skipping_corruption(slot, from)?;
             for entry in &entries {
-                let is_sent =
-                    progress.is_some_and(|progress| progress.is_sent_or_moved((entry.timestamp(), entry.offset())));
+                let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
                 counts.count_entry(
                     schedule,
                     &entry,
@@ -189,9 +184,9 @@ impl OverdueIndex {
     /// Updates the counts of overdue scheduled records to the time `now`. Each call reads a limited amount. Returns
     /// false if more must be read, in which case the caller calls it again.
     fn update_counts(&mut self, schedule: &Schedule, slots: &[Arc<Partition>], now: Timestamp) -> Result<bool> {
-        let pending = slots_that_may_have_due_entries(self.progress.hour, hour_of(now));
-        self.counts_by_wheel_slot.retain(|number, _| pending.clone().any(|pending| pending == *number));
-        for slot in pending.filter_map(|number| slots.get(usize::try_from(number).ok()?)) {
+        let pending = schedule.left_slots.lock().due_slots(self.progress.hour, hour_of(now));
+        self.counts_by_wheel_slot.retain(|number, _| pending.contains(number));
+        for slot in pending.into_iter().filter_map(|number| slots.get(usize::try_from(number).ok()?)) {
             if !self.scan_next_entries_of_slot(schedule, slot, now)? {
                 return Ok(false);
             }
@@ -297,12 +292,12 @@ impl WheelSlotOverdueCounts {
 
 impl Schedule {
     /// Counts the scheduled records for `topic` that are due and not yet visible in the topic, in amortised constant
-    /// time.
+    /// time. Fails if a slot that can hold due records is not loaded.
     ///
     /// Call this before inspecting the topic. A record that is being sent concurrently is then seen at least once: in
     /// this count, in the topic, or in both.
     pub(crate) fn overdue(&self, topic: &str) -> Result<OverdueRecordStats> {
-        let (Some(slots), Ok(topic)) = (self.topic()?, self.topics.get(topic)) else {
+        let (Some(slots), Some(topic)) = (self.topic()?, self.topics.find(topic)?) else {
             return Ok(OverdueRecordStats::default());
         };
         loop {

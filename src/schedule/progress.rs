@@ -32,6 +32,20 @@ impl WheelProgress {
         }
     }
 
+    /// Returns the progress of a slot whose entries below `offset` were all sent or moved.
+    pub(super) fn processed_below(offset: Offset) -> Self {
+        WheelProgress { sent_or_moved_below_offset: offset, ..WheelProgress::at_start_of_hour(0) }
+    }
+
+    /// Returns this progress without the offsets from `log_end` on, which new entries get after a truncation.
+    pub(super) fn clamped_to(self, log_end: Offset) -> Self {
+        WheelProgress {
+            late_entries_start_offset: self.late_entries_start_offset.min(log_end),
+            sent_or_moved_below_offset: self.sent_or_moved_below_offset.min(log_end),
+            ..self
+        }
+    }
+
     /// Returns whether the scheduled record with this due time and offset was already sent, or moved to another
     /// partition of the schedule topic.
     pub(super) fn is_sent_or_moved(&self, key: DueTimeAndOffset) -> bool {

@@ -5,17 +5,19 @@ use std::collections::{BTreeSet, HashMap};
 use super::deletions::TopicDeletions;
 use super::entry::{ScheduledEntry, cancelled_id};
 use super::id::ScheduledId;
+use super::left_slots::LeftSlots;
 use super::observer::StoredEntry;
 use super::overdue::{OverdueRecordStats, read_skipping_corruption};
 use super::progress::WheelProgress;
 use super::schedule::{single_batch_fetch_options, slot_topic_partition};
-use super::slot::{hour_of, initial_wheel_hour, slots_that_may_have_due_entries, wheel_slot_of_hour};
-use super::wheel::{PROCESSED_SLOT_COMMIT_METADATA, PROGRESS_GROUP_ID};
+use super::slot::{hour_of, initial_wheel_hour};
+use super::unread::UnreadSlots;
+use super::wheel::PROGRESS_GROUP_ID;
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupsSnapshot;
 use crate::record::Record;
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC};
+use crate::topic::{DirectoryLayout, Partition, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, none_if_unknown};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
@@ -24,7 +26,8 @@ pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<St
     let mut counts = HashMap::<String, OverdueRecordStats>::new();
     for_each_unsent(layout, Unsent::Overdue, |scheduled, _, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
-    })?;
+    })?
+    .check_none()?;
     Ok(counts)
 }
 
@@ -51,7 +54,8 @@ pub(crate) fn read_overdue_records(
         if max < earliest.len() {
             earliest.pop_last();
         }
-    })?;
+    })?
+    .check_none()?;
     Ok(earliest.into_values().collect())
 }
 
@@ -62,16 +66,17 @@ pub(crate) struct EntryPosition {
     offset: Offset,
 }
 
-/// Returns the position of each record that was neither sent nor cancelled, by its topic and its id.
+/// Returns the position of each record that was neither sent nor cancelled, by its topic and its id, and the slots
+/// that could not be read.
 pub(crate) fn read_unsent_entries(
     layout: &DirectoryLayout,
-) -> Result<HashMap<String, Vec<(ScheduledId, EntryPosition)>>> {
+) -> (HashMap<String, Vec<(ScheduledId, EntryPosition)>>, UnreadSlots) {
     let mut by_topic = HashMap::<String, Vec<_>>::new();
-    for_each_unsent(layout, Unsent::All, |scheduled, entry, slot| {
+    let unread = for_each_unsent(layout, Unsent::All, |scheduled, entry, slot| {
         let position = EntryPosition { slot: Arc::clone(slot), offset: entry.offset() };
         by_topic.entry(scheduled.topic.to_owned()).or_default().push((scheduled.id, position));
-    })?;
-    Ok(by_topic)
+    });
+    (by_topic, unread.unwrap_or_else(UnreadSlots::all))
 }
 
 /// Visits the record at `position`, unless it has been deleted.
@@ -97,36 +102,28 @@ fn for_each_unsent(
     layout: &DirectoryLayout,
     selection: Unsent,
     mut visit: impl FnMut(&ScheduledEntry<'_>, &Record<'_>, &Arc<Partition>),
-) -> Result<()> {
-    match layout.describe(SCHEDULE_TOPIC) {
-        Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(()),
-        described => drop(described?),
+) -> Result<UnreadSlots> {
+    let mut unread = UnreadSlots::default();
+    if none_if_unknown(layout.describe(SCHEDULE_TOPIC))?.is_none() {
+        return Ok(unread);
     }
     let offsets = match GroupsSnapshot::read_one(layout, PROGRESS_GROUP_ID)?.describe(PROGRESS_GROUP_ID) {
         Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
         group => group?.offsets,
     };
     let (now, deletions) = (layout.clock.now(), TopicDeletions::load(&offsets));
-    let commits = || offsets.iter().filter_map(|offset| Some((&offset.partition, offset.committed.as_ref()?)));
-    let progress =
-        commits().filter_map(|(_, commit)| WheelProgress::from_commit_metadata(commit.metadata(), commit.offset()));
-    let progress = progress
-        .max_by_key(|progress| progress.hour)
-        .unwrap_or(WheelProgress::at_start_of_hour(initial_wheel_hour(hour_of(now))));
-    let slots: Vec<_> = match selection {
-        Unsent::Overdue => slots_that_may_have_due_entries(progress.hour, hour_of(now)).collect(),
-        Unsent::All => (0..SCHEDULE_PARTITIONS).collect(),
-    };
-    for number in slots {
-        let slot = layout.open_read_only(&slot_topic_partition(number))?;
-        let done = commits()
-            .find(|(name, commit)| *name == slot.name() && commit.metadata() == PROCESSED_SLOT_COMMIT_METADATA);
-        let offsets = slot.log_start()?.max(done.map_or(0, |(_, commit)| commit.offset()))..slot.high_watermark()?;
+    let (left, wheel) = LeftSlots::load(&offsets);
+    let wheel = wheel.unwrap_or(WheelProgress::at_start_of_hour(initial_wheel_hour(hour_of(now))));
+    let due_slots = left.due_slots(wheel.hour, hour_of(now));
+    let mut read_slot = |number, unread: &mut UnreadSlots| {
+        let (slot, progress) = (layout.open_read_only(&slot_topic_partition(number))?, left.progress_of(number, wheel));
+        let log = slot.availability().loaded()?;
+        unread.add_truncation(number, log)?;
+        let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
         for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;
         for_each_entry(&slot, offsets, |entry| {
-            let is_sent = number == wheel_slot_of_hour(progress.hour)
-                && progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
+            let is_sent = progress.is_sent_or_moved((entry.timestamp(), entry.offset()));
             if (entry.timestamp() <= now || selection == Unsent::All)
                 && !is_sent
                 && let Some(scheduled) = ScheduledEntry::decode(entry, number)
@@ -135,9 +132,14 @@ fn for_each_unsent(
             {
                 visit(&scheduled, entry, &slot);
             }
-        })?;
+        })
+    };
+    for number in (0..SCHEDULE_PARTITIONS).filter(|number| selection == Unsent::All || due_slots.contains(number)) {
+        if let Err(error) = read_slot(number, &mut unread) {
+            unread.add(number, due_slots.contains(&number), now, error);
+        }
     }
-    Ok(())
+    Ok(unread)
 }
 
 fn for_each_entry(

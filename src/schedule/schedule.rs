@@ -1,5 +1,6 @@
 //! The broker's schedule, which accepts and cancels scheduled records, and runs the timing wheel on a timer.
 
+use std::ops::Range;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use super::entry::{
     is_original_entry, target_topic_of,
 };
 use super::id::ScheduledId;
+use super::left_slots::LeftSlots;
 use super::observer::ScheduleObserver;
 use super::overdue::OverdueIndex;
 use super::progress::WheelProgress;
@@ -26,7 +28,8 @@ use crate::log::Records;
 use crate::record::{BatchBuilder, BatchStamp, Compression};
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, OnceLock, Ordering, RwLock, Weak};
 use crate::topic::{
-    FetchOptions, InternalTopic, Partition, PendingWrite, SCHEDULE_PARTITIONS, SCHEDULE_TOPIC, Topic, Topics,
+    Availability, FetchOptions, InternalTopic, OFFSETS_TOPIC, Partition, PendingWrite, SCHEDULE_PARTITIONS,
+    SCHEDULE_TOPIC, Topic, Topics, partition_for_group,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
 use crate::wait::{Timer, TimerTask};
@@ -46,6 +49,10 @@ pub(crate) struct Schedule {
     /// topic is not deleted until the record is appended. Lock order: after `overdue` and `position`.
     topic_deletions: RwLock<TopicDeletions>,
     pub(super) overdue: Mutex<OverdueIndex>,
+    /// No other lock is taken while this one is held.
+    pub(super) left_slots: Mutex<LeftSlots>,
+    /// Why the progress and the deletions could not be loaded.
+    progress_error: Option<Error>,
     wheel_cell: Mutex<TimingWheelHolder>,
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
@@ -161,11 +168,15 @@ impl Schedule {
         let now = clock.now();
         // Without committed progress, the timing wheel must scan all partitions of the schedule topic.
         let topic_exists = topics.get(SCHEDULE_TOPIC).is_ok();
-        let committed = if topic_exists { TimingWheel::load_committed_progress(coordinator) } else { None };
-        let wheel = TimingWheel::new(committed, initial_wheel_hour(hour_of(now)));
-        let topic_deletions = topics.get(SCHEDULE_TOPIC).map(|slots| load_deletions(coordinator, &slots));
+        let (stored, progress_error) = match load_progress(topics, coordinator) {
+            Ok(stored) => (stored, None),
+            Err(error) => (StoredProgress::default(), Some(error)),
+        };
+        let wheel = TimingWheel::new(stored.wheel, initial_wheel_hour(hour_of(now)));
         let schedule = Arc::new(Schedule {
-            topic_deletions: RwLock::new(topic_deletions.unwrap_or_default()),
+            topic_deletions: RwLock::new(stored.deletions),
+            left_slots: Mutex::new(stored.left_slots),
+            progress_error,
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
             wheel_slots_topic: InternalTopic::with_on_demand_partitions(
                 topics,
@@ -206,8 +217,10 @@ impl Schedule {
 
     /// Starts to send the records that were scheduled before the broker was opened.
     pub(crate) fn start(&self) {
-        if matches!(self.topic(), Ok(Some(_))) {
-            self.timer.wake_at(self, self.clock.instant());
+        match self.topic() {
+            Ok(Some(_)) => self.timer.wake_at(self, self.clock.instant()),
+            Ok(None) => {}
+            Err(error) => tracing::error!("no scheduled record is sent until the broker is reopened: {error}"),
         }
     }
 
@@ -256,13 +269,14 @@ impl Schedule {
 
     /// Returns the id and the write of the record that a repeated request has scheduled for `at`, if it has.
     pub(crate) fn find_stamped(&self, stamp: BatchStamp, at: Timestamp) -> Result<Option<(ScheduledId, PendingWrite)>> {
-        for slot in self.topic()?.iter().flat_map(|slots| slots.partitions()) {
+        let Some(slots) = self.topic()? else { return Ok(None) };
+        for slot in slots.partitions().iter().filter(|slot| matches!(slot.availability(), Availability::Loaded(_))) {
             if let Some(batch) = slot.find_stamped(stamp)? {
                 let id = ScheduledId::new(at, slot.name().partition(), batch.base_offset());
                 return Ok(Some((id, PendingWrite::new(Arc::clone(slot), batch.end_offset()))));
             }
         }
-        Ok(None)
+        slots.loaded_partitions().map(|_| None)
     }
 
     /// Cancels a scheduled record if it is not being sent yet. Returns whether it was cancelled. The cancellation is
@@ -287,6 +301,7 @@ impl Schedule {
 
     /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
     pub(crate) fn choose_slot(&self, at: Timestamp) -> Result<ChosenSlot> {
+        self.check_progress_is_loaded()?;
         let hour = self.current_wheel_hour().max(hour_of(at));
         Ok(ChosenSlot { hour, partition: self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))? })
     }
@@ -335,22 +350,22 @@ impl Schedule {
     /// Drops all records that were scheduled for a deleted topic. Durable when it returns, and safe to repeat.
     pub(crate) fn drop_records_of_deleted_topic(&self, name: &str) -> Result<()> {
         // A schedule that cannot be opened must not prevent the deletion of topics.
-        let Ok(Some(slots)) = self.topic() else { return Ok(()) };
-        let end_if_used = |slot: &Arc<Partition>| {
-            let (start, end) = (slot.log_start().ok()?, slot.log_end().ok()?);
-            (start < end).then(|| (slot.name().partition(), end))
+        let Some(slots) = self.wheel_slots_topic.get_if_exists().transpose() else { return Ok(()) };
+        let range_of = |slot| loaded_offsets(slots.as_ref().ok()?, slot);
+        let end_if_used = |slot| {
+            let offsets = range_of(slot).unwrap_or(0..Offset::MAX);
+            (!offsets.is_empty()).then_some((slot, offsets.end))
         };
         let (commit, ends, obsolete) = {
             let mut topic_deletions = self.topic_deletions.write();
-            let ends: EndOffsetByWheelSlot = slots.partitions().iter().filter_map(end_if_used).collect();
-            let obsolete =
-                topic_deletions.remove_obsolete_deletions(|slot| slots.partition(slot).ok()?.log_start().ok());
+            let ends: EndOffsetByWheelSlot = (0..SCHEDULE_PARTITIONS).filter_map(end_if_used).collect();
+            let obsolete = topic_deletions.remove_obsolete_deletions(|slot| Some(range_of(slot)?.start));
             ((!ends.is_empty()).then(|| topic_deletions.record_deletion(name, ends.clone())), ends, obsolete)
         };
         // Sync the schedule partitions before recording their end offsets. Otherwise a power failure could truncate a
         // partition, and records scheduled later would get offsets below the recorded end and be dropped by mistake.
-        for (slot, end) in ends {
-            slots.partition(slot)?.sync_to(end)?;
+        for (slot, end) in ends.into_iter().filter(|(_, end)| *end < Offset::MAX) {
+            self.topics.partition(&slot_topic_partition(slot))?.sync_to(end)?;
         }
         if !obsolete.is_empty()
             && let Err(error) = self.coordinator.delete_offsets(PROGRESS_GROUP_ID, &obsolete)
@@ -359,7 +374,7 @@ impl Schedule {
                 "cannot delete obsolete committed offsets of the scheduler's internal group {PROGRESS_GROUP_ID}: {error}"
             );
         }
-        commit.map_or(Ok(()), |commit| self.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &[commit]))
+        commit.map_or(Ok(()), |commit| commit_and_sync(&self.topics, &self.coordinator, &[commit]))
     }
 
     /// Returns the hour that the timing wheel is processing. If the wheel has not started yet, starts it at the current
@@ -408,14 +423,15 @@ impl Schedule {
             target_slot.wake_waiters();
             Ok(Some((target_slot, appended?.end_offset)))
         };
-        let is_broken = |error: &Error| FailureAction::for_error(error) == FailureAction::Defer;
-        let mut outcome = append(hour);
-        for hour in now + 1..now + 3 {
-            if outcome.as_ref().is_err_and(is_broken) {
-                outcome = append(hour);
+        let mut hour = hour;
+        for fallback in now + 1..now + 3 {
+            let target = self.topics.partition(&slot_topic_partition(wheel_slot_of_hour(hour)))?;
+            match append(hour) {
+                Err(error) if FailureAction::for_partition(&target, &error) == FailureAction::Defer => hour = fallback,
+                outcome => return outcome,
             }
         }
-        outcome
+        append(hour)
     }
 
     /// Reads the record at `offset` of `slot`, a partition of the schedule topic. Returns `None` if the record is
@@ -452,9 +468,13 @@ impl Schedule {
         }
     }
 
-    /// Returns the schedule's topic, or `None` if nothing was ever scheduled.
+    /// Returns the schedule's topic, or `None` if nothing was ever scheduled. Fails if it or its progress is unavailable.
     pub(super) fn topic(&self) -> Result<Option<Arc<Topic>>> {
-        self.wheel_slots_topic.get_if_exists()
+        self.wheel_slots_topic.get_if_exists()?.map(|topic| self.check_progress_is_loaded().map(|()| topic)).transpose()
+    }
+
+    fn check_progress_is_loaded(&self) -> Result<()> {
+        self.progress_error.clone().map_or(Ok(()), Err)
     }
 
     /// Lowers the limit on how many of the current hour's scheduled records are indexed in memory.
@@ -479,7 +499,7 @@ impl Schedule {
         }
         let wheel = wheel_cell.wheel.take();
         drop(wheel_cell);
-        if let Some(mut wheel) = wheel
+        if let Some(mut wheel) = wheel.filter(|_| self.progress_error.is_none())
             && let Err(error) = wheel.commit(self)
         {
             tracing::warn!(
@@ -545,16 +565,60 @@ pub(super) fn topic_config() -> TopicConfig {
     config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES).max_message_bytes(len_max)
 }
 
-fn load_deletions(coordinator: &GroupCoordinator, slots: &Topic) -> TopicDeletions {
-    let mut deletions =
-        coordinator.describe(PROGRESS_GROUP_ID).map(|group| TopicDeletions::load(&group.offsets)).unwrap_or_default();
-    let clamped = deletions.clamp_end_offsets_to_log_end(|slot| slots.partition(slot).ok()?.log_end().ok());
-    if !clamped.is_empty()
-        && let Err(error) = coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &clamped)
-    {
-        tracing::error!("cannot record that {SCHEDULE_TOPIC} was truncated: {error}");
+/// What the schedule's group stores.
+#[derive(Default)]
+struct StoredProgress {
+    wheel: Option<WheelProgress>,
+    left_slots: LeftSlots,
+    deletions: TopicDeletions,
+}
+
+/// Loads the progress, and durably lowers the offsets in it that lie beyond the end of a loaded slot. New entries get those
+/// offsets, and would otherwise be dropped.
+fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<StoredProgress> {
+    let offsets = match coordinator.describe(PROGRESS_GROUP_ID) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        group => group?.offsets,
+    };
+    let Some(slots) = topics.find(SCHEDULE_TOPIC)? else { return Ok(StoredProgress::default()) };
+    let log_end = |slot| Some(loaded_offsets(&slots, slot)?.end);
+    let clamp = |slot, progress: WheelProgress| log_end(slot).map_or(progress, |end| progress.clamped_to(end));
+    let (mut deletions, (mut left_slots, committed)) = (TopicDeletions::load(&offsets), LeftSlots::load(&offsets));
+    let mut commits = deletions.clamp_end_offsets_to_log_end(log_end);
+    for slot in left_slots.slots() {
+        let progress = left_slots.resume(slot, 0);
+        if clamp(slot, progress) != progress {
+            left_slots.insert(slot, clamp(slot, progress));
+        }
     }
-    deletions
+    let wheel = committed.map(|progress| clamp(wheel_slot_of_hour(progress.hour), progress));
+    if let Some(progress) = wheel.filter(|_| wheel != committed || !left_slots.is_committed()) {
+        commits.extend(left_slots.to_commits(progress, committed));
+    }
+    if !commits.is_empty() {
+        commit_and_sync(topics, coordinator, &commits)?;
+    }
+    Ok(StoredProgress { wheel, left_slots, deletions })
+}
+
+/// Commits offsets of the schedule's group, and syncs them regardless of `offsets.topic.durability`.
+fn commit_and_sync(
+    topics: &Topics,
+    coordinator: &GroupCoordinator,
+    commits: &[(TopicPartition, Offset, String)],
+) -> Result<()> {
+    coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, commits)?;
+    let offsets = topics.get(OFFSETS_TOPIC)?;
+    let partition = offsets.partition(partition_for_group(PROGRESS_GROUP_ID, offsets.partition_count()))?;
+    partition.sync_to(partition.log_end()?)
+}
+
+/// Returns the offsets that a slot holds, or `None` if they are unknown because it is not loaded.
+pub(super) fn loaded_offsets(slots: &Topic, slot: i32) -> Option<Range<Offset>> {
+    match slots.partition(slot).ok()?.availability() {
+        Availability::Loaded(log) => Some(log.log_start()..log.log_end()),
+        Availability::Unavailable(_) | Availability::Lost(_) => None,
+    }
 }
 
 fn topic_deleted_error(topic: &str) -> Error {
@@ -565,7 +629,7 @@ fn topic_deleted_error(topic: &str) -> Error {
 /// returns true if that cannot be determined, because the record at that offset was deleted or is not visible yet.
 fn was_scheduled(topic: &Topic, id: ScheduledId) -> Result<bool> {
     let Ok(slot) = topic.partition(id.wheel_slot()) else { return Ok(false) };
-    if slot.log_end()? <= id.offset() {
+    if slot.availability().loaded()?.log_end() <= id.offset() {
         return Ok(false);
     }
     if id.offset() < slot.log_start()? || slot.high_watermark()? <= id.offset() {

@@ -33,6 +33,7 @@ pub(super) struct DueEntriesSender {
     round_robin_counter: usize,
     /// Whether each record gets its own batch, because a topic has rejected a batch of several.
     sends_one_record_per_batch: bool,
+    has_logged_deferral: bool,
 }
 
 /// The context for sending due scheduled records: where they are stored, and where to move those that cannot be sent.
@@ -76,6 +77,22 @@ pub(super) enum FailureAction {
 }
 
 impl FailureAction {
+    /// Classifies an error of `partition`. Whatever has kept a partition from loading lasts until the next open.
+    pub(super) fn for_partition(partition: &Partition, error: &Error) -> Self {
+        match partition.availability().loaded() {
+            Ok(_) => FailureAction::for_error(error),
+            Err(error) => FailureAction::for_lookup(&error),
+        }
+    }
+
+    /// Classifies the failure to find a topic or its log. An unreadable topic is not a deleted one.
+    fn for_lookup(error: &Error) -> Self {
+        match error.kind() {
+            ErrorKind::UnknownTopicOrPartition { .. } => FailureAction::Drop,
+            _ => FailureAction::Defer,
+        }
+    }
+
     pub(super) fn for_error(error: &Error) -> Self {
         match error.kind() {
             ErrorKind::Closed
@@ -112,6 +129,7 @@ impl DueEntriesSender {
             wheel_progress_when_done,
             round_robin_counter,
             sends_one_record_per_batch: false,
+            has_logged_deferral: false,
         }
     }
 
@@ -166,17 +184,22 @@ impl DueEntriesSender {
             };
             let topic = schedule.target_topic(scheduled.topic, slot.name().partition(), key.1);
             let topic_id = topic.as_ref().ok().map(|topic| topic.id());
-            let (topic, partition) = match topic.and_then(|topic| self.destination(topic, &scheduled, entry.key())) {
+            let found = topic.map_err(|error| (FailureAction::for_lookup(&error), error)).and_then(|topic| {
+                let destination = self.destination(topic, &scheduled, entry.key());
+                let destination = destination.map_err(|error| (FailureAction::for_error(&error), error))?;
+                let headers = entry.headers().skip_prefixed(HEADER_PREFIX);
+                let decision =
+                    schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id, headers));
+                Ok((destination, decision.transpose().map_err(|error| (FailureAction::Defer, error))?))
+            });
+            let ((topic, partition), decision) = match found {
                 Ok(found) => found,
-                Err(error) => {
-                    self.handle_append_failure(context, &[key], &error, processed)?;
+                Err((action, error)) => {
+                    self.handle_append_failure(context, &[key], action, &error, processed)?;
                     schedule.overdue.lock().mark_entries_processed(slot.name().partition(), &[key], topic_id);
                     continue;
                 }
             };
-            let own_headers = entry.headers().skip_prefixed(HEADER_PREFIX);
-            let decision =
-                schedule.observer().map(|observer| observer.before_send(scheduled.topic, scheduled.id, own_headers));
             let mut scheduled = scheduled;
             match &decision {
                 Some(SendDecision::Skip) => {
@@ -241,7 +264,8 @@ impl DueEntriesSender {
             return Ok(());
         }
         let (schedule, slot) = (context.schedule, context.wheel_slot.name().partition());
-        match target_batch.append(schedule, slot) {
+        let appended = target_batch.append(schedule, slot);
+        match appended.map_err(|error| (FailureAction::for_partition(&target_batch.partition, &error), error)) {
             Ok(end) => {
                 let TargetPartitionBatch { partition, entry_keys: keys, .. } = target_batch;
                 schedule.counts.sent.fetch_add(keys.len() as u64, Ordering::Relaxed);
@@ -250,14 +274,12 @@ impl DueEntriesSender {
                 Ok(())
             }
             // The topic may have rejected the batch only because of its size, so retry with one record per batch.
-            Err(error)
-                if FailureAction::for_error(&error) == FailureAction::Reject && target_batch.entry_keys.len() > 1 =>
-            {
+            Err((FailureAction::Reject, _)) if target_batch.entry_keys.len() > 1 => {
                 self.sends_one_record_per_batch = true;
                 Ok(())
             }
-            Err(error) => {
-                self.handle_append_failure(context, &target_batch.entry_keys, &error, processed)?;
+            Err((action, error)) => {
+                self.handle_append_failure(context, &target_batch.entry_keys, action, &error, processed)?;
                 schedule.overdue.lock().mark_entries_processed(
                     slot,
                     &target_batch.entry_keys,
@@ -268,18 +290,19 @@ impl DueEntriesSender {
         }
     }
 
-    /// Retries, drops or defers records that could not be appended, depending on the error.
+    /// Retries, drops or defers records that could not be appended.
     fn handle_append_failure(
         &mut self,
         context: SendContext<'_>,
         keys: &[DueTimeAndOffset],
+        action: FailureAction,
         error: &Error,
         processed: &mut HashSet<DueTimeAndOffset>,
     ) -> Result<()> {
         let SendContext { schedule, wheel_slot: slot, next_hour } = context;
         let ScheduleCounts { dropped_for_missing_target: without_topic, rejected: refused, deferred: put_off, .. } =
             &schedule.counts;
-        let count = match FailureAction::for_error(error) {
+        let count = match action {
             FailureAction::Retry => return Err(error.clone()),
             FailureAction::Drop => without_topic,
             FailureAction::Reject => {
@@ -293,13 +316,12 @@ impl DueEntriesSender {
                     let Some((partition, end)) = schedule.move_entries_to_hour(slot, next_hour, &entries, 1)? else {
                         continue;
                     };
+                    schedule.left_slots.lock().add_deferred(partition.name().partition());
                     self.appended.push(AppendedBatch { partition, end_offset: end, entry_keys: Vec::new() });
                 }
-                tracing::error!(
-                    "deferred {} scheduled records to the next hour, because their partition cannot be written: \
-                     {error}",
-                    keys.len()
-                );
+                if !std::mem::replace(&mut self.has_logged_deferral, true) {
+                    tracing::error!("deferred scheduled records until the next hour or the next open: {error}");
+                }
                 put_off
             }
         };
@@ -328,7 +350,13 @@ impl DueEntriesSender {
                 // The sync of the target partition failed, so it is unknown whether these records were stored. Handle
                 // them like a failed append.
                 let keys = appended.entry_keys.clone();
-                self.handle_append_failure(context, &keys, &error, &mut HashSet::new())?;
+                self.handle_append_failure(
+                    context,
+                    &keys,
+                    FailureAction::for_error(&error),
+                    &error,
+                    &mut HashSet::new(),
+                )?;
                 self.appended.retain(|appended| appended.entry_keys != keys);
                 continue;
             }

@@ -14,17 +14,15 @@ use std::time::{Duration, Instant};
 
 use super::entry::cancelled_id;
 use super::progress::WheelProgress;
-use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, slot_topic_partition};
+use super::schedule::{CLOCK_CHECK_INTERVAL, Schedule, loaded_offsets};
 use super::sending::{DueEntriesSender, FailureAction};
 use super::slot::{Hour, hour_of, next_hour_to_process, wheel_slot_of_hour};
 use super::waiting::{MAX_ENTRIES_IN_MEMORY, UnsentEntries};
-use crate::client::OffsetAndMetadata;
 use crate::error::{ErrorKind, Result};
-use crate::group::GroupCoordinator;
 use crate::record::Record;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, SCHEDULE_PARTITIONS, Topic};
-use crate::types::{Offset, TopicPartition};
+use crate::types::Offset;
 
 /// The group whose committed offsets store the wheel's progress.
 pub(super) const PROGRESS_GROUP_ID: &str = "__schedule";
@@ -66,15 +64,22 @@ pub(super) struct TimingWheel {
     hour_rollover: Option<HourRollover>,
     /// The schedule partitions that records were copied to, with their end offsets, kept until those writes are synced.
     unsynced_move_targets: Vec<(Arc<Partition>, Offset)>,
-    /// Offset commits to include in the next progress commit. There is one for each schedule partition whose processed
-    /// records could not be deleted, so that those records are not sent again.
-    undeletable_slot_commits: Vec<(TopicPartition, Offset, String)>,
+    /// The [left slots](super::left_slots) that remain to be visited after the open, or `None` before they are chosen.
+    visits: Option<Vec<SlotVisit>>,
     /// How many times the timing wheel has sent a set of due records. It varies the partition that records without a
     /// key are sent to.
     send_count: usize,
     max_entries_in_memory: usize,
     /// Whether the error that currently blocks the wheel has been logged.
     has_logged_error: bool,
+}
+
+/// The sending of the entries of a left slot that are due at the open.
+#[derive(Debug)]
+struct SlotVisit {
+    slot: Arc<Partition>,
+    /// A wheel that stays at this slot, and neither commits nor changes the schedule's position.
+    wheel: TimingWheel,
 }
 
 /// The state of an hour that has ended, while its partition of the schedule topic is being emptied.
@@ -103,21 +108,11 @@ impl TimingWheel {
             has_entries_for_later_revolution: false,
             hour_rollover: None,
             unsynced_move_targets: Vec::new(),
-            undeletable_slot_commits: Vec::new(),
+            visits: None,
             send_count: 0,
             max_entries_in_memory: MAX_ENTRIES_IN_MEMORY,
             has_logged_error: false,
         }
-    }
-
-    /// Returns the progress that was committed before the broker was opened, if any.
-    pub(super) fn load_committed_progress(coordinator: &GroupCoordinator) -> Option<WheelProgress> {
-        let slots: Vec<_> = (0..SCHEDULE_PARTITIONS).map(slot_topic_partition).collect();
-        let committed = coordinator.committed(PROGRESS_GROUP_ID, &slots).ok()?;
-        let progress = |committed: OffsetAndMetadata| {
-            WheelProgress::from_commit_metadata(committed.metadata(), committed.offset())
-        };
-        committed.into_iter().flatten().filter_map(progress).max_by_key(|progress| progress.hour)
     }
 
     #[cfg(all(test, feature = "simulation"))]
@@ -146,7 +141,8 @@ impl TimingWheel {
     /// scheduled or the broker is closed. The caller must not hold a lock.
     pub(super) fn process_due_entries(&mut self, schedule: &Schedule) -> Option<Duration> {
         let outcome = schedule.topic().and_then(|topic| topic.map(|topic| self.advance(schedule, &topic)).transpose());
-        if self.sending.is_none() && self.unsynced_move_targets.is_empty() && self.undeletable_slot_commits.is_empty() {
+        let is_visit_sending = self.visits.iter().flatten().any(|visit| visit.wheel.sending.is_some());
+        if self.sending.is_none() && self.unsynced_move_targets.is_empty() && !is_visit_sending {
             schedule.overdue.lock().set_wheel_progress(self.progress);
         }
         let error = match outcome {
@@ -167,27 +163,25 @@ impl TimingWheel {
 
     fn advance(&mut self, schedule: &Schedule, topic: &Topic) -> Result<Duration> {
         const IMMEDIATELY: Duration = Duration::ZERO;
+        if self.visit_left_slots(schedule, topic)? {
+            return Ok(IMMEDIATELY);
+        }
         if self.sending.is_none() {
             self.refresh_time_and_slot_end_offset(schedule, topic)?;
             let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
             if !self.read_slot(schedule, slot)? {
                 return Ok(IMMEDIATELY);
             }
-            self.start_sending_due_entries(schedule)?;
+            if RECORDS_PER_COMMIT <= self.records_sent_since_commit {
+                self.commit(schedule)?;
+            }
+            if let Some(taken) = self.start_sending_due_entries(schedule) {
+                schedule.position.write().taken_for_sending = taken;
+            }
         }
         let slot = topic.partition(wheel_slot_of_hour(self.progress.hour))?;
-        if let Some(sending) = &mut self.sending {
-            let next = self.hour_rollover.map_or(self.progress.hour + 1, |hour_rollover| hour_rollover.next_hour);
-            sending.send_and_sync(schedule, slot, &self.unsent, next)?;
-            if !sending.has_unsent() {
-                self.progress = sending.wheel_progress_when_done;
-                self.sending = None;
-            }
-            return Ok(IMMEDIATELY);
-        }
-        if self.unsent.take_slot_reread_request() {
-            self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
-            self.cancellation_search_offset = 0; // cancellations were evicted with their records
+        let next = self.hour_rollover.map_or(self.progress.hour + 1, |hour_rollover| hour_rollover.next_hour);
+        if self.continue_sending(schedule, slot, next)? {
             return Ok(IMMEDIATELY);
         }
         if let Some(hour_rollover) = self.hour_rollover {
@@ -196,6 +190,63 @@ impl TimingWheel {
         }
         self.commit_periodically(schedule)?;
         Ok(self.delay_until_next_wakeup(schedule))
+    }
+
+    /// Sends the entries that were taken, or starts to reread `slot` for evicted ones. Returns false if neither is needed.
+    /// Entries are deferred to hour `next`.
+    fn continue_sending(&mut self, schedule: &Schedule, slot: &Arc<Partition>, next: Hour) -> Result<bool> {
+        if let Some(sending) = &mut self.sending {
+            // A wheel that is behind must not copy deferred entries once for each hour that it catches up.
+            sending.send_and_sync(schedule, slot, &self.unsent, next.max(hour_of(schedule.clock.now())))?;
+            if !sending.has_unsent() {
+                self.progress = sending.wheel_progress_when_done;
+                self.sending = None;
+            }
+        } else if self.unsent.take_slot_reread_request() {
+            self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
+            self.cancellation_search_offset = 0; // cancellations were evicted with their records
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Performs the next step of sending the due entries of the left slots. Returns false if there was nothing to do.
+    fn visit_left_slots(&mut self, schedule: &Schedule, topic: &Topic) -> Result<bool> {
+        if self.visits.is_none() {
+            self.visits = Some(self.plan_visits(schedule, topic));
+        }
+        if self.visits.as_ref().is_none_or(Vec::is_empty) {
+            return Ok(false);
+        }
+        self.commit(schedule)?; // the progress of the previous step
+        let visits = self.visits.get_or_insert_default();
+        let Some(visit) = visits.last_mut() else { return Ok(false) };
+        match visit.advance(schedule, self.progress.hour + 1) {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(error) if FailureAction::for_error(&error) == FailureAction::Retry => return Err(error),
+            Err(error) => tracing::error!("cannot send overdue scheduled records; the next open tries again: {error}"),
+        }
+        visits.pop();
+        Ok(true)
+    }
+
+    /// Returns the visits of the loaded left slots that the wheel is not about to reach anyway, with the oldest last.
+    fn plan_visits(&self, schedule: &Schedule, topic: &Topic) -> Vec<SlotVisit> {
+        let (left, now) = (schedule.left_slots.lock().clone(), hour_of(schedule.clock.now()));
+        let hours_ahead = |slot: i32| (slot - wheel_slot_of_hour(self.progress.hour)).rem_euclid(SCHEDULE_PARTITIONS);
+        let mut slots = left.slots();
+        slots.retain(|slot| now.saturating_sub(self.progress.hour).max(0) < hours_ahead(*slot).into());
+        slots.sort_by_key(|slot| -hours_ahead(*slot));
+        let visit = |number| {
+            let offsets = loaded_offsets(topic, number)?;
+            let mut wheel = TimingWheel::new(Some(left.resume(number, now)), now);
+            wheel.slot_read_offset = Some(offsets.start.max(wheel.progress.sent_or_moved_below_offset));
+            wheel.slot_read_target_offset = offsets.end;
+            Some(SlotVisit { slot: Arc::clone(topic.partition(number).ok()?), wheel })
+        };
+        slots.into_iter().filter_map(visit).collect()
     }
 
     /// Reads the wall clock and the end offset of the current hour's partition, and skips past hours whose partitions
@@ -211,19 +262,14 @@ impl TimingWheel {
             let next = next_hour_to_process(self.progress.hour, hour_of(now));
             let mut position = schedule.position.write();
             position.last_clock_check = now;
-            let (start, end) = match (slot.log_start(), slot.log_end()) {
-                (Ok(start), Ok(end)) => (start, end),
-                (Err(error), _) | (_, Err(error)) => {
+            let (start, end) = match slot.availability().loaded() {
+                Ok(log) => (log.log_start(), log.log_end()),
+                Err(error) => {
                     let Some(next) = next else { return Err(error) };
-                    // This hour's partition of the schedule topic is unreadable, so skip the hour. If the partition is
-                    // repaired, its records are sent when the timing wheel next reaches it.
                     position.current_wheel_hour = Some(next);
                     drop(position);
-                    tracing::error!(
-                        "skipping one hour's scheduled records, because the partition that stores them cannot be \
-                     read: {error}"
-                    );
-                    self.start_hour(next);
+                    tracing::error!("one hour's scheduled records wait for an open that can read them: {error}");
+                    self.start_hour(schedule, next, Some(self.progress));
                     continue;
                 }
             };
@@ -231,7 +277,7 @@ impl TimingWheel {
                 Some(next) if start == end => {
                     position.current_wheel_hour = Some(next);
                     drop(position);
-                    self.start_hour(next);
+                    self.start_hour(schedule, next, None);
                 }
                 next => {
                     if let Some(next) = next {
@@ -240,8 +286,6 @@ impl TimingWheel {
                     }
                     drop(position);
                     if self.slot_read_offset.is_none() {
-                        self.progress.sent_or_moved_below_offset =
-                            self.progress.sent_or_moved_below_offset.max(processed_entries_end_offset(schedule, slot));
                         self.slot_read_offset = Some(self.first_unprocessed_offset(slot)?);
                     }
                     self.slot_read_target_offset = end;
@@ -256,7 +300,7 @@ impl TimingWheel {
         if std::mem::replace(&mut self.is_start_hour_provisional, false)
             && let Some(hour) = schedule.position.read().current_wheel_hour
         {
-            self.progress = WheelProgress::at_start_of_hour(hour);
+            self.progress = schedule.left_slots.lock().resume(wheel_slot_of_hour(hour), hour);
         }
     }
 
@@ -266,8 +310,14 @@ impl TimingWheel {
         Ok(slot.log_start()?.max(self.progress.sent_or_moved_below_offset))
     }
 
-    fn start_hour(&mut self, hour: Hour) {
-        self.progress = WheelProgress::at_start_of_hour(hour);
+    /// Moves on to `hour`. `unfinished` is the progress of the slot that the wheel leaves, unless it has emptied that slot.
+    fn start_hour(&mut self, schedule: &Schedule, hour: Hour, unfinished: Option<WheelProgress>) {
+        let (mut left, slot) = (schedule.left_slots.lock(), wheel_slot_of_hour(self.progress.hour));
+        match unfinished {
+            Some(progress) => left.insert(slot, progress),
+            None => left.remove(slot),
+        }
+        self.progress = left.resume(wheel_slot_of_hour(hour), hour);
         (self.slot_read_offset, self.slot_read_target_offset, self.cancellation_search_offset) = (None, 0, 0);
         self.unsent = UnsentEntries::new(self.max_entries_in_memory);
         (self.has_entries_for_later_revolution, self.hour_rollover) = (false, None);
@@ -330,15 +380,13 @@ impl TimingWheel {
         }
     }
 
-    /// Starts sending the scheduled records that are due to their target topics.
-    fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Result<()> {
-        if RECORDS_PER_COMMIT <= self.records_sent_since_commit {
-            self.commit(schedule)?;
-        }
+    /// Starts sending the scheduled records that are due to their target topics. Returns the progress after them, if
+    /// there are any.
+    fn start_sending_due_entries(&mut self, schedule: &Schedule) -> Option<WheelProgress> {
         let now = schedule.position.read().last_clock_check;
         let taken = self.unsent.take_due(now, RECORDS_PER_COMMIT - self.records_sent_since_commit);
         if taken.keys.is_empty() {
-            return Ok(());
+            return None;
         }
         let slot_read_offset = self.slot_read_offset.unwrap_or(self.slot_read_target_offset);
         let after = WheelProgress {
@@ -348,11 +396,10 @@ impl TimingWheel {
             late_entries_start_offset: self.unsent.first_late_entry_offset().unwrap_or(slot_read_offset),
             ..self.progress
         };
-        schedule.position.write().taken_for_sending = after;
         self.records_sent_since_commit += taken.keys.len();
         self.send_count += 1;
         self.sending = Some(DueEntriesSender::new(taken.keys, after, self.send_count));
-        Ok(())
+        Some(after)
     }
 
     /// Performs the next step of emptying `slot`, the schedule partition of an hour that has ended.
@@ -379,13 +426,9 @@ impl TimingWheel {
             tracing::error!(
                 "cannot delete the already processed scheduled records of a past hour; they stay on disk: {error}"
             );
-            self.undeletable_slot_commits.push((
-                slot.name().clone(),
-                hour_rollover.slot_end_offset,
-                PROCESSED_SLOT_COMMIT_METADATA.to_owned(),
-            ));
         }
-        self.start_hour(hour_rollover.next_hour);
+        let unfinished = cleared.is_err().then(|| WheelProgress::processed_below(hour_rollover.slot_end_offset));
+        self.start_hour(schedule, hour_rollover.next_hour, unfinished);
         cleared.or_else(|_| self.commit(schedule))
     }
 
@@ -449,11 +492,18 @@ impl TimingWheel {
 
     /// Commits the progress if it has changed and the last commit is at least a second old.
     fn commit_periodically(&mut self, schedule: &Schedule) -> Result<()> {
-        let has_moved = self.last_commit.is_none_or(|last_commit| last_commit != self.progress);
         let is_commit_due = |last_commit_at: Instant| {
             CLOCK_CHECK_INTERVAL <= schedule.clock.instant().saturating_duration_since(last_commit_at)
         };
-        if has_moved && self.last_commit_at.is_none_or(is_commit_due) { self.commit(schedule) } else { Ok(()) }
+        if !self.is_committed(schedule) && self.last_commit_at.is_none_or(is_commit_due) {
+            self.commit(schedule)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_committed(&self, schedule: &Schedule) -> bool {
+        self.last_commit == Some(self.progress) && schedule.left_slots.lock().is_committed()
     }
 
     /// Commits the progress. On return, the commit is as durable as `offsets.topic.durability` requires.
@@ -462,35 +512,41 @@ impl TimingWheel {
             return Ok(());
         }
         self.start_at_first_scheduled_hour(schedule);
-        if self.last_commit == Some(self.progress) {
+        if self.is_committed(schedule) {
             return Ok(());
         }
         self.sync_moved_entries(schedule)?;
-        let offset_of = |progress: WheelProgress| {
-            (slot_topic_partition(wheel_slot_of_hour(progress.hour)), progress.late_entries_start_offset)
-        };
-        let (slot, late) = offset_of(self.progress);
-        let previous = self.last_commit.map(offset_of).filter(|(previous, _)| *previous != slot);
-        let previous = previous.map(|(previous, late)| (previous, late, String::new()));
-        let mut offsets: Vec<_> = previous.into_iter().chain(self.undeletable_slot_commits.iter().cloned()).collect(); // a later entry for the same slot wins
-        offsets.push((slot, late, self.progress.to_commit_metadata()));
+        let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
         schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;
-        self.undeletable_slot_commits.clear();
+        schedule.left_slots.lock().mark_committed();
         (self.last_commit, self.last_commit_at, self.records_sent_since_commit) =
             (Some(self.progress), Some(schedule.clock.instant()), 0);
         Ok(())
     }
 }
 
-/// Returns the offset below which the records of the schedule partition `slot` were already processed but are still on
-/// disk, because deleting them failed. Returns 0 if there are no such records.
-pub(super) fn processed_entries_end_offset(schedule: &Schedule, slot: &Partition) -> Offset {
-    let committed =
-        schedule.coordinator.committed(PROGRESS_GROUP_ID, std::slice::from_ref(slot.name())).unwrap_or_default();
-    let done = committed.into_iter().flatten().find(|committed| committed.metadata() == PROCESSED_SLOT_COMMIT_METADATA);
-    done.map_or(0, |done| done.offset())
+impl SlotVisit {
+    /// Does a bounded amount of work, and returns whether more remains. Entries are deferred to hour `next`.
+    fn advance(&mut self, schedule: &Schedule, next: Hour) -> Result<bool> {
+        let SlotVisit { slot, wheel } = self;
+        if wheel.sending.is_none() {
+            if !wheel.read_slot(schedule, slot)? {
+                return Ok(true);
+            }
+            wheel.records_sent_since_commit = 0;
+            wheel.start_sending_due_entries(schedule);
+        }
+        if wheel.continue_sending(schedule, slot, next)? {
+            schedule.left_slots.lock().insert(slot.name().partition(), wheel.progress);
+            return Ok(true);
+        }
+        // Otherwise the processed entries stay until the wheel reaches this slot.
+        if wheel.unsent.is_empty() && !wheel.has_entries_for_later_revolution {
+            slot.delete_records(wheel.slot_read_target_offset)?;
+            if slot.log_end()? == wheel.slot_read_target_offset {
+                schedule.left_slots.lock().remove(slot.name().partition());
+            }
+        }
+        Ok(false)
+    }
 }
-
-/// The offset commit metadata which means that all records of a schedule partition below the committed offset were
-/// processed.
-pub(super) const PROCESSED_SLOT_COMMIT_METADATA: &str = "done";

@@ -251,6 +251,7 @@ impl ShareGroups {
                 self.context.state_log.clear_lost_states(|lost, _| *lost == key);
             }
             if let Some(share) = group.find(&partition) {
+                share.check_job_state_is_loaded()?; // or the skipped jobs would count as done
                 share.announce_reset(*offset);
                 let mut writer = share.writer.lock();
                 let end =

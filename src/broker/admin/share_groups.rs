@@ -18,6 +18,7 @@ impl Engine {
         // first count to the second, so the opposite order could miss a record that is delivered in between.
         let mut overdue = HashMap::new();
         let first = self.share_groups.describe(group)?;
+        self.jobs.check_loaded().or_else(|_| self.jobs.tracker_of_topic(group).map(drop))?; // a backlog omits cancelled jobs
         if self.topics.find(SCHEDULE_TOPIC)?.is_none() {
             return Ok(first);
         }

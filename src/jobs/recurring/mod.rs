@@ -22,7 +22,7 @@ use crate::record::Record;
 use crate::schedule::{check_record_fits_topic, read_skipping_corruption};
 use crate::share::JobLocation;
 use crate::sync::Arc;
-use crate::topic::PendingWrite;
+use crate::topic::{PendingWrite, Topic};
 use crate::types::{Durability, Timestamp};
 
 /// A recurring job of a queue, from [`Queue::recurring_jobs`](crate::queue::Queue::recurring_jobs).
@@ -201,6 +201,7 @@ impl Tracker {
         let Some((first, calendar)) = next_run(entry).filter(|due| *due <= now).zip(entry.calendar.as_ref()) else {
             return Ok(());
         };
+        self.topic_of_entry(entry)?.loaded_partitions()?; // any of them may already have the occurrence
         let recurrence = &entry.record.recurrence;
         let count = if let MissedRuns::UpTo(count) = recurrence.missed_runs { count.into() } else { 1 };
         let occurrences = calendar.latest_occurrences(first, now, count);
@@ -221,6 +222,12 @@ impl Tracker {
         Ok(())
     }
 
+    fn topic_of_entry(&self, entry: &Entry) -> Result<Arc<Topic>> {
+        // Creating a topic could wait for a deletion, so use the queue's own topic if that of the priority was deleted.
+        let name = entry.record.recurrence.priority.topic_of(self.name());
+        self.context().topics.find(&name)?.map_or_else(|| self.topic(), Ok)
+    }
+
     fn push_occurrence(
         &self,
         entry: &mut Entry,
@@ -228,11 +235,7 @@ impl Tracker {
         due: Timestamp,
         wakeups: &mut Wakeups,
     ) -> Result<JobId> {
-        // Creating a topic could wait for a deletion, so use the queue's own topic if that of the priority was deleted.
-        let topic = match self.context().topics.get(&entry.record.recurrence.priority.topic_of(self.name())) {
-            Err(error) if is_missing(&error) => self.topic()?,
-            topic => topic?,
-        };
+        let topic = self.topic_of_entry(entry)?;
         let (id, write) =
             self.append_job(&topic, &entry.record.payload.to_record((RECURRING_HEADER, header)), due, None, wakeups)?;
         entry.retained_jobs.push(
@@ -278,8 +281,8 @@ impl Tracker {
         let mut entries = self.lock_recurring();
         let Some(earliest) = entries.values().filter_map(next_run).min() else { return Ok(()) };
         let mut found = Vec::new();
-        for (first, partition) in self.partitions().unwrap_or_default().iter().filter(|(_, found)| found.log().is_ok())
-        {
+        // An entry waits while a partition of its topic is not loaded, so a later open can still find its occurrence there.
+        for (first, partition) in &self.opened_partitions(&mut None)? {
             let write = PendingWrite::with_durability(Arc::clone(partition), partition.log_end()?, Durability::Fsync);
             match write.wait_under_lock() {
                 Err(error) if error.is_retriable() => return Err(error),

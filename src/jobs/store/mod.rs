@@ -14,10 +14,12 @@ use super::id::JobId;
 use super::keys::{Holder, KeyHash};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::Fetched;
+use crate::log::{Fetched, Log};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::{Arc, OnceLock};
-use crate::topic::{FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
+use crate::topic::{
+    Availability, FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay,
+};
 use crate::types::{Durability, Offset, Timestamp};
 
 /// The log of job state of all queues.
@@ -27,6 +29,8 @@ pub(super) struct JobStore {
     partition: OnceLock<Arc<Partition>>,
     /// The end of the records that were read at the open. An earlier process may have acknowledged them.
     replayed_end: Offset,
+    /// Why the log could not be loaded. Any cancellation or pause may be in it.
+    load_error: Option<Error>,
 }
 
 /// What the log holds for one queue.
@@ -62,6 +66,8 @@ pub(super) struct Loaded {
     pub(super) queues: HashMap<Uuid, StoredQueue>,
     /// The first corruption. Any record may have been lost to it.
     pub(super) corruption: Option<Error>,
+    /// Whether the log [is reset](is_reset).
+    pub(super) was_reset: bool,
 }
 
 impl Replay for Loaded {
@@ -104,37 +110,52 @@ impl Replay for Loaded {
 const TOMBSTONES_PER_BATCH: usize = 1000;
 
 impl JobStore {
-    /// Opens the log and reads it, if it exists.
+    /// Opens the log and reads it, if it exists. If that fails, the state is empty and the store is not
+    /// [loaded](JobStore::check_loaded). Corrupt batches that hide no others are skipped, and are part of the result.
     ///
     /// # Errors
     ///
-    /// An I/O error. Corruption is part of the result instead.
+    /// A transient I/O error while a loaded log is read.
     pub(super) fn open(topics: &Arc<Topics>) -> Result<(Self, Loaded)> {
         let config = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact).segment_bytes(16 << 20);
         let config =
             config.max_message_bytes(2 << 20).durability(Durability::Interval).flush_interval(Duration::from_secs(1));
         let topic = InternalTopic::with_on_demand_partitions(topics, JOBS_TOPIC, 1, config);
         let (mut store, mut loaded) =
-            (JobStore { topic, partition: OnceLock::new(), replayed_end: 0 }, Loaded::default());
-        let read = store.topic.get_if_exists().and_then(|topic| {
-            let Some(topic) = topic else { return Ok(()) };
-            store.topic.apply_own_config();
-            let partition = topic.partition(0)?;
-            if partition.has_directory() {
-                let _ = store.partition.set(Arc::clone(partition));
+            (JobStore { topic, partition: OnceLock::new(), replayed_end: 0, load_error: None }, Loaded::default());
+        let Some(topic) = store.topic.get_if_exists().transpose() else { return Ok((store, loaded)) };
+        let partition = topic.and_then(|topic| topic.partition(0).cloned()).and_then(|partition| {
+            match partition.availability() {
+                Availability::Loaded(log) => loaded.was_reset = is_reset(log)?,
+                Availability::Lost(error) if partition.log()?.has_only_corrupt_last_record() => {
+                    loaded.corruption = Some(error)
+                }
+                Availability::Lost(error) | Availability::Unavailable(error) => return Err(error),
             }
-            replay(partition, &mut 0, &mut loaded)?;
-            partition.check_can_receive_records()
+            Ok(partition)
         });
+        let read = match partition {
+            Ok(partition) => match replay(&partition, &mut 0, &mut loaded) {
+                Err(error) if error.is_retriable() => return Err(error),
+                replayed => replayed.map(|()| partition),
+            },
+            Err(error) => Err(error),
+        };
         match read {
-            Err(error) if matches!(error.kind(), ErrorKind::Io { .. } | ErrorKind::StorageFull) => return Err(error),
-            Err(error) => _ = loaded.corruption.get_or_insert(error),
-            Ok(()) => {}
+            Ok(partition) if partition.has_directory() => _ = store.partition.set(partition),
+            Ok(_) => {}
+            Err(error) => return Ok((JobStore { load_error: Some(error), ..store }, Loaded::default())),
         }
+        store.topic.apply_own_config();
         // After a kill, the log does not know which of its records were synced. They take effect even if this sync fails.
         let _ = store.pending_write().and_then(|write| write.wait());
         store.replayed_end = store.partition().and_then(|partition| partition.log_end()).unwrap_or(0);
         Ok((store, loaded))
+    }
+
+    /// Fails if the log exists, but could not be loaded. That lasts until the next open.
+    pub(super) fn check_loaded(&self) -> Result<()> {
+        self.load_error.clone().map_or(Ok(()), Err)
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -144,12 +165,14 @@ impl JobStore {
     /// Durably creates the log, unless it exists. This can wake tasks, so the caller must not hold a lock.
     pub(super) fn create(&self) -> Result<()> {
         if !self.exists() {
+            self.check_loaded()?;
             let _ = self.partition.set(self.topic.partition(0)?);
         }
         Ok(())
     }
 
     pub(super) fn partition(&self) -> Result<&Arc<Partition>> {
+        self.check_loaded()?;
         self.partition.get().ok_or_else(|| Error::storage("the topic __thalweg_jobs could not be created"))
     }
 
@@ -204,6 +227,11 @@ impl JobStore {
     ) -> Result<T> {
         read_outcome(self.partition()?, queue, id, entry, convert)
     }
+}
+
+/// Returns whether the log is empty because a repair or recovery has given up its records.
+pub(super) fn is_reset(log: &Log) -> Result<bool> {
+    Ok(log.log_start() == log.log_end() && log.first_truncation()?.is_some())
 }
 
 /// Reads an outcome from the log `partition`, and passes it to `convert`.

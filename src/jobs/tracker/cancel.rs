@@ -173,7 +173,7 @@ impl Locked<'_> {
                 }
                 watched.key
             }
-            Whereabouts::OnItsWay => self.key_of_scheduled(id)?,
+            Whereabouts::OnItsWay => self.key_of_scheduled(id),
             Whereabouts::Finished | Whereabouts::Nonexistent => None,
         };
         if let Some(key) = key {
@@ -185,12 +185,11 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// Returns the key of a scheduled job, unless the schedule has moved its entry. It is then freed when the job is due.
-    fn key_of_scheduled(&self, id: JobId) -> Result<Option<JobKey>> {
-        let Some(scheduled) = id.scheduled_id().filter(|_| 0 < self.state.keys.len()) else { return Ok(None) };
+    /// Returns the key of a scheduled job, if it can be read where it was first stored. Otherwise it is freed when the job is due.
+    fn key_of_scheduled(&self, id: JobId) -> Option<JobKey> {
+        let scheduled = id.scheduled_id().filter(|_| 0 < self.state.keys.len())?;
         let queue = self.tracker.topic_id();
-        let key = self.tracker.context.schedule.read_unmoved(scheduled, |entry| JobKey::find(queue, entry.headers))?;
-        Ok(key.flatten())
+        self.tracker.context.schedule.read_unmoved(scheduled, |entry| JobKey::find(queue, entry.headers)).ok()??
     }
 
     pub(super) fn release_key_if_finished(&mut self, hash: KeyHash, id: JobId) {

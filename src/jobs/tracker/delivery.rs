@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Locked, Tracker, WatchedJob};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
 use crate::jobs::keys::Holder;
@@ -158,7 +158,7 @@ impl Locked<'_> {
     }
 
     fn forget_jobs_below(&mut self, partition: &Partition, start: Offset) {
-        let until = timestamp_at(partition, start).unwrap_or(Timestamp::MAX).min(self.now());
+        let until = timestamp_at(partition, start).unwrap_or(None).unwrap_or(Timestamp::MAX).min(self.now());
         self.forget_jobs_before(until.saturating_add(1));
     }
 
@@ -196,8 +196,12 @@ impl Locked<'_> {
     }
 }
 
-/// Returns the timestamp of the first readable record at or after `offset`.
-pub(super) fn timestamp_at(partition: &Partition, offset: Offset) -> Option<Timestamp> {
-    let records = partition.fetch(offset, &FetchOptions::new().max_bytes(1)).ok()?.decode(true).ok()?;
-    Some(records.iter().next()?.timestamp())
+/// Returns the timestamp of the first record at or after `offset`, unless it is deleted or corrupt.
+pub(super) fn timestamp_at(partition: &Partition, offset: Offset) -> Result<Option<Timestamp>> {
+    match partition.fetch(offset, &FetchOptions::new().max_bytes(1)).and_then(|fetched| fetched.decode(true)) {
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) => {
+            Ok(None)
+        }
+        records => Ok(records?.iter().next().map(|record| record.timestamp())),
+    }
 }

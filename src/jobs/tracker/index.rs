@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
 use crate::error::Result;
+use crate::jobs::facts::UnreadSources;
 use crate::jobs::headers::{JobKey, KeyMode};
 use crate::jobs::id::JobId;
 use crate::jobs::keys::{Holder, Replacement};
@@ -27,6 +28,7 @@ pub(super) struct JobIndex {
     moved: BTreeMap<JobId, Option<JobLocation>>,
     /// The jobs that are durable in the queue, although the schedule has not committed that it sent them.
     already_sent: HashSet<JobId>,
+    pub(super) unread: UnreadSources,
 }
 
 impl JobIndex {
@@ -137,6 +139,9 @@ impl Locked<'_> {
     pub(super) fn enforce_all_outcomes(&mut self) -> Result<()> {
         let ids: Vec<_> = self.state.outcomes.keys().copied().collect();
         for id in ids {
+            if self.whereabouts(id).is_err() {
+                continue; // the job's partition or delivery state is not loaded, so it is not delivered either
+            }
             match self.enforce_outcome(id).and_then(|()| self.watch_if_revived(id)) {
                 Err(error) if error.is_retriable() => return Err(error),
                 _ => {} // a partition that cannot be read delivers no jobs either
@@ -152,10 +157,8 @@ impl Locked<'_> {
         let (mut index, mut keyed) = (JobIndex::default(), Vec::new());
         // Read the schedule first. A job that moves meanwhile is then found at least once.
         self.scan_schedule(&mut index, &mut keyed)?;
-        for (first, partition) in self.tracker.partitions()? {
-            if partition.log().is_ok() {
-                self.scan_partition(first, &partition, &mut index, &mut keyed)?;
-            }
+        for (first, partition) in self.tracker.opened_partitions(&mut index.unread.partition)? {
+            self.scan_partition(first, &partition, &mut index, &mut keyed)?;
         }
         (self.state.index, self.state.is_index_stale) = (Some(index), false);
         self.assign_keys(keyed);
@@ -167,14 +170,15 @@ impl Locked<'_> {
     fn scan_schedule(&mut self, index: &mut JobIndex, keyed: &mut Vec<KeyedJob>) -> Result<()> {
         let tracker = self.tracker;
         let mut found = Vec::new();
-        let cancelled = tracker.context.schedule.scan(|entry| {
+        let scan = tracker.context.schedule.scan(|entry| {
             if tracker.owns_topic(entry.topic) {
                 found.push((entry.id, JobKey::find(tracker.topic_id(), entry.headers), entry.is_sent));
             }
         })?;
+        index.unread.slots = scan.unread;
         for (scheduled, key, is_sent) in found {
             let id = JobId::scheduled(tracker.tag(), scheduled);
-            if cancelled.contains(&scheduled) {
+            if scan.cancelled.contains(&scheduled) {
                 if !self.state.outcomes.contains_key(&id)
                     && self.write_outcome(id, OutcomeKind::Cancelled, 0, None).is_err()
                 {
@@ -202,7 +206,12 @@ impl Locked<'_> {
             Err(error) if error.is_retriable() => return Err(error),
             _ => {}
         }
+        // Without the delivery state, all records count as unfinished. Each lookup of one then returns the error.
         let share = tracker.context.shares.share_partition(tracker.name(), partition).unwrap_or(None);
+        index
+            .unread
+            .first_undelivered
+            .extend(share.iter().map(|share| JobLocation { offset: share.end_offset(), ..first }));
         let (mut offset, end) = (partition.log_start()?, partition.high_watermark()?);
         let durable_end = partition.durable_end_offset();
         while offset < end {

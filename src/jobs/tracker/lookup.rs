@@ -3,6 +3,7 @@
 use super::{Locked, Tracker, WatchedJob, is_missing};
 use crate::client::RecordMetadata;
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::facts::{Answer, JobFacts, Place, UnreadSources};
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
@@ -12,11 +13,11 @@ use crate::record::Record;
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
-use crate::topic::{FetchOptions, Partition};
+use crate::topic::{Availability, FetchOptions, Partition};
 use crate::types::Offset;
 use crate::wait::Waiter;
 
-/// Where a job is, regardless of its outcome.
+/// Where the loaded sources have a job, regardless of its outcome.
 pub(super) enum Whereabouts {
     /// The job is in the schedule, or is being redriven.
     OnItsWay,
@@ -130,18 +131,40 @@ impl Tracker {
         }
     }
 
-    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0.
+    /// Returns the partitions of all priority levels, highest first, each with the location of its offset 0. Fails unless all
+    /// are loaded.
     pub(in crate::jobs) fn partitions(&self) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
+        let mut unread = None;
+        let opened = self.opened_partitions(&mut unread)?;
+        unread.map_or(Ok(opened), Err)
+    }
+
+    /// Returns the [partitions](Tracker::partitions) of which anything can be read. Sets `unread` to the error of the first
+    /// topic or partition that is not loaded.
+    pub(in crate::jobs) fn opened_partitions(
+        &self,
+        unread: &mut Option<Error>,
+    ) -> Result<Vec<(JobLocation, Arc<Partition>)>> {
         self.topic()?;
         let mut found = Vec::new();
         for priority in Priority::ALL {
-            let topic = match self.context.topics.get(&priority.topic_of(self.name())) {
-                Err(error) if is_missing(&error) => continue,
-                topic => topic?,
-            };
-            let locate =
-                |partition: &Partition| JobLocation { priority, partition: partition.name().partition(), offset: 0 };
-            found.extend(topic.partitions().iter().map(|partition| (locate(partition), Arc::clone(partition))));
+            let topic = self.context.topics.find(&priority.topic_of(self.name())).unwrap_or_else(|error| {
+                unread.get_or_insert(error);
+                None
+            });
+            for (partition, log) in topic.iter().flat_map(|topic| topic.logs()) {
+                match log {
+                    Availability::Loaded(_) => {}
+                    Availability::Lost(error) => _ = unread.get_or_insert(error),
+                    Availability::Unavailable(error) if is_missing(&error) => continue, // deleted meanwhile
+                    Availability::Unavailable(error) => {
+                        unread.get_or_insert(error);
+                        continue;
+                    }
+                }
+                let first = JobLocation { priority, partition: partition.name().partition(), offset: 0 };
+                found.push((first, Arc::clone(partition)));
+            }
         }
         Ok(found)
     }
@@ -178,7 +201,7 @@ impl Locked<'_> {
         let Some(location) = location else { return Ok(Whereabouts::Finished) };
         let Some(partition) = self.tracker.partition_at(location)? else { return Ok(Whereabouts::Nonexistent) };
         if partition.log_end()? <= location.offset {
-            return Ok(Whereabouts::Nonexistent);
+            return partition.availability().loaded().map(|_| Whereabouts::Nonexistent);
         }
         let share = self.tracker.context.shares.share_partition(self.tracker.name(), &partition)?;
         let progress = match &share {
@@ -187,7 +210,7 @@ impl Locked<'_> {
             None => RecordProgress::Waiting,
         };
         Ok(match progress {
-            RecordProgress::Finished => Whereabouts::Finished,
+            RecordProgress::Finished => partition.availability().loaded().map(|_| Whereabouts::Finished)?,
             progress => Whereabouts::InQueue(QueuedJob { location, partition, share, progress }),
         })
     }
@@ -215,11 +238,19 @@ impl Locked<'_> {
         })
     }
 
+    /// Returns the sources that the index does not cover, if there is an index.
+    pub(super) fn unread(&self) -> Option<&UnreadSources> {
+        self.state.index.as_ref().map(|index| &index.unread)
+    }
+
+    /// Fails if the index may lack jobs.
+    pub(super) fn check_index_is_complete(&self) -> Result<()> {
+        self.unread().map_or(Ok(()), UnreadSources::check_none)
+    }
+
     /// Returns whether a finished job without an outcome is known to have succeeded.
     pub(super) fn is_remembered(&self, id: JobId) -> bool {
-        let record = &self.state.record;
-        let is_tracked = || record.indexed_since.is_some_and(|since| (since..=self.now()).contains(&id.timestamp()));
-        record.remembered_since <= id.timestamp() && (id.scheduled_id().is_none() || is_tracked())
+        matches!(self.state.record.remembers(id, self.now(), self.unread()), Ok(true))
     }
 
     /// Returns the status of a job, and whether the job has ended with nothing left to store.
@@ -231,58 +262,31 @@ impl Locked<'_> {
         self.enforce_outcome(id)?;
         let whereabouts = if is_reused { Whereabouts::Nonexistent } else { self.whereabouts(id)? };
         self.apply_events(); // after the lookup, so that they include the end of a job that it found finished
-        let kind = binding.map(|outcome| outcome.kind);
-        let progress = match whereabouts {
-            Whereabouts::InQueue(job) => job.progress,
-            Whereabouts::OnItsWay => RecordProgress::Waiting,
-            Whereabouts::Finished | Whereabouts::Nonexistent => {
-                let is_done = matches!(whereabouts, Whereabouts::Finished) && self.is_remembered(id);
-                let status = match self.state.outcomes.get(&id) {
-                    Some(outcome) => self.status_from_outcome(id, *outcome)?,
-                    None if is_done => JobStatus::Done { result: None },
-                    None => JobStatus::Unknown,
-                };
-                return Ok((status, true));
-            }
+        let outcome = self.state.outcomes.get(&id).copied();
+        let is_redriven =
+            id.scheduled_id().is_none() || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Dead);
+        let facts = JobFacts {
+            id,
+            now: self.now(),
+            queue: self.state.record,
+            place: match whereabouts {
+                Whereabouts::OnItsWay if is_redriven => Place::Queue(RecordProgress::Waiting),
+                Whereabouts::OnItsWay => Place::Schedule,
+                Whereabouts::InQueue(job) => Place::Queue(job.progress),
+                Whereabouts::Finished => Place::Queue(RecordProgress::Finished),
+                Whereabouts::Nonexistent => Place::Nowhere,
+            },
+            unread: self.unread(),
+            outcome,
+            binding: binding.map(|outcome| outcome.kind),
+            is_being_replaced: self.state.keys.is_being_replaced(id),
+            report: self.state.progress.get(&id),
         };
-        let is_scheduled = self.state.index.as_ref().is_some_and(|index| index.location_of(id) == Some(None))
-            && id.scheduled_id().is_some()
-            && !self.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind == OutcomeKind::Dead);
-        let is_running = matches!(progress, RecordProgress::Acquired { .. }) && kind != Some(OutcomeKind::Done);
-        if let Some(outcome) = binding.and(self.state.outcomes.get(&id)).filter(|_| !is_running) {
-            return Ok((self.status_from_outcome(id, *outcome)?, true));
-        }
-        let status = match progress {
-            RecordProgress::Acquired { delivery_id, attempt, since } => {
-                let progress = self.state.progress.get(&id).filter(|(setter, _)| *setter == delivery_id);
-                JobStatus::Running {
-                    attempt,
-                    started_at: since,
-                    progress: progress.map(|(_, text)| text.clone()),
-                    is_cancel_requested: kind == Some(OutcomeKind::Cancelled),
-                }
-            }
-            RecordProgress::Archiving { attempts, reason } => {
-                JobStatus::Dead { attempts, last_failure: reason.unwrap_or_default() }
-            }
-            _ if self.state.keys.is_being_replaced(id) => JobStatus::Cancelled,
-            RecordProgress::Retrying { attempts, due_at, reason } => {
-                JobStatus::Retrying { attempts, next_attempt_at: due_at, last_failure: reason }
-            }
-            _ if is_scheduled => JobStatus::Scheduled { due_at: id.timestamp() },
-            _ => JobStatus::Waiting,
-        };
-        Ok((status, false))
-    }
-
-    fn status_from_outcome(&self, id: JobId, entry: OutcomeEntry) -> Result<JobStatus> {
-        match entry.kind {
-            OutcomeKind::Cancelled | OutcomeKind::Replaced => Ok(JobStatus::Cancelled),
-            _ => self
-                .tracker
-                .context
-                .store
-                .read_outcome(self.tracker.topic_id(), id, entry, |outcome| outcome.to_status()),
-        }
+        let (store, queue) = (&self.tracker.context.store, self.tracker.topic_id());
+        Ok(match facts.status()? {
+            Answer::Unsettled(status) => (status, false),
+            Answer::Settled(status) => (status, true),
+            Answer::Stored(entry) => (store.read_outcome(queue, id, entry, |outcome| outcome.to_status())?, true),
+        })
     }
 }

@@ -14,6 +14,8 @@ use crate::error::Result;
 use crate::jobs::id::JobId;
 use crate::jobs::store::OutcomeEntry;
 use crate::jobs::store::record::{ExpiryMark, OutcomeKind, QueueRecord, StoredKey};
+use crate::sync::Arc;
+use crate::topic::Partition;
 use crate::types::Timestamp;
 use crate::wait::TimerTask;
 
@@ -48,8 +50,8 @@ impl Tracker {
         let mut locked = self.lock();
         let is_lost = |id: &JobId| {
             let Some(location) = id.first_location() else { return false };
-            let end =
-                self.partition_at(location).and_then(|partition| partition.map_or(Ok(0), |found| found.log_end()));
+            let log_end = |found: Arc<Partition>| Ok(found.availability().loaded()?.log_end());
+            let end = self.partition_at(location).and_then(|partition| partition.map_or(Ok(0), log_end));
             end.is_ok_and(|end| end <= location.offset)
         };
         let lost: Vec<_> = locked.state.outcomes.keys().copied().filter(is_lost).collect();
@@ -129,6 +131,7 @@ impl Tracker {
 impl TimerTask for Tracker {
     fn run(&self, _: Instant) -> Option<Instant> {
         self.topic().ok()?;
+        self.context.store.check_loaded().ok()?;
         let clock = &self.context.clock;
         let delay = match self.maintain() {
             Ok(next) => next.map(|next| {
@@ -155,6 +158,11 @@ impl Locked<'_> {
             return Ok(None);
         }
         let (now, record) = (self.now(), self.state.record);
+        // A job that cannot be found may still need its cancellation.
+        let lacks_index = record.indexed_since.is_some() && self.state.index.is_none();
+        if lacks_index || self.check_index_is_complete().and_then(|()| self.tracker.partitions()).is_err() {
+            return Ok(Some(now.saturating_add(MAX_SLEEP_MS)));
+        }
         let is_mark_due = record.mark.is_none_or(|mark| mark.noted_at.saturating_add(retention) <= now);
         if is_mark_due {
             let remembered_since = record.mark.map_or(0, |mark| mark.finished_before).max(record.remembered_since);
@@ -190,7 +198,7 @@ impl Locked<'_> {
             let share = self.tracker.context.shares.share_partition(self.tracker.name(), &partition)?;
             let start = partition.log_start()?;
             let start = share.map_or(start, |share| share.next_unfinished_offset(start));
-            let first = timestamp_at(&partition, start).map(|time| time.saturating_sub(TIMESTAMP_DISORDER_MS));
+            let first = timestamp_at(&partition, start)?.map(|time| time.saturating_sub(TIMESTAMP_DISORDER_MS));
             oldest = oldest.min(first.unwrap_or(Timestamp::MAX));
         }
         Ok(oldest)

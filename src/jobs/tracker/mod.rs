@@ -152,7 +152,7 @@ impl Tracker {
         }
         let state = TrackerState {
             record,
-            is_record_unwritten: false,
+            is_record_unwritten: context.has_lost_outcomes,
             expires_outcomes: record.mark.is_some() || !stored.outcomes.is_empty(),
             outcomes: stored.outcomes,
             index: None,

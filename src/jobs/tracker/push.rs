@@ -53,7 +53,9 @@ impl Tracker {
             return Err(Error::illegal_argument(format!("cannot schedule a job for the negative timestamp {due_at}")));
         }
         check_record_fits_topic(queue.config(), &record, now)?;
-        self.ensure_index_if(key.is_some() || due_at.is_some())?;
+        if key.is_some() || due_at.is_some() {
+            self.ensure_index_if(true)?;
+        }
         let topic = self.topic_for(priority)?;
         loop {
             if let Some(pending) = self.try_push(&topic, &record, due_at, key, now, stamp)? {
@@ -321,6 +323,7 @@ impl Locked<'_> {
             }
             (Some(_), KeyMode::Replace) if key.sequence < self.state.last_assigned_sequence => Ok(Claim::Overtaken),
             _ => {
+                self.check_index_is_complete()?;
                 self.check_key_limit(key.hash)?;
                 self.state.last_assigned_sequence = self.state.last_assigned_sequence.max(key.sequence);
                 Ok(Claim::Granted {

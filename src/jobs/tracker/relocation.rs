@@ -92,6 +92,9 @@ impl Tracker {
         {
             return Ok(None);
         }
+        if key.is_some() {
+            locked.check_index_is_complete()?;
+        }
         if locked.state.outcomes.get(&id).is_some_and(|outcome| outcome.kind.is_final()) {
             // A crash has duplicated the dead letter, and the other copy has ended. The caller asks for one more run.
             locked.write_outcome(

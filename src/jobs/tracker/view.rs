@@ -20,9 +20,10 @@ use crate::types::Timestamp;
 
 impl Locked<'_> {
     /// Returns the scheduled jobs after `after` that were not cancelled, or `None` if the queue has no index.
-    fn pending_scheduled(&self, after: Option<JobId>) -> Option<impl Iterator<Item = JobId>> {
+    fn pending_scheduled(&self, after: Option<JobId>) -> Result<Option<impl Iterator<Item = JobId>>> {
+        self.unread().map_or(Ok(()), |unread| unread.slots.check_none())?;
         let is_pending = |id: &JobId| !self.state.outcomes.contains_key(id) && !self.state.keys.is_being_replaced(*id);
-        Some(self.state.index.as_ref()?.scheduled_after(after).filter(is_pending))
+        Ok(self.state.index.as_ref().map(|index| index.scheduled_after(after).filter(is_pending)))
     }
 }
 
@@ -30,7 +31,11 @@ impl Tracker {
     /// Returns whether the schedule has an unsent record for this queue. It does not take the queue's lock.
     fn is_target_of_schedule(&self) -> Result<bool> {
         let mut is_target = false;
-        self.context.schedule.scan(|entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?;
+        self.context
+            .schedule
+            .scan(|entry| is_target |= !entry.is_sent && self.owns_topic(entry.topic))?
+            .unread
+            .check_none()?;
         Ok(is_target)
     }
 }
@@ -63,7 +68,7 @@ impl QueueView for Tracker {
         let unhandled = |partition: &Arc<Partition>| {
             Ok((Arc::clone(partition), self.context.shares.unfinished_offsets(&group, partition)?))
         };
-        topic.partitions().iter().map(unhandled).collect()
+        topic.loaded_partitions()?.iter().map(unhandled).collect()
     }
 
     fn status(&self, id: JobId) -> Result<JobStatus> {
@@ -82,7 +87,7 @@ impl QueueView for Tracker {
         if !self.context.schedule.has_topic()? {
             return Ok(Some(0));
         }
-        Ok(self.lock().pending_scheduled(None).map(|ids| ids.take(SCHEDULED_COUNT_MAX).count() as u64))
+        Ok(self.lock().pending_scheduled(None)?.map(|ids| ids.take(SCHEDULED_COUNT_MAX).count() as u64))
     }
 
     fn scheduled_ids(&self, after: Option<JobId>, max: usize) -> Result<Vec<JobId>> {
@@ -90,7 +95,7 @@ impl QueueView for Tracker {
         // Building an index blocks the queue, now and in each later open, so an empty listing must not cause it.
         let has_index = self.state.lock().index.is_some();
         self.ensure_index_if(!has_index && self.is_target_of_schedule()?)?;
-        Ok(self.lock().pending_scheduled(after).into_iter().flatten().take(max).collect())
+        Ok(self.lock().pending_scheduled(after)?.into_iter().flatten().take(max).collect())
     }
 
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
@@ -101,11 +106,12 @@ impl QueueView for Tracker {
             }
         }
         if !moved.is_empty() {
-            schedule.scan(|entry| {
+            let scan = schedule.scan(|entry| {
                 if moved.remove(&entry.id) {
                     visit(entry);
                 }
             })?;
+            moved.into_iter().try_for_each(|id| scan.unread.check_none_holds(id))?;
         }
         Ok(())
     }

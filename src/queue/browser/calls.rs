@@ -1,11 +1,14 @@
 //! The calls of a [`JobBrowser`](super::JobBrowser) on a running broker.
 
+use std::collections::BTreeSet;
+
 use super::types::{BrowsedJob, JobPage, JobPosition, JobState, QueueSummary};
 use super::{paging, unknown_queue_error};
 use crate::broker::Engine;
 use crate::error::{ErrorKind, Result};
 use crate::ipc::calls;
 use crate::jobs::{JobId, QueueView, Tracker};
+use crate::share::Priority;
 use crate::sync::Arc;
 
 calls! {
@@ -15,7 +18,7 @@ calls! {
             Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => None,
             summary => Some(summary.unwrap_or_else(|error| QueueSummary::unreadable(name, &error))),
         };
-        Ok(engine.groups().iter().filter_map(|listing| summarize(&listing.group)).collect())
+        Ok(possible_queues(engine).iter().filter_map(|name| summarize(name)).collect())
     };
     91 Idempotent SummarizeQueue { queue: Arc<str> } -> QueueSummary = |engine: &Engine| {
         let view = view(engine, &queue)?;
@@ -30,10 +33,18 @@ calls! {
     };
 }
 
+/// Returns the names of the groups, and of the topics that may belong to a queue whose group is not loaded.
+fn possible_queues(engine: &Engine) -> BTreeSet<String> {
+    let may_be_queue = |name: &String| Priority::split_topic(name).1 == Priority::Normal && !name.starts_with("dlq.");
+    let topics = engine.topics.all().into_iter().filter(|topic| topic.config().get_retention_share_hold());
+    let names = topics.map(|topic| topic.name().to_string()).filter(may_be_queue);
+    names.chain(engine.groups().into_iter().map(|listing| listing.group)).collect()
+}
+
 /// Returns the tracker of `queue`, if that is a queue and not just a topic or a group.
 fn view(engine: &Engine, queue: &str) -> Result<Arc<Tracker>> {
     engine.check_open()?;
-    if !engine.share_groups.is_share_group(queue) {
+    if !engine.share_groups.has_share_group(queue)? {
         return Err(unknown_queue_error(queue));
     }
     match engine.topics.get(queue) {

@@ -274,7 +274,7 @@ impl SharePartition {
         let mut state = self.lock_state_if_open()?;
         if self.is_paused_for_poison_isolation() || self.queue.as_ref().is_some_and(|queue| queue.controls.is_paused())
         {
-            return Ok(None);
+            return self.check_job_state_is_loaded().map(|()| None);
         }
         self.advance_to_log_start(&mut state)?;
         let has_unblocked = rules.is_ordered_by_key && state.in_flight.set_key_concurrency(rules.key_concurrency);

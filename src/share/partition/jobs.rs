@@ -139,6 +139,11 @@ impl SharePartition {
         }
     }
 
+    /// Fails if this share-partition belongs to a queue whose stored job state could not be loaded.
+    pub(in crate::share) fn check_job_state_is_loaded(&self) -> Result<()> {
+        self.queue.as_ref().map_or(Ok(()), |queue| queue.controls.check_available())
+    }
+
     /// Tells the jobs layer that a reset to `start` is about to skip unfinished records, if it does. The caller must not hold
     /// a lock.
     pub(in crate::share) fn announce_reset(&self, start: Offset) {

@@ -66,6 +66,18 @@ impl ShareGroups {
         self.context.coordinator.is_share_group(name)
     }
 
+    /// Like [`is_share_group`](ShareGroups::is_share_group), but fails if the group's stored records are not loaded.
+    pub(crate) fn has_share_group(&self, name: &str) -> Result<bool> {
+        Ok(self.is_share_group(name) || self.context.coordinator.check_group_loaded(name).map(|()| false)?)
+    }
+
+    /// Returns the ids of the topics for which any group has state. A deletion removes its topic from them.
+    pub(crate) fn consumed_topic_ids(&self) -> Result<Vec<uuid::Uuid>> {
+        self.context.coordinator.check_all_groups_loaded()?;
+        let groups = self.context.coordinator.topics_with_share_state_by_group();
+        Ok(groups.iter().flat_map(|(_, topics)| topics).map(|topic| topic.topic_id).collect())
+    }
+
     /// Returns the limits in the settings of a queue. If the stored settings cannot be read, no outcome expires, and the other
     /// limits are the defaults.
     pub(crate) fn job_limits(&self, queue: &str) -> JobLimits {

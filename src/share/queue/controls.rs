@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use uuid::Uuid;
 
 use super::{JobLocation, Priority, QueueObserver};
+use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, OnceLock, Ordering, Weak};
 use crate::topic::{Partition, Topic, Topics};
 use crate::types::Offset;
@@ -17,6 +18,8 @@ pub(crate) struct QueueControls {
     observer: Arc<OnceLock<Weak<dyn QueueObserver>>>,
     /// Whether no record may be acquired. A stale `false` lets one job start concurrently with the pause.
     is_paused: AtomicBool,
+    /// Why the queue's cancellations and pause are unknown. `is_paused` is set too, so that other queues pay for no check.
+    unavailable: OnceLock<Error>,
     /// Whether records with job headers pass [`QueueObserver::admit`]. It is read under a `reader` lock, and never
     /// cleared.
     inspects_jobs: AtomicBool,
@@ -61,7 +64,17 @@ impl QueueControls {
 
     /// Pauses or resumes deliveries. After resuming, the caller must wake the group's members.
     pub(crate) fn set_paused(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Ordering::Release);
+        self.is_paused.store(is_paused || self.unavailable.get().is_some(), Ordering::Release);
+    }
+
+    /// Makes acquisitions and resets fail with `error` until the next open.
+    pub(crate) fn set_unavailable(&self, error: Error) {
+        self.unavailable.get_or_init(|| error);
+        self.set_paused(true);
+    }
+
+    pub(in crate::share) fn check_available(&self) -> Result<()> {
+        self.unavailable.get().cloned().map_or(Ok(()), Err)
     }
 
     pub(in crate::share) fn inspects_jobs(&self) -> bool {
@@ -137,6 +150,7 @@ impl QueueRegistry {
                 topic_id: topic.id(),
                 observer: Arc::clone(&self.observer),
                 is_paused: AtomicBool::new(false),
+                unavailable: OnceLock::new(),
                 inspects_jobs: AtomicBool::new(false),
                 reports_finished: AtomicBool::new(false),
                 has_priority_topics: AtomicBool::new(false),

@@ -13,5 +13,6 @@ mod logging;
 mod recurring;
 mod status;
 mod typed;
+mod unavailable;
 mod unique;
 mod world;

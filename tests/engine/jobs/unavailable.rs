@@ -1,0 +1,345 @@
+//! Jobs and scheduled records while a part of their directory is away, and after it is back.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use thalweg::admin::{self, RepairOptions};
+use thalweg::queue::{JobId, JobStatus, Priority, Queue};
+use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
+use thalweg::{Broker, Durability, ProducerRecord, ReadOnlyBroker, TopicConfig};
+
+use super::world::{DAY, DONE, HOUR, MINUTE, Restart, SECOND, World, broker_config};
+use crate::support::{producer, tp};
+
+const STORE: &str = "__thalweg_jobs-0";
+/// The slot of the hour in which a simulated clock starts. That hour ends after 46 minutes.
+const SLOT: &str = "__schedule-158";
+const SEGMENT: &str = "00000000000000000000.log";
+
+/// A closed data directory. Each open has a new disk, so that files can move in between.
+struct Directory(tempfile::TempDir);
+
+impl Directory {
+    fn of(world: World) -> Self {
+        Directory(world.stop(Restart::Close).1)
+    }
+
+    fn data(&self) -> PathBuf {
+        self.0.path().join("data")
+    }
+
+    /// Opens the directory at `time` after the start of the test, and closes it after `run`.
+    fn with_broker(&self, time: Duration, run: impl FnOnce(&Broker, &SimulatedDisk)) {
+        let disk = SimulatedDisk::new();
+        disk.clock().advance(time + SECOND); // the setup has taken some simulated time too
+        let broker = disk.open_broker(self.data(), broker_config()).unwrap();
+        Background::of(&broker).run_due();
+        run(&broker, &disk);
+        let is_whole = broker.recovery().is_whole();
+        assert!(broker.close().is_ok() || !is_whole);
+    }
+
+    fn with_queue(&self, time: Duration, run: impl FnOnce(&Queue)) {
+        self.with_broker(time, |broker, _| run(&broker.queue("q").unwrap()));
+    }
+
+    /// Moves `item` away during `run`. A segment is replaced by an empty file, and a topic file and its copies by garbage.
+    fn without(&self, item: &str, run: impl FnOnce()) {
+        let (path, away) = (self.data().join(item), self.0.path().join("away"));
+        fs::rename(&path, &away).unwrap();
+        if item.ends_with(".log") {
+            fs::write(&path, "").unwrap();
+        } else if let Some(topic) = item.strip_suffix(".topic") {
+            fs::write(&path, "garbage").unwrap();
+            let copies = (0..256).map(|number| self.data().join(format!("{topic}-{number}/thalweg-topic.copy")));
+            copies.filter(|copy| copy.exists()).for_each(|copy| fs::write(copy, "garbage").unwrap());
+        }
+        run();
+        fs::rename(&away, &path).unwrap();
+    }
+
+    fn stored_status(&self, id: JobId) -> thalweg::Result<JobStatus> {
+        Ok(ReadOnlyBroker::open(self.data())?.browse_jobs()?.job("q", id)?.status)
+    }
+}
+
+#[track_caller]
+fn assert_fails_with<T>(result: thalweg::Result<T>, partition: &str) {
+    let error = result.map(drop).unwrap_err().to_string();
+    assert!(error.contains(partition), "{error}");
+}
+
+fn run_all(queue: &Queue) -> Vec<String> {
+    let mut jobs = Vec::new();
+    queue.run_due(|job| jobs.push(job.text().into_owned())).unwrap();
+    jobs
+}
+
+fn schedule(w: &World, delay: Duration) {
+    let at = w.now() + delay.as_millis() as i64;
+    producer(&w.broker).schedule(ProducerRecord::new("t", "v"), at).unwrap().wait().unwrap();
+}
+
+fn sent(broker: &Broker) -> i64 {
+    broker.partition(&tp(0)).unwrap().log_end().unwrap()
+}
+
+/// Defends D27, D28, D30.
+#[test]
+fn every_answer_is_right_or_an_error_and_each_job_runs_once() {
+    let partitions =
+        [STORE, SLOT, "q-0", "__priority-high.q-0", "dlq.q-0", "__consumer_offsets-0", "__share_group_state-0"];
+    let items = partitions.into_iter().flat_map(|name| {
+        [name.to_owned(), format!("{name}/{SEGMENT}"), format!("{}.topic", name.rsplit_once('-').unwrap().0)]
+    });
+    for item in items {
+        println!("without {item}");
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        let push = |name: &str, priority, delay| {
+            w.q.job(name).unique(name).priority(priority).delay(delay).push().wait().unwrap().id
+        };
+        let jobs = [
+            ("due", Priority::Normal, SECOND),
+            ("due high", Priority::High, SECOND),
+            ("later", Priority::Normal, 10 * MINUTE),
+            ("later high", Priority::High, 10 * MINUTE),
+        ];
+        let cancelled = jobs.map(|(name, priority, delay)| push(&format!("cancelled {name}"), priority, delay));
+        let cancelled = [&cancelled[..], &[w.push("cancelled")]].concat();
+        let jobs = jobs.map(|(name, priority, delay)| (name, push(name, priority, delay)));
+        w.advance(2 * SECOND);
+        for id in &cancelled {
+            w.q.cancel(*id).unwrap();
+        }
+        let check_statuses = |status: &dyn Fn(JobId) -> thalweg::Result<JobStatus>| {
+            assert!(jobs.iter().flat_map(|(_, id)| status(*id)).all(|status| !status.is_finished()));
+            assert!(cancelled.iter().flat_map(|id| status(*id)).all(|status| status == JobStatus::Cancelled));
+            assert!(status(dead).iter().all(|status| status.name() == "dead"));
+        };
+
+        let (dir, mut ran) = (Directory::of(w), Vec::new());
+        dir.without(&item, || {
+            check_statuses(&|id| dir.stored_status(id));
+            dir.with_broker(11 * MINUTE, |broker, disk| {
+                assert!(broker.dead_letters("q").iter().all(|letters| letters.len() == 1));
+                assert!(broker.browse_jobs().queues().iter().all(|queues| queues.len() == 1));
+                if let Ok(q) = broker.queue("q") {
+                    check_statuses(&|id| q.status(id));
+                    assert!(q.len().iter().all(|len| *len == 4), "{:?}", q.len());
+                    let backlog = |group: thalweg::queue::ShareGroupDescription| {
+                        group.partitions.iter().map(|it| it.backlog).sum()
+                    };
+                    assert!(q.describe().ok().and_then(backlog).is_none_or(|len: i64| len == 4));
+                    for (name, id) in jobs {
+                        assert!(q.job("second").unique(name).push().wait().iter().all(|pushed| pushed.id == id));
+                    }
+                    let _ = q.run_due(|job| ran.push(job.text().into_owned()));
+                }
+                // This is long enough for all outcomes to expire.
+                for _ in 0..3 {
+                    disk.clock().advance(DAY);
+                    Background::of(broker).run_due();
+                }
+            });
+        });
+        dir.with_queue(3 * DAY + 12 * MINUTE, |q| ran.extend(run_all(q)));
+        ran.sort();
+        assert_eq!(ran, jobs.map(|(name, _)| name));
+    }
+}
+
+#[test]
+fn unavailable_slot_fails_only_the_calls_that_depend_on_it() {
+    let w = World::new();
+    let hidden = w.q.job("hidden").delay(10 * MINUTE).push().wait().unwrap().id;
+    let other = w.q.job("other").unique("other").delay(HOUR).push().wait().unwrap().id;
+    let (plain, dir) = (w.push("plain"), Directory::of(w));
+    dir.without(SLOT, || {
+        assert_fails_with(dir.stored_status(hidden), "__schedule");
+        assert_eq!([plain, other].map(|id| dir.stored_status(id).unwrap().name()), ["waiting", "scheduled"]);
+        dir.with_queue(HOUR, |q| {
+            assert_fails_with(q.status(hidden), SLOT);
+            assert_fails_with(q.cancel(hidden), SLOT);
+            assert_fails_with(q.finished(hidden).wait(), SLOT);
+            assert_fails_with(q.job("new").unique("new").push().wait(), SLOT);
+            assert_fails_with(q.len(), SLOT);
+            assert_fails_with(q.scheduled_jobs(9), SLOT);
+            assert!(q.job("again").unique("other").push().wait().unwrap().is_duplicate);
+            assert_eq!(run_all(q), ["plain", "other"]);
+            assert_eq!([plain, other].map(|id| q.status(id).unwrap()), [DONE, DONE]);
+        });
+    });
+    dir.with_queue(HOUR + MINUTE, |q| assert_eq!((q.len().unwrap(), run_all(q)), (1, vec!["hidden".into()])));
+}
+
+/// Defends D32.
+#[test]
+fn unavailable_store_stops_deliveries_but_not_plain_pushes() {
+    let w = World::new();
+    let scheduled = w.q.push_after(HOUR, "later").unwrap().wait().unwrap();
+    w.q.pause().unwrap();
+    let dir = Directory::of(w);
+    dir.without(STORE, || {
+        dir.with_broker(MINUTE, |broker, _| {
+            assert_fails_with(broker.cancel_scheduled(scheduled), STORE);
+            for q in ["q", "new"].map(|name| broker.queue(name).unwrap()) {
+                let pushed = q.job("plain").push().wait().unwrap();
+                assert_fails_with(q.take(Duration::ZERO), STORE);
+                assert_fails_with(q.cancel(pushed), STORE);
+                assert_fails_with(q.is_paused(), STORE);
+                assert_fails_with(q.resume(), STORE);
+                #[cfg(feature = "cron")]
+                assert_fails_with(q.recurring_jobs(), STORE);
+            }
+        });
+    });
+    dir.with_queue(HOUR, |q| {
+        assert!(run_all(q).is_empty());
+        q.resume().unwrap();
+        assert_eq!(run_all(q), ["plain", "later"]);
+    });
+}
+
+#[test]
+fn directory_opens_without_space_to_replay_the_store() {
+    fn size(path: &std::path::Path) -> u64 {
+        let entries = fs::read_dir(path).map(|entries| entries.map(|entry| size(&entry.unwrap().path())).sum());
+        entries.unwrap_or_else(|_| path.metadata().unwrap().len())
+    }
+    let config = || broker_config().store_reserve_bytes(0);
+    let w = World::with_broker(config(), Default::default());
+    let ids = ["a", "b", "c"].map(|job| w.push(job));
+    Background::of(&w.broker).start_journal();
+    w.q.run_due(|job| job.set_result([7; 30_000])).unwrap();
+    let dir = Directory(tempfile::tempdir().unwrap());
+    let cut = Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 };
+    w.disk.cut(&cut).write(w.data(), dir.data()).unwrap();
+
+    let disk = SimulatedDisk::new();
+    disk.set_capacity(Some(size(&dir.data()) + 20_000));
+    let broker = disk.open_broker(dir.data(), config()).unwrap();
+    assert_fails_with(broker.browse_jobs().job("q", ids[1]), STORE);
+    drop(broker);
+    dir.with_queue(MINUTE, |q| {
+        assert_eq!(q.status(ids[1]).unwrap(), JobStatus::Done { result: Some(vec![7; 30_000]) })
+    });
+}
+
+/// Defends D20.
+#[test]
+fn overdue_records_are_sent_once_by_the_open_that_can_send_them() {
+    for item in [SLOT, "t-0", "t.topic", "__consumer_offsets-0"] {
+        for away_until in [11 * MINUTE, HOUR, 256 * HOUR] {
+            println!("without {item} for {away_until:?}");
+            let w = World::new();
+            w.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            for delay in [SECOND, 10 * MINUTE, 512 * HOUR, away_until + HOUR] {
+                schedule(&w, delay);
+            }
+            w.advance(SECOND);
+            let dir = Directory::of(w);
+            dir.without(item, || (0..2).for_each(|_| dir.with_broker(away_until, |_, _| ())));
+            for (time, count) in [(away_until, 2), (away_until + MINUTE, 2), (away_until + HOUR, 3), (513 * HOUR, 4)] {
+                dir.with_broker(time, |broker, _| assert_eq!(sent(broker), count, "at {time:?}"));
+            }
+        }
+    }
+}
+
+#[test]
+fn power_cut_while_a_skipped_slot_is_sent_loses_no_record() {
+    let w = World::new();
+    w.broker.create_topic("t", 1, TopicConfig::new().durability(Durability::Os)).unwrap();
+    schedule(&w, MINUTE);
+    let dir = Directory::of(w);
+    dir.without(SLOT, || dir.with_broker(HOUR, |_, _| ()));
+    dir.with_broker(HOUR, |_, disk| {
+        for at in 0..=disk.operations() {
+            let after = Directory(tempfile::tempdir().unwrap());
+            disk.cut(&Cut { at, survival: Survival::Nothing, seed: 0 }).write(dir.data(), after.data()).unwrap();
+            after.with_broker(HOUR, |broker, _| assert!((1..=2).contains(&sent(broker)), "cut at {at}"));
+        }
+    });
+}
+
+#[test]
+fn topic_deleted_while_the_schedule_is_unavailable_leaves_no_record_for_its_successor() {
+    for item in [SLOT, "__schedule.topic"] {
+        let w = World::new();
+        w.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        schedule(&w, 10 * MINUTE);
+        let (at, dir) = (w.now() + 600_000, Directory::of(w));
+        dir.without(item, || {
+            dir.with_broker(MINUTE, |broker, _| {
+                broker.delete_topic("t").unwrap();
+                broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            });
+        });
+        dir.with_broker(2 * MINUTE, |broker, _| {
+            producer(broker).schedule(ProducerRecord::new("t", "new"), at).unwrap().wait().unwrap();
+        });
+        dir.with_broker(HOUR, |broker, _| assert_eq!(sent(broker), 1, "{item}"));
+    }
+}
+
+#[test]
+fn repeated_topic_deletion_durably_drops_the_scheduled_records() {
+    use thalweg::simulation::{Fault, OperationKind};
+    for skipped in 0.. {
+        let w = World::with_broker(broker_config().offsets_topic_durability(Durability::Os), Default::default());
+        w.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        schedule(&w, MINUTE);
+        w.disk.fail(Fault::of(OperationKind::Sync).after(skipped));
+        let has_failed = w.broker.delete_topic("t").is_err();
+        w.disk.heal();
+        // If the retry fails too, a partition has failed, and the next open completes the deletion.
+        let w = if has_failed && w.broker.delete_topic("t").is_err() { w.restart(Restart::Kill) } else { w };
+        let w = w.restart(Restart::PowerCut);
+        w.broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        w.advance(MINUTE);
+        assert_eq!(sent(&w.broker), 0, "sync {skipped}");
+        if !has_failed {
+            break;
+        }
+    }
+}
+
+#[test]
+fn repair_of_lost_state_restarts_the_queue_and_reports_no_lost_job_as_done() {
+    for item in [STORE, SLOT] {
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        let delayed = w.q.job("delayed").delay(MINUTE).push().wait().unwrap().id;
+        w.advance(SECOND);
+        let dir = Directory::of(w);
+        fs::remove_dir_all(dir.data().join(item)).unwrap();
+        fs::create_dir(dir.data().join(item)).unwrap();
+        admin::repair(dir.data(), &RepairOptions::new().accept_loss(true)).unwrap();
+        let lost = if item == STORE { dead } else { delayed };
+        for time in [2 * MINUTE, HOUR] {
+            assert_ne!(dir.stored_status(lost).unwrap(), DONE, "{item}");
+            dir.with_queue(time, |q| {
+                let new = q.job("new").unique("key").delay(Duration::ZERO).push().wait().unwrap();
+                assert!(run_all(q).contains(&"new".to_owned()));
+                assert_eq!([new.id, lost].map(|id| q.status(id).unwrap()), [DONE, JobStatus::Unknown], "{item}");
+            });
+        }
+    }
+}
+
+#[test]
+fn queue_whose_files_are_all_away_keeps_its_cancellations() {
+    let w = World::new();
+    w.q.cancel(w.push("cancelled")).unwrap();
+    w.push("waiting");
+    let dir = Directory::of(w);
+    let (file, away) = (dir.data().join("q.topic"), dir.0.path().join("q.topic"));
+    fs::rename(&file, &away).unwrap();
+    dir.without("q-0", || dir.with_broker(MINUTE, |_, _| ()));
+    fs::rename(&away, &file).unwrap();
+    dir.with_queue(MINUTE, |q| assert_eq!(run_all(q), ["waiting"]));
+}
