@@ -49,6 +49,7 @@ pub(super) fn describe_groups(
     let groups = check_count_and_deduplicate(request.groups, KafkaString::clone)?.into_iter().map(|group_id| {
         let group =
             describe(client, header, group_id.as_str()).unwrap_or_else(|ApiError { error_code, error_message }| {
+                let error_message = error_message.filter(|_| 6 <= header.version); // older versions cannot encode it
                 DescribedGroup { error_code, error_message, ..described_group_with_state(GroupState::Dead) }
             });
         let authorized_operations =
