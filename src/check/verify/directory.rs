@@ -14,8 +14,8 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
     CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState,
-    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_internal, is_kafka_internal_topic, is_meta_properties,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile,
+    TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_internal, is_kafka_internal_topic, is_meta_properties,
     is_partially_created_partition_dir, parse_partition_dir, read_text, read_topic_file_copy,
     topic_name_from_file_name,
 };
@@ -123,7 +123,7 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 9] = [
+        const KNOWN_FILE_NAMES: [&str; 10] = [
             LOCK,
             METRICS,
             META_PROPERTIES,
@@ -133,6 +133,7 @@ impl<'a> DirectoryCheck<'a> {
             RUNNING_MARKER_FILE,
             SOCKET,
             LOSSES_FILE,
+            RECOVERED_ENDS,
         ];
         for DiskEntry { name, is_dir, .. } in self.entries {
             if *is_dir
