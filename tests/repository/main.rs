@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should panic on an unexpected error")]
 
+mod availability;
 mod layering;
 mod manual;
 mod promises;

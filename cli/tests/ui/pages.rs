@@ -343,7 +343,7 @@ fn later_page_of_a_preview_shows_and_applies_the_same_plan() {
 fn lag_in_an_unavailable_partition_is_shown_as_unknown() {
     let (dir, broker) = application();
     broker.create_topic("orders", 1, TopicConfig::new()).unwrap();
-    broker.alter_group_offsets("billing", &[(thalweg::TopicPartition::new("orders", 0), 0.into())]).unwrap();
+    broker.alter_group_offsets("billing", &[(TopicPartition::new("orders", 0), 0.into())]).unwrap();
     broker.close().unwrap();
     std::fs::remove_dir_all(dir.path().join("orders-0")).unwrap();
     for is_running in [false, true] {
