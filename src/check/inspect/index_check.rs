@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::power_cut::{is_blank, is_noise};
 use crate::check::finding::{Finding, READ_FAILURE, Severity};
 use crate::check::locked_directory::read_file;
 use crate::log::SECTOR_BYTES;
@@ -136,8 +137,8 @@ struct IndexFileCheck {
     /// The severity, byte position and description of the problem that stopped the parsing of the file.
     parse_error: Option<(Severity, Option<u64>, String)>,
     is_missing: bool,
-    /// Whether a sector has only zeros. Indexes are never synced, so a power cut can leave one like that until its next use.
-    has_blank_sector: bool,
+    /// Whether a sector seems unwritten. Indexes are never synced, so a power cut can leave one like that until its next use.
+    has_unwritten_sector: bool,
 }
 
 impl IndexFileCheck {
@@ -156,14 +157,14 @@ impl IndexFileCheck {
             mid_batch_entries: 0,
             parse_error: None,
             is_missing: false,
-            has_blank_sector: false,
+            has_unwritten_sector: false,
         };
         match read_file(disk, &loaded.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => loaded.is_missing = true,
             Err(error) => loaded.parse_error = Some((Severity::Error, None, format!("{READ_FAILURE}: {error}"))),
             Ok(bytes) => {
-                loaded.has_blank_sector =
-                    bytes.chunks(SECTOR_BYTES as usize).any(|sector| sector.iter().all(|byte| *byte == 0));
+                loaded.has_unwritten_sector =
+                    bytes.chunks(SECTOR_BYTES as usize).any(|sector| is_blank(sector) || is_noise(sector));
                 let (entries, trailing_bytes, is_valid) = read(&bytes);
                 loaded.store_leading_valid_entries(entries, trailing_bytes, is_valid);
             }
@@ -230,7 +231,7 @@ impl IndexFileCheck {
         }
         if let Some((file_pos, what)) = self.first_mismatch.take() {
             let what = format!("{} entries do not match the log; first mismatch: {what}", self.mismatches);
-            push(if self.has_blank_sector { Severity::Warning } else { Severity::Error }, Some(file_pos), what);
+            push(if self.has_unwritten_sector { Severity::Warning } else { Severity::Error }, Some(file_pos), what);
         }
         if self.mid_batch_entries > 0 {
             let what = format!(

@@ -3,8 +3,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use super::classify::{FileKind, classify};
-use crate::log::Checkpoint;
+use crate::log::{Checkpoint, MissingSegment};
 use crate::sys::Disk;
 use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, read_text};
 use crate::types::Offset;
@@ -15,7 +14,7 @@ pub(in crate::check) const KAFKA_CLEANER_CHECKPOINT: &str = "cleaner-offset-chec
 /// Returns whether records are missing in `gap`, the offsets between two segments in the compacted part of the log in `dir`.
 ///
 /// Compaction here keeps the header of a segment's last batch, so it leaves no such gap. Kafka's compaction does. The gap
-/// therefore counts as a loss if an index of the missing segment remains, or if nothing suggests that the log is Kafka's.
+/// therefore counts as a loss if a file still names the missing segment, or if nothing suggests that the log is Kafka's.
 pub(in crate::check) fn is_compacted_segment_missing(
     disk: &dyn Disk,
     dir: &Path,
@@ -24,14 +23,12 @@ pub(in crate::check) fn is_compacted_segment_missing(
     gap: Range<Offset>,
 ) -> bool {
     let Some(checkpoint) = checkpoint.filter(|_| !gap.is_empty()) else { return false };
-    let Ok(entries) = disk.list(dir) else { return true };
-    let has_index = entries.iter().any(|entry| {
-        entry.len > 0 && matches!(classify(&entry.name), FileKind::Segment(_, base) if gap.contains(&base))
-    });
+    let found = disk.names(dir).and_then(|names| MissingSegment::find_all(disk, dir, &names, Some(checkpoint), true));
+    let is_found_by_open = found.map_or(true, |found| found.iter().any(|segment| gap.contains(&segment.base)));
     let is_queue = || {
         let text = read_text(disk, &dir.with_file_name(format!("{topic}{TOPIC_FILE_EXTENSION}")));
         text.is_ok_and(|text| TopicFile::from_text(&text).is_ok_and(|file| file.config.get_retention_share_hold()))
     };
     let was_compacted_here = checkpoint.cleaner_offset > 0 || is_queue();
-    has_index || was_compacted_here && disk.entry(&dir.with_file_name(KAFKA_CLEANER_CHECKPOINT)).is_err()
+    is_found_by_open || was_compacted_here && disk.entry(&dir.with_file_name(KAFKA_CLEANER_CHECKPOINT)).is_err()
 }

@@ -10,6 +10,7 @@ use super::lost_markers::restore_transaction_markers;
 use super::salvage::SegmentSalvage;
 use super::segment::{RewritePolicy, SegmentRepair, UnreadableSegmentRange};
 use crate::check::inspect::index_check::offset_entries;
+use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::check::locked_directory::read_file;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamageClassifier};
@@ -53,7 +54,7 @@ impl<'a> CorruptBatchRepair<'a> {
     }
 
     /// Returns the offset after the last record of a damaged log, and whether it is exact instead of an upper bound.
-    pub(super) fn estimate_log_end(&self) -> io::Result<(Offset, bool)> {
+    pub(super) fn estimate_log_end(&self, may_be_power_cut: bool) -> io::Result<(Offset, bool)> {
         let Some((base, _)) = self.segments.last() else { return Ok((0, true)) };
         let file = self.log.disk.open(&self.path(*base), OpenMode::Read)?;
         let salvage = self.salvage(self.segments.len() - 1, &*file)?;
@@ -62,6 +63,9 @@ impl<'a> CorruptBatchRepair<'a> {
         }
         let intact =
             salvage.find_batches_to_keep()?.last().map_or(SegmentEnd { offset: *base, file_pos: 0 }, |run| run.end);
+        if may_be_power_cut && is_explained_by_power_cut(&*file, intact)? {
+            return Ok((intact.offset, false)); // the rest never became part of the log
+        }
         let end = salvage.estimate_end_offset(intact)?;
         Ok((end, end == intact.offset))
     }

@@ -54,7 +54,7 @@ impl RepairOptions {
     /// report says so.
     ///
     /// Together with [`accept_loss`](RepairOptions::accept_loss), the offsets of missing segments are skipped in the same way.
-    /// So are blank sectors in the unsynced end of a log, which a power cut leaves and at which the next open would end the log.
+    /// So are unwritten sectors in the unsynced end of a log, which a power cut leaves and at which the next open would end the log.
     /// [`cut_damage`](RepairOptions::cut_damage) then applies only to damage that cannot be dropped. The option has no effect on a
     /// partition that is named in [`truncate_to`](RepairOptions::truncate_to).
     pub fn drop_damaged(mut self, drop_damaged: bool) -> Self {

@@ -11,12 +11,12 @@ use super::segment::RewritePolicy;
 use crate::check::finding::Severity;
 use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
+use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use crate::error::{Error, Result};
 use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan,
-    has_unwritten_sector,
 };
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
@@ -291,7 +291,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 let end = SegmentEnd { offset: checked.scan.next_offset, file_pos: checked.scan.valid_end };
                 let range = end.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
                 let has_later_batch = has_valid_batch_after_damage(&*file, range, base, end.offset)?;
-                if may_be_power_cut && has_unwritten_sector(&*file, end)? {
+                if may_be_power_cut && is_explained_by_power_cut(&*file, end)? {
                     has_later_batch && self.context.options.accept_loss
                 } else {
                     has_later_batch || found == DamageKind::Damaged
@@ -311,7 +311,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         let (log_end, is_known) = match log_scan.damage {
             None => (log_scan.end.offset, true),
             Some(_) => CorruptBatchRepair::new(self.log_dir(), &self.name, &self.segments, self.checkpoint)
-                .estimate_log_end()
+                .estimate_log_end(self.context.directory.may_have_lost_unsynced_writes)
                 .map_err(|error| self.io_error("read the last segment in", &self.dir, error))?,
         };
         let offsets =

@@ -15,7 +15,7 @@ use std::ops::Range;
 use super::log_dir::LogDir;
 use super::lost_markers::{AbortedTransactionIndex, RestoredMarker};
 use super::salvage::SegmentSalvage;
-use crate::log::has_unwritten_sector;
+use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::log::{DamageClassifier, LeaderEpochs, quarantine_range};
 use crate::record::{BatchBuilder, BatchFields, Compression, HEADER_LEN};
 use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, SegmentFile, scan, segment_path};
@@ -97,7 +97,7 @@ impl SegmentRepair {
             let tail = scan(salvage.file, repair.end.file_pos..len, offsets, |_, _| {})?;
             let is_corrupt = tail.batch_count > 0
                 || matches!(tail.damage, Some(Damage::Malformed(_)))
-                    && !(policy.may_be_power_cut && has_unwritten_sector(salvage.file, repair.end)?);
+                    && !(policy.may_be_power_cut && is_explained_by_power_cut(salvage.file, repair.end)?);
             // Treat the end of the file as unreadable only if it is corrupt, or if the checkpoint expects more records.
             // Otherwise it is a torn write, which recovery truncates.
             if is_corrupt || repair.end.offset < classifier.checkpointed_end_offset() {

@@ -14,12 +14,13 @@ use crate::check::inspect::classify::{
     FileKind, classify, is_segment_swap_or_delete_file, segments_and_empty_log_files,
 };
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
+use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan, declared_batch_size,
-    has_unwritten_sector, parse_snapshot,
+    parse_snapshot,
 };
 use crate::segment::{
     Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,
@@ -459,7 +460,7 @@ impl PartitionCheck<'_> {
             ),
             (Some(damage), _) => {
                 let is_unwritten = may_be_power_cut
-                    && has_unwritten_sector(file, SegmentEnd { offset: end, file_pos: scan.valid_end })?;
+                    && is_explained_by_power_cut(file, SegmentEnd { offset: end, file_pos: scan.valid_end })?;
                 let is_corrupt = !is_truncated || found == Some(DamageKind::Damaged) && !is_unwritten;
                 self.verification.has_unreadable_batches |= is_corrupt;
                 let mut what = if is_unwritten {
@@ -473,6 +474,9 @@ impl PartitionCheck<'_> {
                 };
                 if let Some(next_intact) = next_intact {
                     what.push_str(&format!("; an intact batch follows at byte {next_intact}"));
+                    if is_unwritten {
+                        what.push_str(", and the removed bytes are kept in a .corrupt file");
+                    }
                 }
                 let is_error = if may_be_power_cut {
                     is_corrupt && next_intact.is_some()

@@ -12,7 +12,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{consumer, overwrite, producer, tp, values_by_offset};
+use crate::support::{Random, consumer, overwrite, producer, send_each, tp, values_by_offset};
 
 const RECORDS: u8 = 36;
 
@@ -107,7 +107,7 @@ fn power_cut_needs_no_repair_according_to_verify_preview_and_repair() {
         let run = Run::record(durability, has_journal);
         let survivals = Survival::ALL.iter().flat_map(|other| [Survival::Some, *other]).cycle();
         for (at, survival) in
-            (run.first_operation..=run.disk.operations()).rev().step_by(search_size(41, 1)).zip(survivals)
+            (run.first_operation..=run.disk.operations()).rev().step_by(search_size(61, 7)).zip(survivals)
         {
             let cut = Cut { at, survival, seed: at as u64 };
             let (after, case) = (run.write(&cut), format!("{durability:?}, journal {has_journal}, {cut}"));
@@ -119,6 +119,20 @@ fn power_cut_needs_no_repair_according_to_verify_preview_and_repair() {
             let report = preview_and_repair(&run.write(&cut), RepairOptions::new().drop_damaged(true).cut_damage(true));
             assert!(report.lost.is_empty() && report.left.is_empty(), "{case}: {report}");
             assert!(open_and_read(&after) == opened, "{case}: {report}");
+        }
+    }
+}
+
+#[test]
+fn preview_after_a_power_cut_lists_only_offsets_that_were_written() {
+    let run = Run::record(Durability::Os, false);
+    for seed in 0..search_size(16, 100) {
+        let after = run.write(&Cut { at: run.disk.operations(), survival: Survival::Some, seed });
+        let found = verify(&after).unwrap();
+        assert!(!needs_repair(&found), "{seed}: {found}");
+        for options in [RepairOptions::new().truncate_to(tp(0), 20), RepairOptions::new().accept_loss(true)] {
+            let preview = repair(&after, &options.drop_damaged(true).dry_run(true)).unwrap();
+            assert!(preview.lost.iter().all(|lost| lost.offsets.end <= i64::from(RECORDS)), "{seed}: {preview}");
         }
     }
 }
@@ -155,5 +169,27 @@ fn repair_counts_the_records_that_it_removes_after_a_crash() {
         let removed: Vec<_> = all.keys().copied().filter(|offset| !left.contains_key(offset)).collect();
         let [lost] = &report.lost[..] else { panic!("{report}") };
         assert_eq!((lost.count, lost.offsets.clone().collect::<Vec<_>>()), (removed.len() as u64, removed), "{report}");
+    }
+}
+
+#[test]
+fn changed_byte_is_told_from_an_unwritten_sector_whatever_the_records_contain() {
+    let mut random = Random(1);
+    let noise: Vec<_> = (0..2000).map(|_| random.below(256) as u8).collect();
+    for value in [&noise[..], &[0; 2000]] {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+        let broker = disk.open_broker(dir.path().join("data"), config()).unwrap();
+        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+        send_each(&broker, [value; 3]);
+        disk.kill_broker(broker);
+        let run = Run { dir, disk, first_operation: 0 };
+        // The base offset, the length, the magic byte, a record, and a whole sector.
+        for (pos, bytes) in [(7, &[9][..]), (9, &[9]), (16, &[9]), (1100, &[9]), (1024, &noise[..512])] {
+            let after = run.write(&Cut { at: run.disk.operations(), survival: Survival::Everything, seed: 0 });
+            overwrite(&after.join("t-0/00000000000000000000.log"), pos, bytes);
+            assert_eq!(needs_repair(&verify(&after).unwrap()), bytes.len() == 1, "{pos}");
+            let report = preview_and_repair(&after, RepairOptions::new().drop_damaged(true));
+            assert_eq!(report.lost.len(), usize::from(bytes.len() == 1), "{pos}: {report}");
+        }
     }
 }

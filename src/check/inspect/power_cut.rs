@@ -1,0 +1,84 @@
+//! The rule that tells the traces of a power cut from corruption that needs a repair.
+
+use std::io;
+use std::ops::{ControlFlow, Range};
+
+use crate::log::{SECTOR_BYTES, declared_batch_size};
+use crate::record::{HEADER_LEN, Malformed};
+use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, has_valid_batch_after_damage, scan_until};
+use crate::sys::DiskFile;
+use crate::types::FilePos;
+
+/// The batch size up to which other damage resembles one wrong byte in fewer than one of a thousand cases.
+const RELIABLY_LOCATED_BATCH_BYTES: u64 = 16 << 10;
+
+/// Returns whether a part of the invalid batch at `start` seems never to have reached the device.
+///
+/// A power cut keeps any subset of the unsynced sectors, so intact batches can follow such a batch. In doubt the result is
+/// false, because a repair then keeps those batches.
+pub(in crate::check) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
+    let (first, len) = (u64::from(start.file_pos), file.len()?);
+    let Some(size) = declared_batch_size(file, first)? else { return Ok(true) };
+    let offsets = ExpectedOffsets {
+        segment_base_offset: start.offset,
+        first_batch_offset: start.offset,
+        offset_gaps_allowed_below: 0,
+    };
+    let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+    // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
+    let (suspect, is_one_byte) = match scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage {
+        Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => {
+            let batch = first..first + size;
+            match locate_single_wrong_byte(stored ^ computed, batch.clone()) {
+                Some((pos, bits)) if bits.is_power_of_two() || size <= RELIABLY_LOCATED_BATCH_BYTES => {
+                    (pos..pos + 1, true)
+                }
+                located => (batch, located.is_some()),
+            }
+        }
+        _ => (first..first + HEADER_LEN as u64, false),
+    };
+    let leading_zeros = u64::from(start.offset.leading_zeros() / 8); // of the base offset, with which a batch begins
+    let (mut pos, mut buffer) = (first.max(suspect.start - suspect.start % SECTOR_BYTES), [0; SECTOR_BYTES as usize]);
+    while pos < suspect.end.min(len) {
+        let next = (pos + 1).next_multiple_of(SECTOR_BYTES);
+        let read = file.read_at(&mut buffer[..(next - pos) as usize], pos)?;
+        let may_be_noise = next - pos == SECTOR_BYTES && (!is_one_byte || read == 1);
+        if first + leading_zeros < next && is_blank(&buffer[..read]) || may_be_noise && is_noise(&buffer[..read]) {
+            // If another batch comes first, the declared size is corrupt, and this sector lies outside the batch.
+            let before = start.file_pos..FilePos::try_from(pos).unwrap_or(FilePos::MAX);
+            return Ok(!has_valid_batch_after_damage(file, before, start.offset, start.offset.saturating_add(1))?);
+        }
+        pos = next;
+    }
+    Ok(false)
+}
+
+/// Returns whether a sector has only zeros, as an unwritten one usually does.
+pub(super) fn is_blank(sector: &[u8]) -> bool {
+    sector.iter().all(|byte| *byte == 0)
+}
+
+/// Returns whether a sector looks random, as an unwritten one does on an encrypted device. One with a batch header does not.
+pub(super) fn is_noise(sector: &[u8]) -> bool {
+    let mut is_present = [false; 256];
+    for byte in sector {
+        is_present[usize::from(*byte)] = true;
+    }
+    let distinct = is_present.iter().filter(|is_present| **is_present).count();
+    let expected = 256.0 * (1.0 - (sector.len() as f64 / -256.0).exp());
+    0.7 * expected <= distinct as f64 && !sector.windows(4).any(is_blank)
+}
+
+/// Returns the position and the changed bits of the one byte in `batch` that explains `difference`, the XOR of the stored and
+/// the computed checksum. A CRC is linear, so running it backward from the difference arrives at those bits.
+fn locate_single_wrong_byte(mut difference: u32, batch: Range<u64>) -> Option<(u64, u8)> {
+    const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
+    batch.rev().find_map(|pos| {
+        for _ in 0..8 {
+            difference =
+                if difference >> 31 == 0 { difference << 1 } else { ((difference ^ CRC32C_POLYNOMIAL) << 1) | 1 };
+        }
+        Some((pos, u8::try_from(difference).ok()?))
+    })
+}
