@@ -10,7 +10,7 @@ use super::id::{JobId, QueueTag};
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
 use super::status::JobStatus;
-use super::store::{Loaded, StoredQueue, is_reset, read_outcome};
+use super::store::{Loaded, StoredQueue, is_replaced, is_reset, read_outcome};
 use super::view::QueueView;
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
@@ -101,15 +101,19 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             moved: HashMap::new(),
             scheduled: BTreeMap::new(),
         };
-        if loaded.was_reset {
-            view.state.record.get_or_insert_default().remembered_since = view.read_at;
-        }
         for priority in Priority::ALL {
             let topic = priority.topic_of(name);
             view.add_topic(priority, open_topic(name, &topic));
             let entries = schedule.remove(&*topic).into_iter().flatten();
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
+        }
+        let mut has_lost_jobs = loaded.was_reset;
+        for (_, stored) in &view.partitions {
+            has_lost_jobs |= is_replaced(&stored.log)?;
+        }
+        if has_lost_jobs {
+            view.state.record.get_or_insert_default().remembered_since = view.read_at;
         }
         // A record that a producer has scheduled arrives with its id even if the queue has no index.
         if has_schedule || view.state.record.is_some_and(|record| record.indexed_since.is_some()) {

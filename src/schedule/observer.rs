@@ -120,7 +120,7 @@ impl Schedule {
             let number = slot.name().partition();
             match log.loaded() {
                 Ok(log) => {
-                    report.unread.add_truncation(number, log)?;
+                    report.unread.add_truncation(number, log.first_truncation()?);
                     slots.push((slot, 0));
                 }
                 Err(error) => report.unread.add(number, due_slots.contains(&number), now, error),

@@ -118,7 +118,7 @@ fn for_each_unsent(
     let mut read_slot = |number, unread: &mut UnreadSlots| {
         let (slot, progress) = (layout.open_read_only(&slot_topic_partition(number))?, left.progress_of(number, wheel));
         let log = slot.availability().loaded()?;
-        unread.add_truncation(number, log)?;
+        unread.add_truncation(number, log.first_truncation()?.or(Some(log.log_end()))); // a backup ends early too
         let offsets = log.log_start()..slot.high_watermark()?;
         let mut cancellations = BTreeSet::<ScheduledId>::new();
         for_each_entry(&slot, offsets.clone(), |entry| cancellations.extend(cancelled_id(entry)))?;

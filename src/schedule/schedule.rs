@@ -282,8 +282,7 @@ impl Schedule {
     /// Cancels a scheduled record if it is not being sent yet. Returns whether it was cancelled. The cancellation is
     /// durable on return.
     pub(crate) fn cancel(&self, id: ScheduledId) -> Result<bool> {
-        let Some(topic) = self.topic()? else { return Ok(false) };
-        if !was_scheduled(&topic, id)? {
+        if !self.may_have_stored(id)? {
             return Ok(false);
         }
         let empty = ProducerRecord { value: None, ..ProducerRecord::new(SCHEDULE_TOPIC, "") };
@@ -297,6 +296,11 @@ impl Schedule {
             }
         }
         Ok(false)
+    }
+
+    /// Returns false if the record `id` was never stored in this directory, for example because it is newer than its backup.
+    pub(crate) fn may_have_stored(&self, id: ScheduledId) -> Result<bool> {
+        self.topic()?.map_or(Ok(false), |topic| was_scheduled(&topic, id))
     }
 
     /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.

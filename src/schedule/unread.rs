@@ -2,7 +2,6 @@
 
 use super::id::ScheduledId;
 use crate::error::{Error, Result};
-use crate::log::Log;
 use crate::types::{Offset, Timestamp};
 
 /// The slots that a scan has not read. A record that the scan did not find may be in one of them.
@@ -36,10 +35,9 @@ impl UnreadSlots {
         self.slots.push(UnreadSlot { number, earliest_due_time, error });
     }
 
-    /// Notes where a loaded slot was truncated, if it was.
-    pub(super) fn add_truncation(&mut self, number: i32, log: &Log) -> Result<()> {
-        self.truncations.extend(log.first_truncation()?.map(|offset| (number, offset)));
-        Ok(())
+    /// Notes that a slot which was read may lack records from `offset` on.
+    pub(super) fn add_truncation(&mut self, number: i32, offset: Option<Offset>) {
+        self.truncations.extend(offset.map(|offset| (number, offset)));
     }
 
     /// Returns whether a truncation may have removed the record `id` before it was sent.

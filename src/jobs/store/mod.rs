@@ -234,6 +234,11 @@ pub(super) fn is_reset(log: &Log) -> Result<bool> {
     Ok(log.log_start() == log.log_end() && log.first_truncation()?.is_some())
 }
 
+/// Returns whether an empty log has replaced a queue's partition. The jobs that had moved into it have left no trace.
+pub(super) fn is_replaced(partition: &Partition) -> Result<bool> {
+    Ok(matches!(partition.availability(), Availability::Loaded(log) if log.log_end() == 0 && is_reset(log)?))
+}
+
 /// Reads an outcome from the log `partition`, and passes it to `convert`.
 pub(super) fn read_outcome<T>(
     partition: &Partition,

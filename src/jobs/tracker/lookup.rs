@@ -265,6 +265,8 @@ impl Locked<'_> {
         let outcome = self.state.outcomes.get(&id).copied();
         let is_redriven =
             id.scheduled_id().is_none() || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Dead);
+        // An unreadable slot does not matter to a job with an outcome, and `unread` reports it for any other.
+        let is_absent = |scheduled| matches!(self.tracker.context.schedule.may_have_stored(scheduled), Ok(false));
         let facts = JobFacts {
             id,
             now: self.now(),
@@ -273,6 +275,7 @@ impl Locked<'_> {
                 Whereabouts::OnItsWay if is_redriven => Place::Queue(RecordProgress::Waiting),
                 Whereabouts::OnItsWay => Place::Schedule,
                 Whereabouts::InQueue(job) => Place::Queue(job.progress),
+                Whereabouts::Finished if id.scheduled_id().is_some_and(is_absent) => Place::Nowhere,
                 Whereabouts::Finished => Place::Queue(RecordProgress::Finished),
                 Whereabouts::Nonexistent => Place::Nowhere,
             },

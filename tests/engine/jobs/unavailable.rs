@@ -309,12 +309,12 @@ fn repeated_topic_deletion_durably_drops_the_scheduled_records() {
 
 #[test]
 fn repair_of_lost_state_restarts_the_queue_and_reports_no_lost_job_as_done() {
-    for item in [STORE, SLOT] {
+    for item in [STORE, SLOT, "q-0"] {
         let w = World::new();
         let dead = w.push("dead");
         w.take().reject("no").wait().unwrap();
         let delayed = w.q.job("delayed").delay(MINUTE).push().wait().unwrap().id;
-        w.advance(SECOND);
+        w.advance(if item == "q-0" { MINUTE } else { SECOND });
         let dir = Directory::of(w);
         fs::remove_dir_all(dir.data().join(item)).unwrap();
         fs::create_dir(dir.data().join(item)).unwrap();
@@ -342,4 +342,34 @@ fn queue_whose_files_are_all_away_keeps_its_cancellations() {
     dir.without("q-0", || dir.with_broker(MINUTE, |_, _| ()));
     fs::rename(&away, &file).unwrap();
     dir.with_queue(MINUTE, |q| assert_eq!(run_all(q), ["waiting"]));
+}
+
+#[test]
+fn delayed_job_that_is_newer_than_a_backup_is_unknown_in_it() {
+    let (w, backup) = (World::new(), Directory(tempfile::tempdir().unwrap()));
+    let push = || w.q.job("job").delay(MINUTE).push().wait().unwrap().id;
+    push();
+    w.broker.checkpoint(backup.data()).unwrap();
+    let newer = push();
+    assert_eq!(backup.stored_status(newer).unwrap(), JobStatus::Unknown);
+    backup.with_queue(HOUR, |q| assert_eq!(q.status(newer).unwrap(), JobStatus::Unknown));
+}
+
+#[test]
+fn unavailable_priority_leaves_the_other_jobs_usable() {
+    const LOW: &str = "__priority-low.q-0";
+    let w = World::new();
+    let low = w.q.job("low").unique("low").priority(Priority::Low).push().wait().unwrap();
+    let dir = Directory::of(w);
+    dir.without(LOW, || {
+        dir.with_queue(MINUTE, |q| {
+            assert_fails_with(q.status(low), LOW);
+            assert_fails_with(q.job("second").unique("low").push().wait(), LOW);
+            assert_fails_with(q.unfinished_jobs(9), LOW);
+            let plain = q.job("plain").push().wait().unwrap();
+            q.take(Duration::ZERO).unwrap().unwrap().accept().wait().unwrap();
+            assert_eq!(q.status(plain).unwrap(), DONE);
+        });
+    });
+    dir.with_queue(2 * MINUTE, |q| assert_eq!(run_all(q), ["low"]));
 }
