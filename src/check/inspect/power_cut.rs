@@ -43,8 +43,14 @@ pub(in crate::check) fn is_explained_by_power_cut(file: &dyn DiskFile, start: Se
     while pos < suspect.end.min(len) {
         let next = (pos + 1).next_multiple_of(SECTOR_BYTES);
         let read = file.read_at(&mut buffer[..(next - pos) as usize], pos)?;
-        let may_be_noise = next - pos == SECTOR_BYTES && (!is_one_byte || read == 1);
-        if first + leading_zeros < next && is_blank(&buffer[..read]) || may_be_noise && is_noise(&buffer[..read]) {
+        // The first sector counts from the start of the batch, because a replay may have restored the bytes before it.
+        let sector = &buffer[..read];
+        let is_unwritten = if is_blank(sector) {
+            first + leading_zeros < next
+        } else {
+            (!is_one_byte || read == 1) && is_noise(sector)
+        };
+        if is_unwritten {
             // If another batch comes first, the declared size is corrupt, and this sector lies outside the batch.
             let before = start.file_pos..FilePos::try_from(pos).unwrap_or(FilePos::MAX);
             return Ok(!has_valid_batch_after_damage(file, before, start.offset, start.offset.saturating_add(1))?);

@@ -183,8 +183,10 @@ fn changed_byte_is_told_from_an_unwritten_sector_whatever_the_records_contain() 
         send_each(&broker, [value; 3]);
         disk.kill_broker(broker);
         let run = Run { dir, disk, first_operation: 0 };
-        // The base offset, the length, the magic byte, a record, and a whole sector.
-        for (pos, bytes) in [(7, &[9][..]), (9, &[9]), (16, &[9]), (1100, &[9]), (1024, &noise[..512])] {
+        // The base offset, the length, the magic byte, a record, a whole sector, and the rest of a sector after a batch.
+        for (pos, bytes) in
+            [(7, &[9][..]), (9, &[9]), (16, &[9]), (1100, &[9]), (1024, &noise[..512]), (2070, &noise[..490])]
+        {
             let after = run.write(&Cut { at: run.disk.operations(), survival: Survival::Everything, seed: 0 });
             overwrite(&after.join("t-0/00000000000000000000.log"), pos, bytes);
             assert_eq!(needs_repair(&verify(&after).unwrap()), bytes.len() == 1, "{pos}");
