@@ -10,6 +10,7 @@ use super::store::record::{OutcomeKind, QueueRecord};
 use crate::error::{Error, Result};
 use crate::schedule::UnreadSlots;
 use crate::share::{JobLocation, RecordProgress};
+use crate::topic::RestoreHistory;
 use crate::types::Timestamp;
 
 /// The sources that the search for a queue's scheduled, moved and keyed jobs could not read.
@@ -55,6 +56,8 @@ pub(super) struct JobFacts<'a> {
     pub(super) id: JobId,
     pub(super) now: Timestamp,
     pub(super) queue: QueueRecord,
+    pub(super) queue_name: &'a str,
+    pub(super) restores: &'a RestoreHistory,
     pub(super) place: Place,
     /// `None` if no job of the queue has moved, so that nothing was searched.
     pub(super) unread: Option<&'a UnreadSources>,
@@ -88,6 +91,18 @@ impl QueueRecord {
 }
 
 impl JobFacts<'_> {
+    /// Returns whether the job was pushed after a backup that has replaced its directory.
+    fn was_lost_by_restore(&self) -> Result<bool> {
+        match (self.id.scheduled_id(), self.id.first_location()) {
+            (Some(id), _) => Ok(self.restores.generation_at(id.wheel_slot(), id.offset())? != id.generation()),
+            (None, Some(JobLocation { priority, partition, offset })) => {
+                let topic = priority.topic_of(self.queue_name);
+                self.restores.has_lost(self.queue_name, &topic, partition, offset, self.id.timestamp())
+            }
+            (None, None) => Ok(false),
+        }
+    }
+
     /// Determines the status. Fails with the error of an unread source if the status depends on it.
     pub(super) fn status(self) -> Result<Answer> {
         let is_gone = matches!(self.place, Place::Nowhere | Place::Queue(RecordProgress::Finished));
@@ -101,8 +116,9 @@ impl JobFacts<'_> {
         }
         Ok(Answer::Unsettled(match self.place {
             Place::Nowhere | Place::Queue(RecordProgress::Finished) => {
-                let is_done =
-                    self.queue.remembers(self.id, self.now, self.unread)? && !matches!(self.place, Place::Nowhere);
+                let is_done = self.queue.remembers(self.id, self.now, self.unread)?
+                    && !matches!(self.place, Place::Nowhere)
+                    && !self.was_lost_by_restore()?;
                 return Ok(Answer::Settled(if is_done {
                     JobStatus::Done { result: None }
                 } else {

@@ -79,7 +79,7 @@ impl JobId {
 
     pub(crate) fn scheduled(queue: QueueTag, id: ScheduledId) -> Self {
         let source = FIRST_SCHEDULE_SOURCE + id.wheel_slot().rem_euclid(SCHEDULE_PARTITIONS) as u16;
-        JobId { timestamp: id.at(), source, offset: id.offset(), queue }
+        JobId { timestamp: id.at(), source, offset: id.offset_with_generation(), queue }
     }
 
     /// Reassembles an id from its [`parts`](JobId::parts).

@@ -12,20 +12,25 @@ use super::recurring::{RecurringJob, describe_stored};
 use super::status::JobStatus;
 use super::store::{Loaded, StoredQueue, is_replaced, is_reset, read_outcome};
 use super::view::QueueView;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
 use crate::share::{
     JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
     read_dead_letter_topic, redrive_tracking_group_id,
 };
 use crate::sync::Arc;
-use crate::topic::{DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, TopicDescription, none_if_unknown, replay};
+use crate::topic::{
+    DirectoryLayout, FetchOptions, JOBS_TOPIC, Partition, RestoreHistory, SCHEDULE_TOPIC, TopicDescription,
+    none_if_unknown, replay,
+};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// The state of a queue at the time of reading.
 #[derive(Debug)]
 pub(crate) struct StoredQueueView {
+    name: String,
     topic_id: Uuid,
+    restores: Arc<RestoreHistory>,
     read_at: Timestamp,
     state: StoredQueue,
     /// The partition of `__thalweg_jobs`, if it exists.
@@ -72,6 +77,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     let mut store = read_store(layout);
     let (mut schedule, unread_slots) = read_unsent_entries(layout);
     let has_schedule = !matches!(none_if_unknown(layout.describe(SCHEDULE_TOPIC)), Ok(None));
+    let restores = Arc::new(RestoreHistory::read(layout));
     let open_topic = |group: &str, name: &str| -> Result<Vec<Result<StoredPartition>>> {
         let Some(topic) = none_if_unknown(layout.describe(name))? else { return Ok(Vec::new()) };
         let open = |number| {
@@ -90,7 +96,9 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             open_topic(&redrive_tracking_group_id(&letters), &letters)?.into_iter().collect()
         });
         let mut view = StoredQueueView {
+            name: name.to_owned(),
             topic_id,
+            restores: Arc::clone(&restores),
             read_at: layout.clock.now(),
             state: loaded.queues.remove(&topic_id).unwrap_or_default(),
             store: store.clone(),
@@ -168,6 +176,23 @@ impl StoredQueueView {
         Ok(())
     }
 
+    /// Returns whether another job is stored at `location`, as after a power cut or a restore that lost the job `id`.
+    fn is_position_reused(&self, id: JobId, location: JobLocation) -> Result<bool> {
+        let found = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location });
+        let Some((_, stored)) = found else { return Ok(false) };
+        let fetched = stored.log.fetch(location.offset, &FetchOptions::new().max_bytes(1));
+        let records = match fetched.and_then(|fetched| fetched.decode(true)) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
+            {
+                return Ok(false);
+            }
+            records => records?,
+        };
+        let record = records.iter().next().filter(|record| record.offset() == location.offset);
+        Ok(record.is_some_and(|record| JobId::of_record(self.topic_id, location, &record) != id))
+    }
+
     /// Returns the location and the state of a job's record, if the queue has ever had that offset.
     fn find(&self, id: JobId) -> Option<(JobLocation, RecordProgress)> {
         let location = self.moved.get(&id).copied().or(id.first_location())?;
@@ -218,6 +243,7 @@ impl QueueView for StoredQueueView {
         }
         let place = match (self.find(id), id.first_location()) {
             _ if self.scheduled.contains_key(&id) => Place::Schedule,
+            (Some((location, _)), _) if self.is_position_reused(id, location)? => Place::Nowhere,
             // The files do not show whether the worker is still alive.
             (Some((_, RecordProgress::Acquired { .. })), _) => Place::Queue(RecordProgress::Waiting),
             (Some((_, progress)), _) => Place::Queue(progress),
@@ -234,6 +260,8 @@ impl QueueView for StoredQueueView {
             id,
             now: self.read_at,
             queue: self.state.record.unwrap_or_default(),
+            queue_name: &self.name,
+            restores: &self.restores,
             place,
             unread: Some(&self.unread),
             outcome,

@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use super::id::ScheduledId;
 use crate::client::ProducerRecord;
 use crate::record::Record;
-use crate::types::{Durability, Timestamp};
+use crate::topic::Generation;
+use crate::types::Durability;
 
 /// The prefix of the schedule's own header names. Applications may not use it.
 pub(super) const HEADER_PREFIX: &str = "__schedule.";
@@ -24,6 +25,9 @@ const DURABILITY_HEADER: &str = "__schedule.durability";
 /// was first stored, so this header is added only when the record is copied elsewhere in the schedule topic.
 const ID_HEADER: &str = "__schedule.id";
 
+/// The generation of a record that was scheduled in a restored directory.
+const GENERATION_HEADER: &str = "__schedule.generation";
+
 /// The only header of a cancellation entry. It holds the id of the cancelled record.
 const CANCELLED_HEADER: &str = "__schedule.cancelled";
 
@@ -40,10 +44,15 @@ pub(super) struct ScheduledEntry<'a> {
 }
 
 /// Returns the headers with which a new scheduled record is stored.
-pub(super) fn headers_for_new_entry<'a>(record: &ProducerRecord<'a>, partition: Option<i32>) -> HeaderList<'a> {
+pub(super) fn headers_for_new_entry<'a>(
+    record: &ProducerRecord<'a>,
+    partition: Option<i32>,
+    generation: Generation,
+) -> HeaderList<'a> {
     let text = |text: String| Some(Cow::Owned(text.into_bytes()));
     let mut headers: HeaderList<'a> = vec![(TOPIC_HEADER, Some(Cow::Borrowed(record.get_topic().as_bytes())))];
     headers.extend(partition.map(|partition| (PARTITION_HEADER, text(partition.to_string()))));
+    headers.extend((generation != 0).then(|| (GENERATION_HEADER, text(generation.to_string()))));
     let durability = match record.get_durability() {
         Durability::Os => None,
         Durability::Interval => Some(INTERVAL_DURABILITY_VALUE),
@@ -68,7 +77,7 @@ pub(super) fn headers_for_moved_entry<'a>(entry: &Record<'a>, slot: i32) -> Head
     let mut headers: HeaderList<'a> = headers(entry).map(|(name, value)| (name, value.map(Cow::Borrowed))).collect();
     let has_id = headers.iter().any(|(name, _)| *name == ID_HEADER || *name == CANCELLED_HEADER);
     if !has_id {
-        let id = ScheduledId::new(entry.timestamp(), slot, entry.offset());
+        let id = id_by_position(entry, slot);
         headers.insert(1.min(headers.len()), (ID_HEADER, Some(Cow::Owned(id.to_string().into_bytes()))));
     }
     headers
@@ -93,6 +102,13 @@ pub(super) fn target_topic_of<'a>(entry: &Record<'a>) -> Option<&'a str> {
     if name == TOPIC_HEADER { str::from_utf8(value?).ok() } else { None }
 }
 
+/// Returns the id of an entry that has not moved.
+fn id_by_position(entry: &Record<'_>, slot: i32) -> ScheduledId {
+    let header = headers(entry).find(|(name, _)| *name == GENERATION_HEADER);
+    let generation = header.and_then(|(_, value)| str::from_utf8(value?).ok()?.parse().ok());
+    ScheduledId::new(entry.timestamp(), slot, entry.offset()).in_generation(generation.unwrap_or(0))
+}
+
 impl<'a> ScheduledEntry<'a> {
     /// Decodes `entry`, which is stored in partition `slot`. Returns `None` if it is not a valid scheduled record.
     pub(super) fn decode(entry: &Record<'a>, slot: i32) -> Option<Self> {
@@ -106,6 +122,7 @@ impl<'a> ScheduledEntry<'a> {
                 PARTITION_HEADER => scheduled.partition = Some(text()?.parse().ok()?),
                 DURABILITY_HEADER if value == Some(FSYNC_DURABILITY_VALUE) => scheduled.durability = Durability::Fsync,
                 DURABILITY_HEADER => scheduled.durability = Durability::Interval,
+                GENERATION_HEADER => scheduled.id = scheduled.id.in_generation(text()?.parse().ok()?),
                 ID_HEADER => scheduled.id = ScheduledId::parse(text()?)?,
                 _ => scheduled.headers.push((name, value)),
             }
@@ -122,6 +139,5 @@ fn headers<'a>(entry: &Record<'a>) -> impl Iterator<Item = (&'a str, Option<&'a 
 /// Returns whether `entry` can be the scheduled record that `id` was issued for: its due time matches the id, and it is
 /// not a cancellation.
 pub(super) fn is_original_entry(entry: &Record<'_>, id: ScheduledId) -> bool {
-    let at: Timestamp = entry.timestamp();
-    at == id.at() && headers(entry).next().is_some_and(|(name, _)| name == TOPIC_HEADER)
+    id_by_position(entry, id.wheel_slot()) == id && headers(entry).next().is_some_and(|(name, _)| name == TOPIC_HEADER)
 }

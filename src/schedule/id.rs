@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::error::Error;
+use crate::topic::{GENERATION_MAX, Generation};
 use crate::types::{Offset, Timestamp};
 
 /// The identifier of a scheduled record, with which it can be [cancelled](crate::Broker::cancel_scheduled). It stays
@@ -24,8 +25,12 @@ pub struct ScheduledId {
     /// The partition of the schedule topic, and the offset in it, at which the record was first stored. The record may
     /// have been copied elsewhere since.
     wheel_slot: i32,
+    /// The offset of the record's first entry, with its [`Generation`] in the upper bits.
     offset: Offset,
 }
+
+/// The number of bits of an id's offset that are a position in the log.
+const POSITION_BITS: u32 = 40;
 
 impl ScheduledId {
     pub(crate) fn new(at: Timestamp, slot: i32, offset: Offset) -> Self {
@@ -41,7 +46,20 @@ impl ScheduledId {
         self.wheel_slot
     }
 
+    pub(super) fn in_generation(self, generation: Generation) -> Self {
+        ScheduledId { offset: self.offset | Offset::from(generation & GENERATION_MAX) << POSITION_BITS, ..self }
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        (self.offset >> POSITION_BITS) as Generation
+    }
+
+    /// Returns the offset of the record's first entry.
     pub(crate) fn offset(&self) -> Offset {
+        self.offset & ((1 << POSITION_BITS) - 1)
+    }
+
+    pub(crate) fn offset_with_generation(&self) -> Offset {
         self.offset
     }
 

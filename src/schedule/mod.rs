@@ -10,6 +10,7 @@
 //! | `__schedule.topic` | the target topic |
 //! | `__schedule.partition` | the target partition, unless it is chosen when the record is due |
 //! | `__schedule.durability` | `interval` or `fsync`, if the record requests it |
+//! | `__schedule.generation` | in a restored directory, a number that keeps its ids apart from those that the restore has lost |
 //! | `__schedule.id` | the due time, original partition and original offset, once the entry has moved |
 //! | `__schedule.cancelled` | instead of all other headers: the id of a cancelled record |
 //!

@@ -264,7 +264,8 @@ impl Schedule {
         let topic = self.topics.get(record.get_topic())?;
         partition.map_or(Ok(()), |partition| topic.partition(partition).map(drop))?;
         check_record_fits_topic(topic.config(), record, at)?;
-        NewEntry::new(record, &headers_for_new_entry(record, partition), at, EntryKind::Add(topic), stamp)
+        let headers = headers_for_new_entry(record, partition, self.topics.restores.generation());
+        NewEntry::new(record, &headers, at, EntryKind::Add(topic), stamp)
     }
 
     /// Returns the id and the write of the record that a repeated request has scheduled for `at`, if it has.
@@ -273,6 +274,7 @@ impl Schedule {
         for slot in slots.partitions().iter().filter(|slot| matches!(slot.availability(), Availability::Loaded(_))) {
             if let Some(batch) = slot.find_stamped(stamp)? {
                 let id = ScheduledId::new(at, slot.name().partition(), batch.base_offset());
+                let id = id.in_generation(self.topics.restores.generation_at(id.wheel_slot(), id.offset())?);
                 return Ok(Some((id, PendingWrite::new(Arc::clone(slot), batch.end_offset()))));
             }
         }
@@ -334,7 +336,8 @@ impl Schedule {
         drop((topic_deletions, position));
         let due = Duration::from_millis(u64::try_from(entry.due_at.saturating_sub(self.clock.now())).unwrap_or(0));
         self.timer.wake_at(self, self.clock.instant() + due.min(CLOCK_CHECK_INTERVAL));
-        let id = ScheduledId::new(entry.due_at, slot.partition.name().partition(), appended.base_offset);
+        let id = ScheduledId::new(entry.due_at, slot.partition.name().partition(), appended.base_offset)
+            .in_generation(self.topics.restores.generation());
         Ok(Some((id, PendingWrite::new(Arc::clone(&slot.partition), appended.end_offset))))
     }
 

@@ -3,8 +3,9 @@
 //! If one append or deletion finished before another began, no cut has only the second. Topic changes wait while the logs join
 //! the cut, which does no I/O. Nothing waits while the cut is read. `log::cut` explains how a log takes part.
 
+use super::directory::restores::EndsByTopic;
 use super::directory::topic_file::TopicFile;
-use super::{Partition, Topics, none_if_unknown};
+use super::{Partition, RestoreHistory, SCHEDULE_TOPIC, Topics, none_if_unknown};
 use crate::error::{Error, Result};
 use crate::log::{CutInstant, Log, LogCut};
 use crate::sync::Arc;
@@ -16,11 +17,27 @@ const ATTEMPTS_MAX: usize = 5;
 #[derive(Debug)]
 pub(crate) struct ConsistentCut {
     pub(super) topics: Vec<(Arc<str>, TopicFile)>,
-    /// The partitions that have a directory.
+    /// The partitions that have a directory, by topic and number.
     pub(super) partitions: Vec<(Arc<Partition>, LogCut)>,
 }
 
 impl ConsistentCut {
+    /// Returns the content of `thalweg.restores` for a copy of this cut. `history` is that of the original.
+    pub(crate) fn restores_text(&self, history: &RestoreHistory) -> Result<String> {
+        let with_ids = self
+            .topics
+            .iter()
+            .filter(|(name, file)| **name == *SCHEDULE_TOPIC || file.config.get_retention_share_hold());
+        let mut ends: EndsByTopic = with_ids.map(|(name, _)| (name.to_string(), vec![0])).collect();
+        for (partition, log) in &self.partitions {
+            if let Some(ends) = ends.get_mut(partition.name().topic()) {
+                ends.resize(usize::try_from(partition.name().partition()).unwrap_or(0), 0);
+                ends.push(log.end());
+            }
+        }
+        history.text_for_backup(ends)
+    }
+
     pub(crate) fn has_topic(&self, name: &str) -> bool {
         self.topics.iter().any(|(other, _)| **other == *name)
     }

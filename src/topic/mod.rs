@@ -43,15 +43,16 @@ pub(crate) use directory::file_names::RECOVERED_ENDS;
 pub(crate) use directory::file_names::{
     BACKUP_EXPORT_PREFIX, BACKUP_MARKER, CLEAN_SHUTDOWN, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX,
     LEADER_EPOCH_FILE, LOCK, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PARTITION_METADATA_FILE,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TOPIC_FILE_REDUNDANT_COPY,
-    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export, is_meta_properties,
-    topic_name_from_file_name,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, RESTORES_FILE, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
+    TOPIC_FILE_REDUNDANT_COPY, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, identifies_data_directory, is_backup_export,
+    is_meta_properties, topic_name_from_file_name,
 };
 pub(crate) use directory::journal_replay::{JournalReplay, LOST_JOURNAL_MESSAGE, replay_journals};
 pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
 pub(crate) use directory::lock::DataDirectoryLock;
 pub use directory::report::{CheckpointReport, RecoveryReport};
+pub(crate) use directory::restores::{GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid};
 pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};

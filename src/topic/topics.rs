@@ -10,6 +10,7 @@ use super::background::flusher::Flusher;
 use super::directory::layout::DirectoryLayout;
 use super::directory::load::TopicLoader;
 use super::directory::report::RecoveryReport;
+use super::directory::restores::RestoreHistory;
 use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
 use super::topic::Topic;
@@ -29,6 +30,7 @@ pub const MAX_PARTITIONS: i32 = 10_000;
 pub(crate) struct Topics {
     pub(super) layout: DirectoryLayout,
     pub(super) compaction: CompactionManager,
+    pub(crate) restores: RestoreHistory,
     clock_jump_detector: ClockJumpDetector,
     pub(super) by_name: RwLock<TopicMap>,
     /// The errors of topics whose topic file could not be read. These topics cannot be used, and their names cannot be
@@ -118,7 +120,10 @@ impl Topics {
         // The `wall-clock` file is not always synced, so a crash can corrupt it. Report its corruption only after a
         // clean shutdown.
         report.damaged_files.extend(damaged.filter(|_| previous_exit == LastShutdown::Close));
+        let restores = RestoreHistory::open(&layout);
+        report.failed.extend(restores.error());
         let topics = Topics {
+            restores,
             clock_jump_detector,
             layout,
             compaction,

@@ -25,7 +25,11 @@ impl Backup {
             let loss = broker.broker().map(Broker::recovery).filter(|recovery| has_lost_records(recovery)).map(|recovery| {
                 format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
             });
-            Ok((broker.checkpoint(&self.target)?, loss))
+            let copied = broker.checkpoint(&self.target).map_err(|error| match error.clone().into() {
+                CommandError::BrokenPipe => CommandError::Failed(error.to_string()), // which would exit with 0
+                failure => failure,
+            })?;
+            Ok((copied, loss))
         })?;
         let (mut out, bytes) = (common.output(), copied.copied_bytes + copied.linked_bytes);
         let object = json!({"target": self.target.to_string_lossy(), "topics": copied.topics, "bytes": bytes, "complete": loss.is_none()});

@@ -13,8 +13,9 @@ use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher,
-    JournalReplay, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC,
-    Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
+    JournalReplay, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RESTORES_FILE, TEMP_FILE_NAME,
+    TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir,
+    topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -33,9 +34,13 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
-    let (has_transactions, report) = engine.topics.with_consistent_cut(|cut| {
+    let (has_transactions, restores, report) = engine.topics.with_consistent_cut(|cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
-        Ok((cut.has_topic(TRANSACTION_STATE_TOPIC), cut.write_to(disk, target)?))
+        Ok((
+            cut.has_topic(TRANSACTION_STATE_TOPIC),
+            cut.restores_text(&engine.topics.restores)?,
+            cut.write_to(disk, target)?,
+        ))
     })?;
     for name in COPIED_FILES {
         let (from, to) = (directory.path.join(name), target.join(name));
@@ -50,6 +55,8 @@ pub(in crate::broker) fn write_backup(
         let marker = target.join(BACKUP_MARKER);
         write_backup_file(disk, &marker, &[]).map_err(|error| Error::io("create", &marker, error))?;
     }
+    let path = target.join(RESTORES_FILE); // only now, or ending the transactions would count as the first open
+    write_backup_file(disk, &path, restores.as_bytes()).map_err(|error| Error::io("write", &path, error))?;
     directory.write_clean_shutdown_marker_in(target)?; // also syncs the directory
     Ok(report)
 }
@@ -57,7 +64,8 @@ pub(in crate::broker) fn write_backup(
 /// Returns whether writing a backup can create an entry with this name in its directory.
 pub(super) fn is_backup_entry(name: &str) -> bool {
     COPIED_FILES.contains(&name)
-        || [BACKUP_MARKER, CLEAN_SHUTDOWN, TEMP_FILE_NAME, ON_DEMAND_TOPIC_TEMP, WALL_CLOCK_TEMP].contains(&name)
+        || [BACKUP_MARKER, RESTORES_FILE, CLEAN_SHUTDOWN, TEMP_FILE_NAME, ON_DEMAND_TOPIC_TEMP, WALL_CLOCK_TEMP]
+            .contains(&name)
         || parse_partition_dir(name).is_some()
         || topic_name_from_file_name(name).is_some()
         || is_backup_export(name)

@@ -213,6 +213,17 @@ mod tests {
     use crate::sys::FaultyDisk;
 
     #[test]
+    fn backup_of_an_older_owner_is_moved_into_the_target() {
+        let (data, dir, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), FaultyDisk::default());
+        let broker = crate::Broker::open(data.path()).unwrap();
+        broker.create_topic("t", 1, crate::TopicConfig::new()).unwrap();
+        let target = BackupTarget::check(&disk, data.path(), dir.path()).unwrap();
+        target.fill_through_older_release(|path| broker.checkpoint(path)).unwrap();
+        assert!(!disk.names(dir.path()).unwrap().iter().any(|name| name.contains("incomplete")));
+        crate::Broker::open(dir.path()).unwrap().topic("t").unwrap();
+    }
+
+    #[test]
     fn rename_retries_while_directory_is_busy() {
         let dir = tempfile::tempdir().unwrap();
         let [from, to] = ["from", "to"].map(|name| dir.path().join(name));

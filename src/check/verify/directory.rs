@@ -13,11 +13,11 @@ use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
-    CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
-    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile,
-    TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_internal, is_kafka_internal_topic, is_meta_properties,
-    is_partially_created_partition_dir, parse_partition_dir, read_text, read_topic_file_copy,
-    topic_name_from_file_name,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP,
+    ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RESTORES_FILE, SOCKET, TEMP_FILE_NAME,
+    TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, is_internal,
+    is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid,
+    parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -158,6 +158,12 @@ impl<'a> DirectoryCheck<'a> {
                 continue;
             }
             let what = match name.as_str() {
+                RESTORES_FILE => {
+                    self.check_restores_file();
+                    continue;
+                }
+                BACKUP_MARKER => continue,
+                export if is_backup_export(export) => "a backup for another process; the next open removes it",
                 TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
                     "a temporary file left by an interrupted write"
                 }
@@ -176,6 +182,15 @@ impl<'a> DirectoryCheck<'a> {
                 _ => "this file or directory has a name that thalweg does not recognize",
             };
             self.report(Severity::Note, name, what);
+        }
+    }
+
+    fn check_restores_file(&mut self) {
+        if self.read_text(RESTORES_FILE).is_some()
+            && !is_restores_file_valid(&**self.disk, &self.path.join(RESTORES_FILE)).unwrap_or(false)
+        {
+            let what = "the list of restored backups is corrupt, so finished jobs have no status; put the file back, or delete it";
+            self.report(Severity::Error, RESTORES_FILE, what);
         }
     }
 

@@ -83,7 +83,7 @@ impl Tracker {
     /// Returns the id of a job that was scheduled for this queue, and starts to keep track of such jobs.
     pub(crate) fn id_of_scheduled(&self, scheduled: ScheduledId) -> Result<JobId> {
         let id = JobId::scheduled(self.tag(), scheduled);
-        let is_valid = id.scheduled_id() == Some(scheduled) && scheduled.offset() < Offset::MAX;
+        let is_valid = id.scheduled_id() == Some(scheduled) && scheduled.offset_with_generation() < Offset::MAX;
         if !is_valid || self.context.schedule.target_of(scheduled)?.is_some_and(|topic| !self.owns_topic(&topic)) {
             let name = self.name();
             return Err(Error::illegal_argument(format!("record {scheduled} was not scheduled for queue {name}")));
@@ -271,6 +271,8 @@ impl Locked<'_> {
             id,
             now: self.now(),
             queue: self.state.record,
+            queue_name: self.tracker.name(),
+            restores: &self.tracker.context.topics.restores,
             place: match whereabouts {
                 Whereabouts::OnItsWay if is_redriven => Place::Queue(RecordProgress::Waiting),
                 Whereabouts::OnItsWay => Place::Schedule,

@@ -31,6 +31,8 @@ pub(crate) const SOCKET: &str = "thalweg.sock";
 /// The file that marks a directory as a backup that may contain open transactions. The first broker that opens the
 /// backup aborts those transactions, and then removes this file.
 pub(crate) const BACKUP_MARKER: &str = "thalweg.backup";
+/// The file that lists the backups that the directory descends from.
+pub(crate) const RESTORES_FILE: &str = "thalweg.restores";
 /// The file that marks a backup as incomplete. Nothing opens, verifies or repairs a directory that has it.
 pub(crate) const INCOMPLETE_BACKUP_MARKER: &str = "thalweg.incomplete";
 /// The end of the name of a directory in which a backup is built. It has the same effect as the marker.

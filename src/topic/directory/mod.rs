@@ -8,6 +8,7 @@
 //! | [`journal_replay`], [`journaled_ends`] | the journal of an earlier process |
 //! | [`import`], [`kafka_checkpoints`] | logs without a topic file, such as Kafka's |
 //! | [`read_only`], [`backup`] | reading and copying a directory that is in use |
+//! | [`restores`] | the backups that a directory descends from |
 //!
 //! # Invariants
 //!
@@ -33,6 +34,7 @@ pub(super) mod lock;
 mod new_partitions;
 mod read_only;
 pub(super) mod report;
+pub(super) mod restores;
 pub(super) mod small_file;
 pub(super) mod topic_file;
 pub(super) mod topic_file_copy;

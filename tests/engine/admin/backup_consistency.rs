@@ -174,3 +174,12 @@ fn power_cut_never_leaves_the_source_behind_its_backup() {
     world.disk.cut(&cut).write(world.store.dir.path(), &after).unwrap();
     assert_eq!(all_values(&open(after).unwrap()), [b"v"]);
 }
+
+#[test]
+fn backup_keeps_the_record_of_possible_losses() {
+    let (world, copy) = (SimulatedBroker::with_topic(2, no_fsync()), tempfile::tempdir().unwrap());
+    let _producer = transactional(&world.broker); // so that the copy is recovered
+    std::fs::write(world.store.dir.path().join("thalweg.losses"), "1\tt-0\tlost\n").unwrap();
+    world.broker.checkpoint(copy.path()).unwrap();
+    assert_eq!(std::fs::read(copy.path().join("thalweg.losses")).unwrap(), b"1\tt-0\tlost\n");
+}

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use thalweg::admin::verify_live;
-use thalweg::simulation::{Cut, Fault, Survival};
+use thalweg::simulation::{Cut, Fault, OperationKind, Survival};
 use thalweg::{ErrorKind, RepairOptions, Severity, repair, verify};
 
 use crate::support::{SimulatedBroker, all_values, no_fsync, open, open_read_only, send_each};
@@ -70,7 +70,7 @@ fn interrupted_backup_neither_opens_nor_verifies() {
 fn next_backup_replaces_an_interrupted_one_but_no_other_files() {
     let (world, target) = (with_records(), tempfile::tempdir().unwrap());
     world.broker.checkpoint(tempfile::tempdir().unwrap().path()).unwrap(); // the faults then hit only the target
-    world.disk.fail(Fault::any().after(12));
+    world.disk.fail(Fault::of(OperationKind::Rename));
     world.broker.checkpoint(target.path()).unwrap_err();
     assert!(is_empty(target.path()));
     world.disk.fail(Fault::any().after(12).for_ever());

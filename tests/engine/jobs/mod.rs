@@ -11,6 +11,7 @@ mod limits;
 mod logging;
 #[cfg(feature = "cron")]
 mod recurring;
+mod restore;
 mod status;
 mod typed;
 mod unavailable;

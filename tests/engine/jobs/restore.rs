@@ -1,0 +1,88 @@
+//! The ids of jobs in a restored backup.
+
+use thalweg::ReadOnlyBroker;
+use thalweg::queue::{JobId, JobStatus, Priority};
+
+use super::world::{DONE, HOUR, Restart, SECOND, World};
+
+fn back_up(w: &World) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    w.broker.checkpoint(dir.path().join("data")).unwrap();
+    dir
+}
+
+fn restore(w: World, backup: tempfile::TempDir) -> World {
+    let (disk, _) = w.stop(Restart::Kill);
+    disk.clock().advance(SECOND);
+    World::open(disk, backup)
+}
+
+fn push_each_kind(w: &World, due_at: i64) -> Vec<JobId> {
+    let jobs = [w.q.job("job"), w.q.job("job").priority(Priority::High), w.q.job("job").at(due_at)];
+    jobs.map(|job| job.push().wait().unwrap().id).into()
+}
+
+#[track_caller]
+fn assert_status(w: &World, ids: &[JobId], expected: &JobStatus) {
+    let stored = ReadOnlyBroker::open(w.data()).unwrap().browse_jobs().unwrap();
+    for id in ids {
+        assert_eq!(w.status(*id), *expected, "{id}");
+        assert_eq!(stored.job("q", *id).unwrap().status, *expected, "{id}");
+    }
+}
+
+/// The new jobs get the offsets and the due time of the lost ones. The second backup is one of a restored directory.
+///
+/// Defends D27.
+#[test]
+fn job_pushed_after_the_backup_stays_unknown_and_its_id_is_not_reused() {
+    let (mut w, mut kept, mut lost) = (World::new(), Vec::new(), Vec::new());
+    let due_at = w.now() + 3_600_000;
+    for _ in 0..2 {
+        let backup = back_up(&w);
+        lost.extend(push_each_kind(&w, due_at));
+        w = restore(w, backup);
+        kept.extend(push_each_kind(&w, due_at));
+    }
+    assert!(lost.iter().all(|id| !kept.contains(id) && id.to_string().len() <= 40));
+    assert_status(&w, &lost, &JobStatus::Unknown);
+    assert!(lost.iter().all(|id| w.q.cancel(*id).unwrap() == JobStatus::Unknown));
+    let cancelled = w.q.job("job").at(due_at).push().wait().unwrap().id;
+    assert_eq!(w.q.cancel(cancelled).unwrap(), JobStatus::Cancelled);
+
+    let w = w.restart(Restart::Kill);
+    w.advance(HOUR);
+    assert_eq!(w.run_all().len(), kept.len());
+    w.advance(2 * HOUR);
+    for topic in w.broker.topics().iter().filter(|topic| topic.name().starts_with('q')) {
+        let partition = w.broker.partition(&thalweg::TopicPartition::new(topic.name(), 0)).unwrap();
+        partition.delete_records(partition.high_watermark().unwrap()).unwrap();
+    }
+    let w = w.restart(Restart::Close);
+    assert_status(&w, &lost, &JobStatus::Unknown);
+    assert_status(&w, &kept, &DONE);
+}
+
+#[test]
+fn job_finished_after_the_backup_runs_again_with_its_id() {
+    let w = World::new();
+    let [before, after] = ["before", "after"].map(|job| w.push(job));
+    w.take().accept().wait().unwrap();
+    let backup = back_up(&w);
+    w.run_all();
+    let w = restore(w, backup);
+    assert_eq!([w.status(before), w.status(after)], [DONE, JobStatus::Waiting]);
+    assert_eq!(w.take().id(), after);
+}
+
+#[test]
+fn corrupt_list_of_restores_is_reported_and_stops_no_job() {
+    let w = World::new();
+    let (id, backup) = (w.push("job"), back_up(&w));
+    std::fs::write(backup.path().join("data/thalweg.restores"), "").unwrap();
+    assert_eq!(thalweg::verify(backup.path().join("data")).unwrap().worst(), Some(thalweg::Severity::Error));
+    let w = restore(w, backup);
+    assert!(!w.broker.recovery().is_whole());
+    assert_eq!(w.run_all(), ["job"]);
+    assert!(w.q.status(id).unwrap_err().to_string().contains("thalweg.restores"));
+}
