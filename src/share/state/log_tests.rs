@@ -49,7 +49,7 @@ fn partly_written_snapshot_never_loads_as_a_mixed_state() {
         .share_coordinator_state_topic_num_partitions(1)
         .share_coordinator_state_topic_segment_bytes(64 << 20);
     let broker = Broker::open_with(dir.path(), settings.clone()).unwrap();
-    let log = StateLog::new(&broker.engine().topics, &settings);
+    let log = StateLog::new(&broker.engine().topics, &broker.engine().coordinator, &settings);
     let key = StateKey { group: "g".to_owned(), topic_id: Uuid::from_u128(7), partition: 0 };
     let mut writer = StateWriter::new(key.clone(), log.partition(&key).unwrap(), SnapshotEpochsAndSizes::default());
     writer.append_snapshot(SnapshotContent { ranges: ranges(3), ..SnapshotContent::starting_at(0) }, false, 0).unwrap();
