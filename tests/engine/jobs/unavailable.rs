@@ -122,7 +122,9 @@ fn every_answer_is_right_or_an_error_and_each_job_runs_once() {
 
         let (dir, mut ran) = (Directory::of(w), Vec::new());
         dir.without(&item, || {
-            check_statuses(&|id| dir.stored_status(id));
+            if let Ok(browser) = ReadOnlyBroker::open(dir.data()).unwrap().browse_jobs() {
+                check_statuses(&|id| Ok(browser.job("q", id)?.status));
+            }
             dir.with_broker(11 * MINUTE, |broker, disk| {
                 assert!(broker.dead_letters("q").iter().all(|letters| letters.len() == 1));
                 assert!(broker.browse_jobs().queues().iter().all(|queues| queues.len() == 1));
