@@ -130,10 +130,19 @@ impl Log {
     /// that may be only in the page cache.
     pub(super) fn new(
         context: LogContext,
-        sealed: Vec<Arc<Segment>>,
+        mut sealed: Vec<Arc<Segment>>,
         active: Arc<Segment>,
         recovered: RecoveredState,
     ) -> Self {
+        // An unscanned segment is assumed to reach the next one, so a fetch would step over a missing segment between them.
+        for DamagedRange { from, .. } in &recovered.damaged_ranges {
+            if let Some(segment) =
+                sealed.iter_mut().find(|segment| (segment.base()..segment.written_end().offset).contains(from))
+            {
+                let end = SegmentEnd { offset: *from, ..segment.written_end() };
+                *segment = Arc::new(Segment::open(context.segment_context(segment.base()), end));
+            }
+        }
         let (end, group_commit) = (active.written_end(), GroupCommit::durable_through(&active));
         let failure =
             recovered.damaged_ranges.first().map(|damaged| OnceLock::from(damaged.error.clone())).unwrap_or_default();
@@ -230,7 +239,7 @@ impl Log {
     pub(crate) fn has_only_corrupt_last_record(&self) -> bool {
         let active = Arc::clone(self.view.load().active());
         let end = active.written_end();
-        matches!(&self.view.damaged_ranges()[..], [only] if (only.from, only.to) == (end.offset, end.offset + 1))
+        matches!(self.view.damaged_ranges(), [only] if (only.from, only.to) == (end.offset, end.offset + 1))
             && self.context.disk.entry(&active.path()).is_ok_and(|file| u64::from(end.file_pos) < file.len)
     }
 

@@ -110,7 +110,9 @@ pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quaran
 pub(crate) use recovery::recover::LastShutdown;
 pub use recovery::report::{Cut, DamagedFile, PartitionRecovery};
 pub(crate) use recovery::swap_files::SwapRecoveryPlan;
-pub(crate) use recovery::torn_write::{SECTOR_BYTES, declared_batch_size};
+pub(crate) use recovery::torn_write::{
+    SECTOR_BYTES, declared_batch_size, is_blank, is_explained_by_power_cut, is_noise,
+};
 pub(crate) use retention::delete_segments::{OldestSegment, RetentionStats};
 pub(crate) use retention::usage::DiskUsage;
 pub(crate) use writer::{AppendInfo, FollowingBatches};

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::power_cut::{is_blank, is_noise};
 use crate::check::finding::{Finding, READ_FAILURE, Severity};
 use crate::check::locked_directory::read_file;
-use crate::log::SECTOR_BYTES;
+use crate::log::{SECTOR_BYTES, is_blank, is_noise};
 use crate::record::Batch;
 use crate::segment::{SegmentFile, segment_path};
 use crate::sys::Disk;

@@ -6,6 +6,5 @@
 pub(super) mod classify;
 pub(super) mod index_check;
 pub(super) mod missing_data;
-pub(super) mod power_cut;
 pub(super) mod segment_check;
 pub(super) mod txn_index;

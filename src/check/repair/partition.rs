@@ -11,12 +11,12 @@ use super::segment::RewritePolicy;
 use crate::check::finding::Severity;
 use crate::check::inspect::classify::{is_segment_swap_or_delete_file, segments_and_empty_log_files};
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
-use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::verify::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use crate::error::{Error, Result};
 use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, MissingSegment, SwapRecoveryPlan,
+    is_explained_by_power_cut,
 };
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};

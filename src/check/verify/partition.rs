@@ -14,13 +14,12 @@ use crate::check::inspect::classify::{
     FileKind, classify, is_segment_swap_or_delete_file, segments_and_empty_log_files,
 };
 use crate::check::inspect::missing_data::is_compacted_segment_missing;
-use crate::check::inspect::power_cut::is_explained_by_power_cut;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan, declared_batch_size,
-    parse_snapshot,
+    is_explained_by_power_cut, parse_snapshot,
 };
 use crate::segment::{
     Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,

@@ -39,7 +39,7 @@
 //! start offset or the owner has changed, or the recovery point has decreased. An older copy suffices in all other
 //! cases.
 //!
-//! A valid primary file takes precedence. If the primary is damaged, the copy supplies the log start offset and the
+//! A valid primary file takes precedence, unless the copy shows that it is outdated. If the primary is damaged, the copy supplies the log start offset and the
 //! recovery point. If the primary is missing, it supplies only the log start offset. File positions in the copy may be
 //! outdated and are never used. Older versions do not maintain the copy, so every open updates it.
 
@@ -183,6 +183,12 @@ impl Checkpoint {
         dir: &Path,
     ) -> io::Result<(Option<Self>, Option<&'static str>, bool)> {
         let first = read_checkpoint_file(disk, dir, CHECKPOINT_FILE)?;
+        if let CheckpointFileState::Valid(primary @ StoredCheckpoint { owning_partition: Some(_), .. }) = &first
+            && let Some(updated) = primary.updated_from_newer_copy(disk, dir)?
+        {
+            let problem = "the checkpoint is older than the log, so it was updated from thalweg-checkpoint.copy";
+            return Ok((Some(updated), Some(problem), false));
+        }
         let is_legacy = matches!(first, CheckpointFileState::Valid(StoredCheckpoint { owning_partition: None, .. }))
             && OwningPartition::of_directory(disk, dir)?.is_some();
         Self::choose_primary_or_copy(first, disk, dir).map(|(checkpoint, damage)| (checkpoint, damage, is_legacy))
@@ -392,6 +398,20 @@ impl StoredCheckpoint {
                 }
             });
         damage.map(|damage| DamagedFile::new(path, format!("{damage}; the copy of the checkpoint was rewritten")))
+    }
+
+    /// Returns a corrected checkpoint if the redundant copy shows that records have been deleted or compacted since this one was
+    /// written, as after an old file was put back. Recovery would otherwise report those records as lost.
+    fn updated_from_newer_copy(&self, disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
+        let copy = parse_file(disk, &dir.join(CHECKPOINT_COPY_FILE)).ok().flatten().flatten();
+        let Some(copy) = copy.filter(|copy| copy.owning_partition == self.owning_partition) else { return Ok(None) };
+        let (own, copy) = (self.checkpoint, copy.checkpoint);
+        // A crash during a truncation also leaves higher offsets in the copy, so the segments must confirm the deletion.
+        let has_deleted = own.log_start < copy.log_start
+            && first_segment_base_offset(disk, dir)?.is_some_and(|base| own.log_start < base);
+        let log_start = if has_deleted { copy.log_start } else { own.log_start };
+        let is_outdated = has_deleted || own.offset_gaps_allowed_below < copy.offset_gaps_allowed_below;
+        Ok(is_outdated.then(|| Checkpoint { log_start, ..own.without_file_positions() }))
     }
 
     /// Returns whether the whole directory seems to have been copied from another partition of the same topic. That is

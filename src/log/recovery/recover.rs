@@ -53,7 +53,7 @@ use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
 use super::stale_tail::{erase_stale_bytes_left_by_old_release, truncate_txn_indexes};
 use super::swap_files::recover_interrupted_segment_swaps;
-use super::torn_write::has_unwritten_sector;
+use super::torn_write::is_explained_by_power_cut;
 use super::truncate::QuarantineScope;
 use super::unverified_tail::{UnverifiedLogTail, UnverifiedRange};
 use crate::error::{Error, ErrorKind, Result};
@@ -582,7 +582,7 @@ impl LogRecovery<'_> {
     fn may_end_in_torn_write(&self, scanned: &ScannedSegment) -> Result<bool> {
         let path = scanned.segment_context.path(SegmentFile::Log);
         let file = self.context.disk.open(&path, OpenMode::Read);
-        file.and_then(|file| has_unwritten_sector(&*file, scanned.end()))
+        file.and_then(|file| is_explained_by_power_cut(&*file, scanned.end()))
             .map_err(|error| self.io_error("read the segment", &path, error))
     }
 

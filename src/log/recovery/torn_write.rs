@@ -1,9 +1,10 @@
 //! The traces by which an interrupted write differs from later corruption.
 
 use std::io;
+use std::ops::{ControlFlow, Range};
 
-use crate::record::{BatchHeader, HEADER_LEN};
-use crate::segment::{SegmentEnd, has_valid_batch_after_damage};
+use crate::record::{BatchHeader, HEADER_LEN, Malformed};
+use crate::segment::{Damage, ExpectedOffsets, SegmentEnd, has_valid_batch_after_damage, scan_until};
 use crate::sys::DiskFile;
 use crate::types::FilePos;
 
@@ -20,7 +21,7 @@ pub(in crate::log) fn is_within_one_sector(position: usize, len: usize) -> bool 
 /// a crash has interrupted always leaves such a part.
 pub(in crate::log) fn has_blank_part(position: usize, bytes: &[u8]) -> bool {
     let (first, rest) = bytes.split_at(bytes.len().min(SECTOR_LEN - position % SECTOR_LEN));
-    [first].into_iter().chain(rest.chunks(SECTOR_LEN)).any(|part| part.iter().all(|byte| *byte == 0))
+    [first].into_iter().chain(rest.chunks(SECTOR_LEN)).any(is_blank)
 }
 
 /// Returns the size that the unvalidated batch header at `pos` declares, or `None` if its length field is zero.
@@ -31,25 +32,82 @@ pub(crate) fn declared_batch_size(file: &dyn DiskFile, pos: u64) -> io::Result<O
     Ok(header.map(|header| header.size().max(HEADER_LEN) as u64))
 }
 
+/// The batch size up to which other damage resembles one wrong byte in fewer than one of a thousand cases.
+const RELIABLY_LOCATED_BATCH_BYTES: u64 = 16 << 10;
+
 /// Returns whether a part of the invalid batch at `start` seems never to have reached the device.
 ///
-/// A power cut keeps any subset of the unsynced sectors, and the others read as zeros. Intact batches can therefore follow
-/// such a batch. A batch that is invalid without a blank sector was changed after it had been written.
-pub(crate) fn has_unwritten_sector(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
-    let first = u64::from(start.file_pos);
+/// A power cut keeps any subset of the unsynced sectors, so intact batches can follow such a batch. In doubt the result is
+/// false, because a repair then keeps those batches.
+pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) -> io::Result<bool> {
+    let (first, len) = (u64::from(start.file_pos), file.len()?);
     let Some(size) = declared_batch_size(file, first)? else { return Ok(true) };
-    let end = first.saturating_add(size).min(file.len()?);
-    let leading_zeros = u64::from(start.offset.leading_zeros() / 8);
-    let (mut pos, mut sector) = (first, [0; SECTOR_LEN]);
-    while pos < end {
+    let offsets = ExpectedOffsets {
+        segment_base_offset: start.offset,
+        first_batch_offset: start.offset,
+        offset_gaps_allowed_below: 0,
+    };
+    let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+    // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
+    let (suspect, is_one_byte) = match scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage {
+        Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => {
+            let batch = first..first + size;
+            match locate_single_wrong_byte(stored ^ computed, batch.clone()) {
+                Some((pos, bits)) if bits.is_power_of_two() || size <= RELIABLY_LOCATED_BATCH_BYTES => {
+                    (pos..pos + 1, true)
+                }
+                located => (batch, located.is_some()),
+            }
+        }
+        _ => (first..first + HEADER_LEN as u64, false),
+    };
+    let leading_zeros = u64::from(start.offset.leading_zeros() / 8); // of the base offset, with which a batch begins
+    let (mut pos, mut buffer) = (first.max(suspect.start - suspect.start % SECTOR_BYTES), [0; SECTOR_BYTES as usize]);
+    while pos < suspect.end.min(len) {
         let next = (pos + 1).next_multiple_of(SECTOR_BYTES);
-        let read = file.read_at(&mut sector[..(next - pos) as usize], pos)?;
-        if first + leading_zeros < next && sector.iter().take(read).all(|byte| *byte == 0) {
-            // If another batch comes first, the declared size is corrupt, and these zeros lie outside the batch.
+        let read = file.read_at(&mut buffer[..(next - pos) as usize], pos)?;
+        // The first sector counts from the start of the batch, because a replay may have restored the bytes before it.
+        let sector = &buffer[..read];
+        let is_unwritten = if is_blank(sector) {
+            first + leading_zeros < next
+        } else {
+            (!is_one_byte || read == 1) && is_noise(sector)
+        };
+        if is_unwritten {
+            // If another batch comes first, the declared size is corrupt, and this sector lies outside the batch.
             let before = start.file_pos..FilePos::try_from(pos).unwrap_or(FilePos::MAX);
             return Ok(!has_valid_batch_after_damage(file, before, start.offset, start.offset.saturating_add(1))?);
         }
         pos = next;
     }
     Ok(false)
+}
+
+/// Returns whether a sector has only zeros, as an unwritten one usually does.
+pub(crate) fn is_blank(sector: &[u8]) -> bool {
+    sector.iter().all(|byte| *byte == 0)
+}
+
+/// Returns whether a sector looks random, as an unwritten one does on an encrypted device. One with a batch header does not.
+pub(crate) fn is_noise(sector: &[u8]) -> bool {
+    let mut is_present = [false; 256];
+    for byte in sector {
+        is_present[usize::from(*byte)] = true;
+    }
+    let distinct = is_present.iter().filter(|is_present| **is_present).count();
+    let expected = 256.0 * (1.0 - (sector.len() as f64 / -256.0).exp());
+    0.7 * expected <= distinct as f64 && !sector.windows(4).any(is_blank)
+}
+
+/// Returns the position and the changed bits of the one byte in `batch` that explains `difference`, the XOR of the stored and
+/// the computed checksum. A CRC is linear, so running it backward from the difference arrives at those bits.
+fn locate_single_wrong_byte(mut difference: u32, batch: Range<u64>) -> Option<(u64, u8)> {
+    const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
+    batch.rev().find_map(|pos| {
+        for _ in 0..8 {
+            difference =
+                if difference >> 31 == 0 { difference << 1 } else { ((difference ^ CRC32C_POLYNOMIAL) << 1) | 1 };
+        }
+        Some((pos, u8::try_from(difference).ok()?))
+    })
 }

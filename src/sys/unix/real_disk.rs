@@ -138,7 +138,8 @@ impl Disk for RealDisk {
         for name in names(&dir)? {
             match entry(dir.as_fd(), Path::new(&name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {} // removed since its name was read
-                entry => entries.push(entry?),
+                Err(error) => entries.push(unreadable_entry(&dir, &name).ok_or(error)?),
+                Ok(entry) => entries.push(entry),
             }
         }
         entries.retain(|entry| !is_desktop_file(self, path, &entry.name));
@@ -242,6 +243,22 @@ fn names(dir: &File) -> io::Result<Vec<OsString>> {
     names.sort_unstable();
     names.dedup(); // a concurrent rename can list a name twice
     Ok(names)
+}
+
+/// Describes an entry of `dir` whose metadata cannot be read, such as the mount point of a failed device, so that it does not
+/// hide the other entries. Its length is not 0, so a caller opens it and gets the error instead of taking it for empty.
+fn unreadable_entry(dir: &File, name: &OsStr) -> Option<DiskEntry> {
+    let mut entries = rustix::fs::Dir::read_from(dir).ok()?.map_while(Result::ok);
+    let found = entries.find(|entry| entry.file_name().to_bytes() == name.as_bytes())?;
+    // A passing error, as from a lack of memory, must not give a readable file a wrong length.
+    let is_unreadable = found.file_type() != FileType::Unknown && entry(dir.as_fd(), Path::new(name)).is_err();
+    is_unreadable.then(|| DiskEntry {
+        name: name.to_string_lossy().into_owned(),
+        is_dir: found.file_type() == FileType::Directory,
+        len: 1,
+        inode: found.ino(),
+        names: 1,
+    })
 }
 
 /// Returns the metadata of `name`, following symbolic links. For a dangling link, returns the link's own metadata.

@@ -112,7 +112,7 @@ fn acknowledged_writes_survive_power_cuts() {
 fn without_ids(text: &str) -> String {
     const ID_LEN: usize = 32;
     let is_id = |part: &str| part.len() == ID_LEN && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let text = text.split_once("/version-2.").map_or(text, |(before, _)| before);
+    let text = text.split_once("/version-2.").or(text.split_once(".journal/topic-")).map_or(text, |(before, _)| before);
     let parts = text.split_inclusive(['.', '-']);
     parts.map(|part| if is_id(&part[..part.len() - 1]) { "?" } else { part }).collect()
 }

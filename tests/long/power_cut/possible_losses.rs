@@ -185,3 +185,29 @@ fn new_log_is_not_replayed_into_an_empty_mount_point() {
     fs::rename(device, mount_point).unwrap();
     assert_eq!(values(&Broker::open(&scenario.data).unwrap(), "t", 0), ["journaled"]);
 }
+
+#[test]
+fn missing_segment_is_neither_a_gap_of_compaction_nor_the_end_of_the_log() {
+    for (is_compacted, base) in [(false, 1), (true, 1), (false, 3)] {
+        let scenario = Scenario::begin(None);
+        let broker = scenario.open();
+        let config = TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(1000);
+        broker.create_topic("t", 1, config).unwrap();
+        let producer = broker.producer(thalweg::ProducerConfig::new()).unwrap();
+        for key in ["a", "b", "c", "d"] {
+            producer.send(thalweg::ProducerRecord::new("t", &[b'v'; 800]).key(key)).unwrap().wait().unwrap();
+        }
+        if is_compacted {
+            broker.compact_now().unwrap();
+        }
+        let scenario = cut_power(scenario, broker, None);
+        fs::remove_file(scenario.data.join(format!("t-0/{base:020}.log"))).unwrap();
+        let broker = scenario.open();
+        let _ = broker.compact_now();
+        assert!(crate::scenario::read(&broker).is_err(), "{is_compacted} {base}");
+        drop(broker);
+        assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Error));
+        thalweg::repair(&scenario.data, &RepairOptions::new().drop_damaged(true).accept_loss(true)).unwrap();
+        assert_eq!(values(&Broker::open(&scenario.data).unwrap(), "t", 0).len(), 3);
+    }
+}
