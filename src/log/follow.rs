@@ -153,6 +153,11 @@ impl Log {
             // that before updating any state, so that a failure leaves the state unchanged.
             check_partition_metadata_unchanged(&self.context, follower_state)?;
             let ((view, follower), known_files, gaps_below) = scanned?;
+            let context = LogContext { offset_gaps_allowed_below: gaps_below, ..self.context.clone() };
+            let is_new = |range: &DamagedRange| self.view.damaged_ranges().iter().all(|known| known.to != range.to);
+            if let Some(missing) = find_missing_ranges(&context, &view, None)?.into_iter().find(is_new) {
+                return Err(missing.error);
+            }
             follower_state.known_files = known_files;
             match follower {
                 Some(follower) => follower_state.active_segment_follower = follower,

@@ -59,7 +59,7 @@ pub(crate) use file::open_files::{Evict, Eviction, OpenFiles};
 pub(crate) use file::positional_io::FileExt;
 pub(crate) use file::replace::{
     SEGMENT_COPY_TEMP_FILE_NAME, TEMP_FILE_NAME, UNVERIFIED_SEGMENT_TEMP_FILE_NAME, copy as copy_file_content,
-    create_temporary, describe_unparsable_file, replace_via_temporary, replace_with_copy, rewrite_in_place,
+    create_temporary, describe_unparsable_file, read_start, replace_via_temporary, replace_with_copy, rewrite_in_place,
     write_atomically, write_redundant_copy, write_via_temporary,
 };
 pub(crate) use lock::{LockFailure, LockFiles};

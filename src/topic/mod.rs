@@ -52,7 +52,9 @@ pub(crate) use directory::journaled_ends::JournaledEnds;
 pub(crate) use directory::layout::{DirectoryLayout, is_partially_created_partition_dir};
 pub(crate) use directory::lock::DataDirectoryLock;
 pub use directory::report::{CheckpointReport, RecoveryReport};
-pub(crate) use directory::restores::{GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid};
+pub(crate) use directory::restores::{
+    CORRUPT_RESTORES_MESSAGE, GENERATION_MAX, Generation, RestoreHistory, is_restores_file_valid,
+};
 pub(crate) use directory::small_file::read_text;
 pub(crate) use directory::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata};
 pub(crate) use directory::topic_file_copy::{infer_partition_count, read_topic_file_copy};

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use thalweg::Broker;
-use thalweg::admin::RecoveryReport;
+use thalweg::admin::possible_losses;
 
 use crate::cli::GlobalOptions;
 use crate::failure::{CommandError, Result};
@@ -20,9 +20,10 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) fn run(&self, common: &GlobalOptions) -> Result<()> {
+        let known_losses = possible_losses(&common.dir).map_or(0, |losses| losses.len());
         let (copied, loss) = common.change(|broker| {
             // A running application has made its recovery itself.
-            let loss = broker.broker().map(Broker::recovery).filter(|recovery| has_lost_records(recovery)).map(|recovery| {
+            let loss = broker.broker().map(Broker::recovery).filter(|recovery| known_losses < recovery.possible_losses.len()).map(|recovery| {
                 format!("the backup is incomplete, because recovery removed corrupt data when it opened the directory: {recovery}")
             });
             let copied = broker.checkpoint(&self.target).map_err(|error| match error.clone().into() {
@@ -38,10 +39,4 @@ impl Backup {
             .and_then(|()| out.flush());
         if loss.is_some() { Err(CommandError::Damage(loss)) } else { Ok(printed?) }
     }
-}
-
-fn has_lost_records(recovery: &RecoveryReport) -> bool {
-    recovery.partitions.iter().any(|partition| {
-        partition.moved_start.is_some() || partition.cut.as_ref().is_some_and(|cut| !cut.kept_in.is_empty())
-    })
 }

@@ -5,11 +5,8 @@ use std::path::Path;
 
 use crate::log::{Checkpoint, MissingSegment};
 use crate::sys::Disk;
-use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, read_text};
+use crate::topic::{KAFKA_CLEANER_CHECKPOINT, TOPIC_FILE_EXTENSION, TopicFile, read_text};
 use crate::types::Offset;
-
-/// Kafka's record of the compacted offsets, which shows that a Kafka broker has used the data directory.
-pub(in crate::check) const KAFKA_CLEANER_CHECKPOINT: &str = "cleaner-offset-checkpoint";
 
 /// Returns whether records are missing in `gap`, the offsets between two segments in the compacted part of the log in `dir`.
 ///

@@ -12,7 +12,10 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
-use crate::topic::{CLEAN_SHUTDOWN, parse_partition_dir, topic_name_from_file_name};
+use crate::topic::{
+    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, RESTORES_FILE, is_restores_file_valid, parse_partition_dir,
+    topic_name_from_file_name,
+};
 use crate::types::{Offset, TopicPartition};
 
 /// The changes that [`repair`] is allowed to make. The default allows only changes that lose no record: rewriting
@@ -210,6 +213,10 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
     let report = RepairReport { dry_run: options.dry_run, ..RepairReport::default() };
     let mut context = RepairContext { directory: &directory, options, report, has_begun_first_step: false };
     let deferred = context.replay_journals()?;
+    let restores = path.join(RESTORES_FILE);
+    if directory.contains(RESTORES_FILE) && !is_restores_file_valid(&*directory.disk, &restores).unwrap_or(false) {
+        context.record_unrepaired(None, &restores, CORRUPT_RESTORES_MESSAGE);
+    }
     for entry in directory.entries.iter().filter(|entry| !entry.is_dir) {
         if let Some(topic) = topic_name_from_file_name(&entry.name) {
             rebuild_topic_file(&mut context, topic, &partitions)?;
@@ -284,8 +291,8 @@ impl RepairContext<'_> {
     /// a later replay could undo a truncation.
     fn replay_journals(&mut self) -> Result<Vec<TopicPartition>> {
         let LockedDirectory { path, entries, .. } = self.directory;
-        let what =
-            "restore the records in the journal to their segments, and remove the journal, as the next open would";
+        let what = "restore the records in the journal to their segments, as the next open would; the journal is kept for as long as a \
+             partition needs it";
         let journal = entries.iter().map(|entry| &*entry.name).find(|name| JournalDirectory::is_journal_name(name));
         let Some(name) = journal.or(self.directory.has_journal_guard().then_some(CLEAN_SHUTDOWN)) else {
             return Ok(Vec::new());

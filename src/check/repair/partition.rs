@@ -603,7 +603,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn reset_log(&mut self, offset: Offset, reason: &str) -> Result<()> {
         let dir = self.dir.clone();
         let what = format!(
-            "{reason}: the log is reset to an empty log at offset {offset}; its segments are kept as .corrupt files"
+            "{reason}: the log is reset to an empty log at offset {offset}; any remaining segments are kept as .corrupt files"
         );
         if self.begin_step(&dir, what)? {
             self.log_dir()

@@ -6,18 +6,18 @@ use std::path::Path;
 use super::partition::{IntactSegments, PartitionCheckContext, verify_partition};
 use super::report::Verification;
 use crate::check::finding::{Finding, Severity};
-use crate::check::inspect::missing_data::KAFKA_CLEANER_CHECKPOINT;
 use crate::check::locked_directory::{LockedDirectory, is_clean, may_have_lost_unsynced_writes};
 use crate::error::Result;
 use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP,
-    ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RESTORES_FILE, SOCKET, TEMP_FILE_NAME,
-    TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, is_internal,
-    is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid,
-    parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE,
+    META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS,
+    RESTORES_FILE, RecoveredEnds, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE,
+    WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties,
+    is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy,
+    topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -151,6 +151,9 @@ impl<'a> DirectoryCheck<'a> {
             if [PRODUCER_IDS, WALL_CLOCK_FILE].contains(&name.as_str()) {
                 self.read_text(name); // a broker can do without their content, but must be able to read them
             }
+            if name == RECOVERED_ENDS && !RecoveredEnds::is_file_valid(&**self.disk, &self.path.join(name)) {
+                self.report(Severity::Error, name, RecoveredEnds::DAMAGE_MESSAGE);
+            }
             if JournalDirectory::is_quarantined_name(name) {
                 let what = "this journal could not be replayed completely, so acknowledged records may have been lost; \
                      delete it once you have dealt with that";
@@ -186,11 +189,8 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_restores_file(&mut self) {
-        if self.read_text(RESTORES_FILE).is_some()
-            && !is_restores_file_valid(&**self.disk, &self.path.join(RESTORES_FILE)).unwrap_or(false)
-        {
-            let what = "the list of restored backups is corrupt, so finished jobs have no status; put the file back, or delete it";
-            self.report(Severity::Error, RESTORES_FILE, what);
+        if !is_restores_file_valid(&**self.disk, &self.path.join(RESTORES_FILE)).unwrap_or(false) {
+            self.report(Severity::Error, RESTORES_FILE, CORRUPT_RESTORES_MESSAGE);
         }
     }
 
@@ -341,7 +341,7 @@ impl<'a> DirectoryCheck<'a> {
         for number in (0..file.partitions).filter(|number| file.has_partition_directory(*number)) {
             if existing.binary_search(&number).is_err() {
                 let name = TopicPartition::new(topic, number);
-                let what = "the partition directory is missing, so its records are lost";
+                let what = "the partition directory is missing: restore it, or its records are lost";
                 let finding = Finding::new(Severity::Error, self.path.join(name.to_string()), what);
                 self.verification.push(Finding { partition: Some(name), ..finding });
             }

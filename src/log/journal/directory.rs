@@ -294,7 +294,7 @@ impl JournalDirectory {
         self.disk.sync_dir(&self.data_dir, SyncPoint::JournalRemoved)
     }
 
-    fn is_deferred(&self) -> bool {
+    pub(crate) fn is_deferred(&self) -> bool {
         !self.path.ends_with(JOURNAL_DIRECTORY)
     }
 

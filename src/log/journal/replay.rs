@@ -82,6 +82,9 @@ impl JournaledLog<'_> {
                 on_missing.fail_unless_accepted(&format!("the segment {base:020}.log is missing or was shortened"))?;
             }
             let restored = segment.run()?;
+            if !segment.is_writable && restored.first_unrestored_offset.is_some() {
+                on_missing.fail_unless_accepted("the partition's checkpoint is missing or damaged")?;
+            }
             outcome.restored_bytes += restored.restored_bytes;
             outcome.first_unrestored_offset = outcome.first_unrestored_offset.or(restored.first_unrestored_offset);
         }
@@ -135,10 +138,7 @@ impl SegmentReplay<'_> {
         match self.disk.entry(self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if !self.is_writable || first != Some(self.beginning()) {
-                    return Ok(ReplayOutcome {
-                        restored_bytes: 0,
-                        first_unrestored_offset: first.map(|first| first.offset),
-                    });
+                    return Ok(ReplayOutcome { restored_bytes: 0, first_unrestored_offset: Some(self.base) });
                 }
                 self.disk.open(self.path, OpenMode::Create)?;
             }

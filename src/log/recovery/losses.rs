@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use crate::error::{Error, Result};
-use crate::sys::{Disk, DiskSpaceReserve, OpenMode, SyncPoint};
+use crate::sys::{Disk, DiskSpaceReserve, OpenMode, SyncPoint, read_start};
 use crate::types::Timestamp;
 
 /// Name of the file in the data directory.
@@ -40,13 +40,13 @@ impl fmt::Display for PossibleLoss {
 impl PossibleLoss {
     /// Returns the losses that are on record in the data directory `dir`, oldest first.
     pub(crate) fn read_all(disk: &dyn Disk, dir: &Path) -> Vec<Self> {
-        let bytes = match read_start(disk, &dir.join(LOSSES_FILE)) {
+        let bytes = match read_start(disk, &dir.join(LOSSES_FILE), READ_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
             Err(error) => return vec![Self::unknown(&format!("cannot be read: {error}"))],
         };
         let text = String::from_utf8_lossy(&bytes);
-        let lines = || text.trim_start_matches('\u{feff}').lines().filter(|line| !line.trim().is_empty());
+        let lines = || text.trim_start_matches('\u{feff}').split(['\n', '\r']).filter(|line| !line.trim().is_empty());
         let mut losses: Vec<_> = lines().filter_map(Self::parse).collect();
         if bytes.len() as u64 == READ_BYTES_MAX {
             losses.push(Self::unknown("is too long to be shown in full"));
@@ -107,14 +107,4 @@ impl LossRecorder<'_> {
         file.sync(SyncPoint::PossibleLoss)?;
         self.disk.sync_dir(self.dir, SyncPoint::PossibleLoss)
     }
-}
-
-fn read_start(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; disk.entry(path)?.len.min(READ_BYTES_MAX) as usize];
-    // A FIFO has the length 0, and opening it would block.
-    if !bytes.is_empty() {
-        let len = disk.open(path, OpenMode::Read)?.read_at(&mut bytes, 0)?;
-        bytes.truncate(len);
-    }
-    Ok(bytes)
 }

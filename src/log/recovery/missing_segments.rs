@@ -61,20 +61,26 @@ impl MissingSegment {
         if !was_closed && checkpoint.recovery_point == active {
             named.insert(active);
         }
+        let has_content = |base, file| match disk.entry(&segment_path(dir, base, file)) {
+            Ok(entry) => entry.len > 0,
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
         let mut missing = Vec::new();
         for &base in named.difference(&present) {
             let end = present.range(base..).next().copied().filter(|_| base < active);
             if base < active && end.is_none_or(|end| end <= checkpoint.log_start) {
                 continue;
             }
+            // Kafka's compaction can leave an empty segment, but then its indexes are empty too.
+            if base < active
+                && !has_content(base, SegmentFile::TimeIndex)
+                && !has_content(base, SegmentFile::OffsetIndex)
+            {
+                continue;
+            }
             let is_missing = match present.range(..base).next_back() {
                 Some(previous) => end_offset(disk, dir, *previous)? == Some(base),
-                // Kafka's compaction can leave an empty first segment, but then its time index is empty too.
-                None if bases_of(SegmentFile::Log).min() == Some(base) => {
-                    let time_index = segment_path(dir, base, SegmentFile::TimeIndex);
-                    bases_of(SegmentFile::TimeIndex).any(|other| other == base) && disk.entry(&time_index)?.len > 0
-                }
-                None => false,
+                None => bases_of(SegmentFile::Log).min() == Some(base),
             };
             if is_missing {
                 missing.push(MissingSegment { path: path(base), base, end });

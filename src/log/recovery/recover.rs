@@ -107,7 +107,7 @@ impl Log {
         let mut names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         let (checkpoint, damage, is_legacy) = Checkpoint::load_and_detect_legacy_format(&*context.disk, &context.dir)
             .map_err(|error| io_error("read the checkpoint", error))?;
-        let leftovers = recover_interrupted_segment_swaps(&context, &names, checkpoint, last_shutdown)?;
+        let leftovers = recover_interrupted_segment_swaps(&context, &names, checkpoint, last_shutdown, losses)?;
         if leftovers.count > 0 {
             names = context.disk.names(&context.dir).map_err(|error| io_error("list the directory", error))?;
         }

@@ -28,6 +28,19 @@ pub(crate) fn describe_unparsable_file(disk: &dyn Disk, path: &Path) -> &'static
     if is_blank { "empty, probably after a power loss" } else { "damaged" }
 }
 
+/// Reads a file, or its first `len_max` bytes.
+pub(crate) fn read_start(disk: &dyn Disk, path: &Path, len_max: u64) -> io::Result<Vec<u8>> {
+    // A FIFO has the length 0, and opening it would block.
+    if disk.entry(path)?.len == 0 {
+        return Ok(Vec::new());
+    }
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.len()?.min(len_max) as usize];
+    let len = file.read_at(&mut bytes, 0)?;
+    bytes.truncate(len);
+    Ok(bytes)
+}
+
 /// Creates an empty file under a temporary name.
 ///
 /// After a power cut, an earlier temporary name can reappear as a second hard link to the file that it was renamed to.

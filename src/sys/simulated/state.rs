@@ -162,8 +162,12 @@ impl DiskState {
         if !self.inodes.get(entry_name.dir)?.is_dir {
             return None;
         }
-        let is_dir = fs::metadata(path).ok()?.is_dir();
-        let content = if is_dir { None } else { Some(Arc::from(fs::read(path).ok()?)) };
+        let content = match fs::metadata(path) {
+            Ok(metadata) if metadata.is_dir() => None,
+            Ok(_) => Some(Arc::from(fs::read(path).ok()?)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound && path.is_symlink() => Some(Arc::default()),
+            Err(_) => return None,
+        };
         Some(self.add_preexisting(Some(entry_name), content))
     }
 

@@ -43,10 +43,21 @@ impl ClockHistoryFile {
     }
 
     /// Loads the clock history that the previous process stored. If the machine has rebooted since, the stored uptimes
-    /// are recomputed from `now`. Returns `None` if the file cannot be read, and `Some(Err(_))` if it is corrupt.
+    /// are recomputed from `now`. Returns `None` if the file is missing, and `Some(Err(_))` if it is corrupt. A file that
+    /// cannot be read may record a jump, so it counts as one.
     pub(in crate::topic) fn load(&self, now: ClockReading) -> Option<Result<ClockHistory, DamagedFile>> {
         let path = self.dir.join(WALL_CLOCK_FILE);
-        let text = read_text(&*self.disk, &path).ok()?;
+        let text = match read_text(&*self.disk, &path) {
+            Ok(text) => text,
+            Err(_) if self.disk.entry(&path).is_err() => return None,
+            Err(error) => {
+                tracing::warn!(
+                    "cannot read {}, so expiry pauses as after a jump of the clock: {error}",
+                    path.display()
+                );
+                return Some(Ok(ClockHistory::after_unknown_jump(now)));
+            }
+        };
         let damaged = || {
             DamagedFile::new(
                 path,

@@ -85,6 +85,13 @@ impl ClockReading {
 }
 
 impl ClockHistory {
+    /// Returns a history in which the clock has just jumped from an unknown time.
+    pub(super) fn after_unknown_jump(now: ClockReading) -> Self {
+        let trusted_at = now.uptime + UPTIME_UNTIL_CLOCK_JUMP_IS_TRUSTED;
+        let jump = ClockJump { before: 0, at: now.wall, trusted_at, restarts_offset_retention: true };
+        ClockHistory { jumps: vec![jump], ..ClockHistory::new(now) }
+    }
+
     fn new(now: ClockReading) -> Self {
         ClockHistory { last: now, jumps: Vec::new(), last_forward: None }
     }

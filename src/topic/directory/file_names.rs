@@ -8,6 +8,8 @@ use crate::topic::topic_name::check_topic_name;
 pub(crate) const LOCK: &str = ".lock";
 /// Kafka's file that identifies a data directory.
 pub(crate) const META_PROPERTIES: &str = "meta.properties";
+/// Kafka's record of the compacted offsets, which shows that a Kafka broker has used the data directory.
+pub(crate) const KAFKA_CLEANER_CHECKPOINT: &str = "cleaner-offset-checkpoint";
 /// The file that records which producer ids have been allocated.
 pub(crate) const PRODUCER_IDS: &str = "producer-ids";
 /// The temporary file for replacing [`PRODUCER_IDS`]. It is separate from the general temporary file

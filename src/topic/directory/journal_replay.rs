@@ -19,7 +19,9 @@ use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::read_topic_file_copy;
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles};
+use crate::log::{
+    DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
+};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskSpaceReserve};
 use crate::topic::topic_name::{check_topic_name, parse_partition_dir};
@@ -52,7 +54,7 @@ pub(crate) struct JournalReplay {
 ///
 /// # Errors
 ///
-/// An I/O error from changing a journal, or `Storage` if it has an unknown format. The call can then be repeated.
+/// An I/O error from listing the directory, or `Storage` if a journal has an unknown format. The call can then be repeated.
 pub(crate) fn replay_journals(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -68,7 +70,9 @@ pub(crate) fn replay_journals(
     }
     for journal in journals {
         match replayer.replay(&journal) {
-            Err(error) if *error.kind() == ErrorKind::StorageFull => replayer.leave_in_place(&journal, error)?,
+            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io { .. }) => {
+                replayer.leave_in_place(&journal, error)?
+            }
             replayed => replayed?,
         }
     }
@@ -135,7 +139,11 @@ impl Replayer<'_> {
 
     fn record_loss(&mut self, journal: &JournalDirectory, what: &str) -> Result<()> {
         let Replayer { disk, dir, reserve, now, .. } = *self;
-        LossRecorder { disk, dir, reserve, now }.record(journal.path(), what)?;
+        // Every open finds the damage of a deferred journal again.
+        let is_same = |loss: &PossibleLoss| loss.what == what && journal.path().ends_with(&loss.file);
+        if !journal.is_deferred() || !PossibleLoss::read_all(disk, dir).iter().any(is_same) {
+            LossRecorder { disk, dir, reserve, now }.record(journal.path(), what)?;
+        }
         self.result.damaged.push(DamagedFile::new(journal.path().to_owned(), what));
         Ok(())
     }

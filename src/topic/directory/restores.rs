@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::file_names::RESTORES_FILE;
 use super::layout::DirectoryLayout;
 use crate::error::{Error, Result};
-use crate::sys::{Disk, OpenMode, SyncPoint, write_atomically};
+use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Offset, Timestamp};
 
@@ -28,7 +28,10 @@ pub(crate) type Generation = u32;
 
 pub(crate) const GENERATION_MAX: Generation = (1 << 22) - 1;
 
-const FILE_BYTES_MAX: usize = 1 << 28;
+pub(crate) const CORRUPT_RESTORES_MESSAGE: &str = "the list of restored backups is corrupt, so finished jobs have no status; \
+    put the file back and reopen the directory. If you delete it instead, jobs that a restore has lost can be reported as done";
+
+const FILE_BYTES_MAX: u64 = 1 << 28;
 
 /// The backups that a directory descends from, oldest first.
 #[derive(Clone, Debug)]
@@ -56,14 +59,10 @@ impl RestoreHistory {
     /// Reads the file. If that fails, so do the answers that depend on it.
     pub(crate) fn read(layout: &DirectoryLayout) -> Self {
         let path = layout.dir.join(RESTORES_FILE);
-        let backups = match read_file(&*layout.disk, &path) {
+        let backups = match read_start(&*layout.disk, &path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(Error::io("read", &path, error)),
-            Ok(content) => parse(&content).ok_or_else(|| {
-                let reason = "the list of restored backups is corrupt; if you delete the file, jobs that a restore has lost \
-                              can be reported as done";
-                Error::storage(reason).at_file(&path)
-            }),
+            Ok(content) => parse(&content).ok_or_else(|| Error::storage(CORRUPT_RESTORES_MESSAGE).at_file(&path)),
         };
         let generation = match backups.as_deref() {
             Ok([]) => 0,
@@ -136,15 +135,7 @@ impl RestoreHistory {
 
 /// Returns whether the file at `path` is a valid list of restored backups.
 pub(crate) fn is_restores_file_valid(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
-    Ok(parse(&read_file(disk, path)?).is_some())
-}
-
-fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let mut content = vec![0; usize::try_from(file.len()?).unwrap_or(FILE_BYTES_MAX).min(FILE_BYTES_MAX)];
-    let read = file.read_at(&mut content, 0)?;
-    content.truncate(read);
-    Ok(content)
+    Ok(parse(&read_start(disk, path, FILE_BYTES_MAX)?).is_some())
 }
 
 fn to_text(backups: &[RestoredBackup]) -> String {

@@ -13,16 +13,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::io;
+use std::path::Path;
 
 use crate::error::{Error, Result};
-use crate::log::DamagedFile;
-use crate::sys::{OpenMode, SyncPoint, write_atomically};
+use crate::log::{DamagedFile, LossRecorder};
+use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
 use crate::topic::{Availability, RECOVERED_ENDS, RecoveryReport, Topics, is_internal};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The partition number that stands for all partitions of a topic whose topic file is unreadable.
 pub(crate) const ALL_PARTITIONS: i32 = -1;
+
+const FILE_BYTES_MAX: u64 = 1 << 30;
 
 type LogEnds = BTreeMap<TopicPartition, Offset>;
 type EndsByStatePartition = BTreeMap<TopicPartition, LogEnds>;
@@ -36,6 +38,14 @@ pub(crate) struct RecoveredEnds {
 }
 
 impl RecoveredEnds {
+    pub(crate) const DAMAGE_MESSAGE: &str =
+        "the file is unreadable, so groups that were unavailable after a crash may skip records: check their offsets";
+
+    /// Returns whether the file at `path` can be read and is valid.
+    pub(crate) fn is_file_valid(disk: &dyn Disk, path: &Path) -> bool {
+        read_start(disk, path, FILE_BYTES_MAX).is_ok_and(|content| parse(&String::from_utf8_lossy(&content)).is_some())
+    }
+
     /// Reads the stored ends, and notes those of the partitions that `may_have_lost_records`. A damaged file is returned too.
     ///
     /// # Errors
@@ -56,19 +66,24 @@ impl RecoveredEnds {
             }
         }
         let path = topics.layout.dir.join(RECOVERED_ENDS);
-        let read = || -> io::Result<_> {
-            let file = topics.layout.disk.open(&path, OpenMode::Read)?;
-            let mut content = vec![0; usize::try_from(file.len()?.min(1 << 30)).unwrap_or_default()];
-            file.read_at(&mut content, 0).map(|_| content)
+        let exists = || {
+            topics
+                .layout
+                .disk
+                .names(&topics.layout.dir)
+                .is_ok_and(|names| names.iter().any(|name| name == RECOVERED_ENDS))
         };
-        let stored = match read().map_err(|error| Error::io("read", &path, error)) {
+        let stored = match read_start(&*topics.layout.disk, &path, FILE_BYTES_MAX)
+            .map_err(|error| Error::io("read", &path, error))
+        {
             Ok(content) => parse(&String::from_utf8_lossy(&content)),
             Err(error) if error.is_not_found() => Some(BTreeMap::new()),
             Err(error) if error.is_retriable() => return Err(error),
+            // A file that was never written is not damaged, even if looking for it has failed.
+            Err(error) if !exists() => return Err(error),
             Err(_) => None,
         };
-        let what = "the file is unreadable, so groups that were unavailable after a crash may skip records: check their offsets";
-        let damage = stored.is_none().then(|| DamagedFile::new(path, what));
+        let damage = stored.is_none().then(|| DamagedFile::new(path, Self::DAMAGE_MESSAGE));
         Ok((RecoveredEnds { current, is_file_damaged: stored.is_none(), stored: stored.unwrap_or_default() }, damage))
     }
 
@@ -106,7 +121,8 @@ impl RecoveredEnds {
             return Ok(());
         }
         // An unchanged file is written again, because the process that wrote it may not have synced its name.
-        let Err(error) = store(topics, &kept) else { return Ok(()) };
+        let recorded = if self.is_file_damaged { record_damage(topics, report) } else { Ok(()) };
+        let Err(error) = recorded.and_then(|()| store(topics, &kept)) else { return Ok(()) };
         if forgets_ends {
             return Err(error);
         }
@@ -122,6 +138,14 @@ impl RecoveredEnds {
         report.failed.push(error);
         Ok(())
     }
+}
+
+fn record_damage(topics: &Topics, report: &mut RecoveryReport) -> Result<()> {
+    let (disk, dir, now) = (&*topics.layout.disk, &*topics.layout.dir, topics.layout.clock.now());
+    let losses = LossRecorder { disk, dir, reserve: topics.disk_space_reserve(), now };
+    losses.record(Path::new(RECOVERED_ENDS), RecoveredEnds::DAMAGE_MESSAGE)?;
+    report.possible_losses = topics.possible_losses();
+    Ok(())
 }
 
 /// Returns the state partitions that both names include.

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::path::Path;
 
 use thalweg::admin::{GroupDescription, TopicDescription};
-use thalweg::queue::{JobBrowser, JobState};
+use thalweg::queue::{JobBrowser, JobState, JobStatus};
 use thalweg::{
     Broker, ErrorKind, FetchOptions, IsolationLevel, Offset, Partition, ReadOnlyBroker, Result, TopicPartition,
 };
@@ -47,7 +47,7 @@ impl Answers {
             answers.add(format!("length of {name}"), queue().and_then(|queue| queue.len()));
             answers.add(format!("pause of {name}"), queue().and_then(|queue| queue.is_paused()));
             for (_, job, id) in fixture.jobs.iter().filter(|(queue, ..)| *queue == name) {
-                answers.add(format!("status of {job}"), queue().and_then(|queue| queue.status(*id)));
+                answers.add(format!("status of {job}"), queue().and_then(|queue| queue.status(*id)).map(status));
             }
         }
         for key in ["window", "future"] {
@@ -134,6 +134,14 @@ fn content(partition: &Partition) -> Result<BTreeMap<String, Offset>> {
         .filter(|(_, value)| value != LATE)
         .map(|(offset, value)| (value, offset))
         .collect())
+}
+
+/// Leaves out the time of a retry, whose rounding depends on how often the simulated clock was read.
+fn status(status: JobStatus) -> String {
+    match status {
+        JobStatus::Retrying { attempts, last_failure, .. } => format!("retrying after {attempts}: {last_failure:?}"),
+        status => format!("{status:?}"),
+    }
 }
 
 fn settings(topic: TopicDescription) -> impl Debug {

@@ -189,7 +189,7 @@ fn new_log_is_not_replayed_into_an_empty_mount_point() {
 #[test]
 fn missing_segment_is_neither_a_gap_of_compaction_nor_the_end_of_the_log() {
     for (is_compacted, base) in [(false, 1), (true, 1), (false, 3)] {
-        let scenario = Scenario::begin(None);
+        let mut scenario = Scenario::begin(None);
         let broker = scenario.open();
         let config = TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact).internal_segment_bytes(1000);
         broker.create_topic("t", 1, config).unwrap();
@@ -200,7 +200,8 @@ fn missing_segment_is_neither_a_gap_of_compaction_nor_the_end_of_the_log() {
         if is_compacted {
             broker.compact_now().unwrap();
         }
-        let scenario = cut_power(scenario, broker, None);
+        scenario.disk.kill_broker(broker);
+        scenario.make_all_durable();
         fs::remove_file(scenario.data.join(format!("t-0/{base:020}.log"))).unwrap();
         let broker = scenario.open();
         let _ = broker.compact_now();
@@ -209,5 +210,45 @@ fn missing_segment_is_neither_a_gap_of_compaction_nor_the_end_of_the_log() {
         assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Error));
         thalweg::repair(&scenario.data, &RepairOptions::new().drop_damaged(true).accept_loss(true)).unwrap();
         assert_eq!(values(&Broker::open(&scenario.data).unwrap(), "t", 0).len(), 3);
+    }
+}
+
+#[test]
+fn replay_into_a_rolled_segment_waits_for_a_missing_checkpoint() {
+    let scenario = Scenario::begin(None);
+    let broker = open_with_journal(&scenario, small_journal());
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    try_send(&broker, "t", 0, "journaled").unwrap();
+    let scenario = cut_power(scenario, broker, None);
+    fs::write(scenario.data.join("t-0/00000000000000000001.log"), []).unwrap(); // as a roll before the power cut leaves it
+    let (checkpoint, away) = (scenario.data.join("t-0/thalweg-checkpoint"), scenario.data.with_file_name("away"));
+    fs::rename(&checkpoint, &away).unwrap();
+    drop(Broker::open(&scenario.data).unwrap());
+    fs::rename(away, checkpoint).unwrap();
+    assert_eq!(values(&Broker::open(&scenario.data).unwrap(), "t", 0), ["journaled"]);
+}
+
+#[test]
+fn empty_segment_of_an_imported_log_is_not_a_missing_one() {
+    let mut scenario = Scenario::begin(None);
+    let log = scenario.create_log(TopicConfig::new().internal_segment_bytes(1000), &[&*"v".repeat(800); 3]);
+    for extension in ["log", "index", "timeindex"] {
+        fs::write(log.join(format!("{:020}.{extension}", 1)), []).unwrap();
+    }
+    for name in ["thalweg-checkpoint", "thalweg-checkpoint.copy", "thalweg-topic.copy", "../t.topic"] {
+        fs::remove_file(log.join(name)).unwrap();
+    }
+    try_send(&scenario.open(), "t", 0, "more").unwrap();
+    assert_eq!(values(&scenario.open(), "t", 0).len(), 3);
+}
+
+#[test]
+fn damaged_file_of_recovered_ends_is_a_possible_loss() {
+    let mut scenario = Scenario::begin(None);
+    scenario.create_log(TopicConfig::new(), &[]);
+    fs::write(scenario.data.join("thalweg.recovered-ends"), "junk").unwrap();
+    assert_eq!(thalweg::verify(&scenario.data).unwrap().worst(), Some(Severity::Error));
+    for _ in 0..2 {
+        assert_eq!(scenario.open().recovery().possible_losses.len(), 1);
     }
 }

@@ -26,6 +26,7 @@ use std::ops::Range;
 use std::path::Path;
 
 pub(crate) use self::plan::SwapRecoveryPlan;
+use super::losses::LossRecorder;
 use super::quarantine::quarantine_file;
 use super::recover::{LastShutdown, corruption_error};
 use super::report::DamagedFile;
@@ -61,6 +62,7 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
     names: &[String],
     checkpoint: Option<Checkpoint>,
     last_shutdown: LastShutdown,
+    losses: Option<LossRecorder<'_>>,
 ) -> Result<SwapRecoveryOutcome> {
     let io_error = |what, error| Error::io(what, &context.dir, error).in_partition(&context.partition);
     // A power cut can bring back old segments that compaction had replaced and deleted, if the deletion was not yet
@@ -108,6 +110,10 @@ pub(in crate::log) fn recover_interrupted_segment_swaps(
             SegmentEnd { offset: *offset, file_pos: 0 },
             reason.to_owned(),
         ));
+    }
+    if let (Some((name, offset)), Some(losses), Some(_)) = (blocking, losses, checkpoint) {
+        let what = format!("the file was quarantined, although no segment holds its records from offset {offset} on");
+        losses.record(&context.dir.join(name), &what)?;
     }
     run_cleanup_steps(&*context.disk, &context.dir, plan_cleanup_steps(&plan, &files))
         .map_err(|error| io_error("finish the replacement of segments in", error))
