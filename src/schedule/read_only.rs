@@ -105,6 +105,9 @@ fn for_each_unsent(
 ) -> Result<UnreadSlots> {
     let mut unread = UnreadSlots::default();
     if none_if_unknown(layout.describe(SCHEDULE_TOPIC))?.is_none() {
+        for slot in 0..SCHEDULE_PARTITIONS {
+            unread.add_truncation(slot, Some(0)); // this directory has no record of any scheduled job
+        }
         return Ok(unread);
     }
     let offsets = match GroupsSnapshot::read_one(layout, PROGRESS_GROUP_ID)?.describe(PROGRESS_GROUP_ID) {

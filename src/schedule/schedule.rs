@@ -32,7 +32,7 @@ use crate::topic::{
     SCHEDULE_TOPIC, Topic, Topics, partition_for_group,
 };
 use crate::types::{Durability, Offset, Timestamp, TopicPartition};
-use crate::wait::{Timer, TimerTask};
+use crate::wait::{Timer, TimerTask, WakeDeferringMutex};
 
 /// Stores scheduled records, and appends each to its topic when it is due.
 #[derive(Debug)]
@@ -53,6 +53,8 @@ pub(crate) struct Schedule {
     pub(super) left_slots: Mutex<LeftSlots>,
     /// Why the progress and the deletions could not be loaded.
     progress_error: Option<Error>,
+    /// The offsets that the open has lowered. They must be durable before any entry is appended or any progress committed.
+    unwritten_clamps: WakeDeferringMutex<Vec<(TopicPartition, Offset, String)>>,
     wheel_cell: Mutex<TimingWheelHolder>,
     /// Notified when a thread has finished running the timing wheel, so that another thread can take it.
     wheel_returned: Condvar,
@@ -177,6 +179,7 @@ impl Schedule {
             topic_deletions: RwLock::new(stored.deletions),
             left_slots: Mutex::new(stored.left_slots),
             progress_error,
+            unwritten_clamps: WakeDeferringMutex::default(),
             overdue: Mutex::new(OverdueIndex::new(wheel.progress())),
             wheel_slots_topic: InternalTopic::with_on_demand_partitions(
                 topics,
@@ -200,6 +203,10 @@ impl Schedule {
             counts: ScheduleCounts::default(),
             observer: OnceLock::new(),
         });
+        *schedule.unwritten_clamps.lock() = stored.clamps;
+        if let Err(error) = schedule.store_clamps() {
+            tracing::warn!("the schedule waits until its progress can be stored: {error}");
+        }
         let task: Weak<Schedule> = Arc::downgrade(&schedule);
         timer.add(task);
         schedule.wheel_slots_topic.apply_own_config();
@@ -308,6 +315,7 @@ impl Schedule {
     /// Returns the slot for entries that are due at `at`, and creates it if necessary. That can wake tasks.
     pub(crate) fn choose_slot(&self, at: Timestamp) -> Result<ChosenSlot> {
         self.check_progress_is_loaded()?;
+        self.store_clamps()?;
         let hour = self.current_wheel_hour().max(hour_of(at));
         Ok(ChosenSlot { hour, partition: self.wheel_slots_topic.partition(wheel_slot_of_hour(hour))? })
     }
@@ -346,11 +354,11 @@ impl Schedule {
     pub(super) fn target_topic(&self, name: &str, slot: i32, offset: Offset) -> Result<Arc<Topic>> {
         // Look up the topic before checking `topic_deletions`. A deletion is recorded there before the name can be
         // reused, so if the lookup finds a recreated topic, the check sees the deletion.
-        let topic = self.topics.get(name)?;
+        let topic = self.topics.find(name);
         if self.topic_deletions.read().is_entry_for_deleted_topic(name, slot, offset) {
             Err(topic_deleted_error(name))
         } else {
-            Ok(topic)
+            topic?.ok_or_else(|| Error::storage(format!("topic {name} is missing, although it was not deleted")))
         }
     }
 
@@ -381,6 +389,7 @@ impl Schedule {
                 "cannot delete obsolete committed offsets of the scheduler's internal group {PROGRESS_GROUP_ID}: {error}"
             );
         }
+        self.store_clamps()?;
         commit.map_or(Ok(()), |commit| commit_and_sync(&self.topics, &self.coordinator, &[commit]))
     }
 
@@ -478,6 +487,16 @@ impl Schedule {
     /// Returns the schedule's topic, or `None` if nothing was ever scheduled. Fails if it or its progress is unavailable.
     pub(super) fn topic(&self) -> Result<Option<Arc<Topic>>> {
         self.wheel_slots_topic.get_if_exists()?.map(|topic| self.check_progress_is_loaded().map(|()| topic)).transpose()
+    }
+
+    /// Makes the offsets that the open has lowered durable, unless they are already.
+    pub(super) fn store_clamps(&self) -> Result<()> {
+        let mut clamps = self.unwritten_clamps.lock();
+        if !clamps.is_empty() {
+            commit_and_sync(&self.topics, &self.coordinator, &clamps)?;
+            clamps.clear();
+        }
+        Ok(())
     }
 
     fn check_progress_is_loaded(&self) -> Result<()> {
@@ -578,9 +597,11 @@ struct StoredProgress {
     wheel: Option<WheelProgress>,
     left_slots: LeftSlots,
     deletions: TopicDeletions,
+    /// The commits that store what loading has lowered.
+    clamps: Vec<(TopicPartition, Offset, String)>,
 }
 
-/// Loads the progress, and durably lowers the offsets in it that lie beyond the end of a loaded slot. New entries get those
+/// Loads the progress, and lowers the offsets in it that lie beyond the end of a loaded slot. New entries get those
 /// offsets, and would otherwise be dropped.
 fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<StoredProgress> {
     let offsets = match coordinator.describe(PROGRESS_GROUP_ID) {
@@ -602,10 +623,7 @@ fn load_progress(topics: &Topics, coordinator: &GroupCoordinator) -> Result<Stor
     if let Some(progress) = wheel.filter(|_| wheel != committed || !left_slots.is_committed()) {
         commits.extend(left_slots.to_commits(progress, committed));
     }
-    if !commits.is_empty() {
-        commit_and_sync(topics, coordinator, &commits)?;
-    }
-    Ok(StoredProgress { wheel, left_slots, deletions })
+    Ok(StoredProgress { wheel, left_slots, deletions, clamps: commits })
 }
 
 /// Commits offsets of the schedule's group, and syncs them regardless of `offsets.topic.durability`.

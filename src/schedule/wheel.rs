@@ -163,6 +163,7 @@ impl TimingWheel {
 
     fn advance(&mut self, schedule: &Schedule, topic: &Topic) -> Result<Duration> {
         const IMMEDIATELY: Duration = Duration::ZERO;
+        schedule.store_clamps()?;
         if self.visit_left_slots(schedule, topic)? {
             return Ok(IMMEDIATELY);
         }
@@ -515,6 +516,7 @@ impl TimingWheel {
         if self.is_committed(schedule) {
             return Ok(());
         }
+        schedule.store_clamps()?;
         self.sync_moved_entries(schedule)?;
         let offsets = schedule.left_slots.lock().to_commits(self.progress, self.last_commit);
         schedule.coordinator.commit_internal_offsets(PROGRESS_GROUP_ID, &offsets)?;

@@ -82,6 +82,8 @@ pub(crate) struct ShareGroup {
     /// The share-partitions by topic id and partition number. A thread that adds entries holds `partition_creation_lock`.
     partitions: RwLock<BTreeMap<(Uuid, i32), Arc<SharePartition>>>,
     partition_creation_lock: WakeDeferringMutex<()>,
+    /// Held while the list of topics with state is written, so that an older list cannot be written last.
+    listing_lock: WakeDeferringMutex<()>,
     /// The share-partitions whose deletion has failed. They are terminated, but their state may still be stored.
     undeleted_partitions: Mutex<Vec<Arc<SharePartition>>>,
     /// Whether a suspected poison record (one that may crash the process) is acquired. The group delivers one at a
@@ -180,6 +182,7 @@ impl ShareGroup {
             job_timeout: AtomicU64::new(micros(ShareConsumerConfig::new().get_max_poll_interval())),
             partitions: RwLock::default(),
             undeleted_partitions: Mutex::default(),
+            listing_lock: WakeDeferringMutex::default(),
             partition_creation_lock: WakeDeferringMutex::default(),
             has_suspected_poison_record_in_flight: AtomicBool::new(false),
             records_available_counter: AtomicI64::new(0),
@@ -422,8 +425,17 @@ impl ShareGroup {
         StateKey { group, topic_id, partition: partition.name().partition() }
     }
 
+    /// Completes the list of topics with state, if a crash has separated it from that state.
+    pub(super) fn list_unlisted_topics(&self) -> Result<()> {
+        let listed = self.context.coordinator.topics_with_share_state(&self.name)?;
+        let is_listed =
+            |share: &Arc<SharePartition>| listed.iter().any(|topic| topic.topic_id == share.partition.topic_id());
+        if self.share_partitions().iter().all(is_listed) { Ok(()) } else { self.write_topics_with_share_state() }
+    }
+
     /// Records in `__consumer_offsets` which partitions the group has state for. Durable on return.
     pub(super) fn write_topics_with_share_state(&self) -> Result<()> {
+        let _listing = self.listing_lock.lock();
         let mut topics = self.context.coordinator.topics_with_share_state(&self.name)?;
         topics.retain(|topic| self.context.state_log.has_preserved_state(&self.name, topic.topic_id));
         for share in self.share_partitions() {

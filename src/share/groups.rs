@@ -91,6 +91,14 @@ impl ShareGroups {
         }
         written.iter().try_for_each(|(log, end): &(Arc<Partition>, Offset)| log.sync_to(*end))?;
         groups.context.state_log.apply_topic_config();
+        for group in groups.all() {
+            if let Err(error) = group.list_unlisted_topics() {
+                tracing::warn!(
+                    "cannot list the topics of share group {}; the next open tries again: {error}",
+                    group.name
+                );
+            }
+        }
         groups.exempt_deliveries_after_multi_group_crash();
         Ok((groups, clamped))
     }
@@ -131,6 +139,21 @@ impl ShareGroups {
 
     pub(super) fn find(&self, name: &str) -> Option<Arc<ShareGroup>> {
         self.groups.lock().get(name).cloned()
+    }
+
+    /// Fails if `group` has state for a topic `name` that does not exist, although it was not deleted.
+    pub(crate) fn check_topic_not_missing(&self, group: &str, name: &str) -> Result<()> {
+        let ShareContext { coordinator, state_log, .. } = &*self.context;
+        if !state_log.has_any_preserved_state() {
+            return Ok(());
+        }
+        let listed = coordinator.topics_with_share_state(group)?;
+        if listed.iter().any(|topic| topic.name == name && state_log.has_preserved_state(group, topic.topic_id)) {
+            return Err(Error::storage(format!(
+                "the files of topic {name} are missing: restore them, or delete its offsets in the share group {group}"
+            )));
+        }
+        Ok(())
     }
 
     pub(super) fn all(&self) -> Vec<Arc<ShareGroup>> {

@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
-use crate::topic::{Availability, FetchOptions, Partition};
+use crate::topic::{Availability, FetchOptions, Partition, Topic};
 use crate::types::Offset;
 use crate::wait::Waiter;
 
@@ -122,12 +122,21 @@ impl Tracker {
     /// Returns the partition of `location`, or `None` if it does not exist.
     pub(super) fn partition_at(&self, location: JobLocation) -> Result<Option<Arc<Partition>>> {
         let topic = match location.priority {
-            Priority::Normal => Ok(self.topic()?),
-            priority => self.context.topics.get(&priority.topic_of(self.name())),
+            Priority::Normal => Some(self.topic()?),
+            priority => self.find_topic_of(priority)?,
         };
-        match topic.and_then(|topic| topic.partition(location.partition).cloned()) {
-            Err(error) if is_missing(&error) => Ok(None),
-            found => found.map(Some),
+        match topic.map(|topic| topic.partition(location.partition).cloned()) {
+            Some(Err(error)) if is_missing(&error) => Ok(None),
+            found => found.transpose(),
+        }
+    }
+
+    /// Returns the topic of a priority level, or `None` if it was never created or has been deleted.
+    fn find_topic_of(&self, priority: Priority) -> Result<Option<Arc<Topic>>> {
+        let name = priority.topic_of(self.name());
+        match self.context.topics.find(&name)? {
+            None => self.context.shares.check_topic_not_missing(self.name(), &name).map(|()| None),
+            found => Ok(found),
         }
     }
 
@@ -148,7 +157,7 @@ impl Tracker {
         self.topic()?;
         let mut found = Vec::new();
         for priority in Priority::ALL {
-            let topic = self.context.topics.find(&priority.topic_of(self.name())).unwrap_or_else(|error| {
+            let topic = self.find_topic_of(priority).unwrap_or_else(|error| {
                 unread.get_or_insert(error);
                 None
             });
@@ -277,7 +286,9 @@ impl Locked<'_> {
                 Whereabouts::OnItsWay if is_redriven => Place::Queue(RecordProgress::Waiting),
                 Whereabouts::OnItsWay => Place::Schedule,
                 Whereabouts::InQueue(job) => Place::Queue(job.progress),
-                Whereabouts::Finished if id.scheduled_id().is_some_and(is_absent) => Place::Nowhere,
+                Whereabouts::Finished if outcome.is_none() && id.scheduled_id().is_some_and(is_absent) => {
+                    Place::Nowhere
+                }
                 Whereabouts::Finished => Place::Queue(RecordProgress::Finished),
                 Whereabouts::Nonexistent => Place::Nowhere,
             },

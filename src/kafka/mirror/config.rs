@@ -156,8 +156,18 @@ impl MirrorConfig {
     /// Returns the local topics to replicate. Dead-letter topics are excluded, because their rejected records would be
     /// sent again.
     pub(super) fn local_topics(&self, engine: &Engine) -> Result<Vec<Arc<Topic>>> {
+        let is_replicated = self.topic_filter()?;
+        Ok(engine.topics.all().into_iter().filter(|topic| is_replicated(topic.name())).collect())
+    }
+
+    /// Fails if a topic to replicate is unreadable. [`local_topics`](Self::local_topics) omits it, so that the others continue.
+    pub(super) fn check_topics_readable(&self, engine: &Engine) -> Result<()> {
+        engine.topics.check_readable(self.topic_filter()?)
+    }
+
+    fn topic_filter(&self) -> Result<impl Fn(&str) -> bool> {
         let pattern = self.pattern()?;
-        engine.topics.matching(|name| !is_internal(name) && !name.starts_with("dlq.") && pattern.matches(name))
+        Ok(move |name: &str| !is_internal(name) && !name.starts_with("dlq.") && pattern.matches(name))
     }
 
     pub(super) fn target_topic(&self, topic: &str) -> String {

@@ -340,7 +340,7 @@ impl Mirror {
             return Ok(());
         }
         self.delete_replicated_records(&source).map_err(ClusterFailure::Permanent)?;
-        if let Some(error) = source.blocking_error() {
+        if let Some(error) = self.blocking_error(&source) {
             let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
             return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
         }
@@ -414,9 +414,14 @@ impl Mirror {
         Ok(())
     }
 
+    /// Returns an error that keeps a partition or topic from being replicated.
+    fn blocking_error(&self, source: &MirrorSource) -> Option<Error> {
+        source.blocking_error().or_else(|| self.config.check_topics_readable(&self.engine).err())
+    }
+
     fn update_stats_from_source(&self, source: &mut MirrorSource) {
         let topics: HashSet<_> = source.partitions.keys().map(|name| name.topic()).collect();
-        let (topics, failure) = (topics.len() as u64, source.blocking_error());
+        let (topics, failure) = (topics.len() as u64, self.blocking_error(source));
         let lost = std::mem::take(&mut source.offsets_deleted_before_replication);
         self.update_stats(|stats| {
             (stats.topics, stats.failure) = (topics, failure);

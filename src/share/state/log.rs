@@ -398,6 +398,10 @@ impl StateLog {
         self.orphans.lock().push((key, stored));
     }
 
+    pub(in crate::share) fn has_any_preserved_state(&self) -> bool {
+        !self.orphans.lock().is_empty()
+    }
+
     /// Returns whether state of `group` is preserved for the topic `topic_id`.
     pub(in crate::share) fn has_preserved_state(&self, group: &str, topic_id: Uuid) -> bool {
         self.orphans.lock().iter().any(|(key, _)| key.group == group && key.topic_id == topic_id)

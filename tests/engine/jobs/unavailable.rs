@@ -375,3 +375,24 @@ fn unavailable_priority_leaves_the_other_jobs_usable() {
     });
     dir.with_queue(2 * MINUTE, |q| assert_eq!(run_all(q), ["low"]));
 }
+
+#[test]
+fn topic_whose_files_are_all_missing_keeps_its_outcomes_and_scheduled_jobs() {
+    let w = World::new();
+    let dead = w.q.job("dead").priority(Priority::High).push().wait().unwrap().id;
+    w.take().reject("no").wait().unwrap();
+    w.advance(SECOND);
+    w.q.job("later").priority(Priority::High).delay(MINUTE).push().wait().unwrap();
+    let dir = Directory::of(w);
+    let move_topic = |from: &std::path::Path, to: &std::path::Path| {
+        for name in ["__priority-high.q.topic", "__priority-high.q-0"] {
+            fs::rename(from.join(name), to.join(name)).unwrap();
+        }
+    };
+    move_topic(&dir.data(), dir.0.path());
+    dir.with_broker(2 * MINUTE, |_, _| {});
+    move_topic(dir.0.path(), &dir.data());
+    dir.with_queue(3 * MINUTE, |q| {
+        assert_eq!((q.status(dead).unwrap().name(), run_all(q)), ("dead", vec!["later".into()]))
+    });
+}
