@@ -124,6 +124,15 @@ impl Log {
             checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
         let SegmentFiles { segments: mut found, stray_files: mut strays } = list_segments(&context, &names)?;
         strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
+        if !names.iter().any(|name| name == CHECKPOINT_FILE) {
+            // An imported log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
+            let is_orphan = |name: &&String| {
+                let base =
+                    SegmentFile::OffsetIndex.parse_base_offset(name).or(SegmentFile::TimeIndex.parse_base_offset(name));
+                base.is_some_and(|base| found.binary_search_by_key(&base, |(base, _)| *base).is_err())
+            };
+            strays.extend(names.iter().filter(is_orphan).map(|name| context.dir.join(name)));
+        }
         let below = DamageClassifier(checkpoint).count_segments_below_log_start(found.iter().map(|(base, _)| *base));
         for (base, _) in found.drain(..below) {
             let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex, SegmentFile::Log];
