@@ -52,6 +52,7 @@ pub(crate) fn loss_is_recorded(skipped_sync: Option<SyncPoint>) -> Result<(), St
     })
 }
 
+/// Defends D36.
 #[test]
 fn possible_loss_is_reported_everywhere_until_it_is_cleared() {
     let scenario = crashed(small_journal(), &["one", "two"], None);
