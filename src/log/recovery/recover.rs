@@ -124,8 +124,8 @@ impl Log {
             checkpoint.map_or(Offset::MAX, |checkpoint| checkpoint.offset_gaps_allowed_below);
         let SegmentFiles { segments: mut found, stray_files: mut strays } = list_segments(&context, &names)?;
         strays.extend(names.iter().filter(|name| *name == REPLACED_CHECKPOINT_FILE).map(|name| context.dir.join(name)));
-        if !names.iter().any(|name| name == CHECKPOINT_FILE) {
-            // An imported log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
+        if checkpoint.is_none() || damage.is_some() {
+            // Such a log may have gaps anywhere. Its orphaned indexes would make later opens report missing segments.
             let is_orphan = |name: &&String| {
                 let base =
                     SegmentFile::OffsetIndex.parse_base_offset(name).or(SegmentFile::TimeIndex.parse_base_offset(name));
