@@ -273,7 +273,7 @@ fn log_accepts_appends_only_if_its_end_is_durable_for_unavailable_groups() {
 }
 
 #[test]
-#[cfg(unix)]
+#[cfg(all(unix, not(thalweg_portable)))]
 fn metrics_name_what_is_unavailable_instead_of_reporting_no_lag() {
     for start in OUTAGES {
         let store = closed_store();
