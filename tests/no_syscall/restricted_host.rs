@@ -28,13 +28,13 @@ const ALLOWED: &[(&str, libc::c_long)] = calls! {
     SYS_rt_sigreturn SYS_sched_getaffinity SYS_sched_yield SYS_set_robust_list SYS_set_tid_address SYS_sigaltstack SYS_statfs
     SYS_statx SYS_sysinfo SYS_tgkill SYS_uname SYS_unlinkat SYS_utimensat SYS_write SYS_writev
     SYS_accept4 SYS_bind SYS_connect SYS_eventfd2 SYS_fchmodat SYS_fgetxattr SYS_getsockopt SYS_listen SYS_recvfrom SYS_sendto
-    SYS_shutdown SYS_socket
+    SYS_getxattr SYS_shutdown SYS_socket
 };
 
 #[cfg(target_arch = "x86_64")]
 const ALLOWED_FOR_ARCH: &[(&str, libc::c_long)] = calls! {
     SYS_access SYS_arch_prctl SYS_fadvise64 SYS_link SYS_lstat SYS_mkdir SYS_open SYS_poll SYS_readlink SYS_rename SYS_renameat
-    SYS_rmdir SYS_stat SYS_sync_file_range SYS_unlink
+    SYS_chmod SYS_rmdir SYS_stat SYS_sync_file_range SYS_unlink
 };
 #[cfg(target_arch = "aarch64")]
 const ALLOWED_FOR_ARCH: &[(&str, libc::c_long)] =

@@ -13,6 +13,7 @@ use super::op::{AfterLoss, InjectedBug};
 pub struct Checkpoint {
     pub recovery_point: Offset,
     pub log_start: Offset,
+    active_base: Offset,
 }
 
 impl Checkpoint {
@@ -21,7 +22,11 @@ impl Checkpoint {
         let value = |key: &str| -> Offset {
             text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok()).unwrap()
         };
-        Checkpoint { recovery_point: value("recovery-point"), log_start: value("log-start-offset") }
+        Checkpoint {
+            recovery_point: value("recovery-point"),
+            log_start: value("log-start-offset"),
+            active_base: value("active-base"),
+        }
     }
 }
 
@@ -109,8 +114,10 @@ impl Log {
             true => content.len() - kept_len, // these zeros are a hole, not preallocation
             false => self.truncated_len(content, kept_len),
         };
-        // An empty file between others is not part of the log. An empty last file may also never have been created.
-        let never_arrived = after_loss == AfterLoss::Nothing && at.is_multiple_of(2);
+        // An empty file between others is not part of the log. An empty last file may also never have been created, unless
+        // the checkpoint names it, because the name is synced first.
+        let is_name_durable = self.segments[number].base <= Checkpoint::of(partition, files).active_base;
+        let never_arrived = after_loss == AfterLoss::Nothing && at.is_multiple_of(2) && !is_name_durable;
         if is_empty && number > 0 && (never_arrived || (after_loss == AfterLoss::Segments && !next_bases.is_empty())) {
             let segment = self.segments.pop().unwrap();
             if never_arrived {
