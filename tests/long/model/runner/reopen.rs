@@ -61,7 +61,7 @@ impl ScriptRun {
     fn lose(&mut self, loss: &CrashDamage, files: &mut Files, visible: &[Offset]) -> usize {
         for (number, log) in self.logs.iter_mut().enumerate() {
             log.open = OpenBatch::new();
-            let Checkpoint { recovery_point, log_start } = Checkpoint::of(&partition_dir(number), files);
+            let Checkpoint { recovery_point, log_start, .. } = Checkpoint::of(&partition_dir(number), files);
             assert_eq!(log_start, log.start, "{number}: the log start is durable");
             // The recovery point may only cover rolled segments and data synced by a close, in any durability mode.
             let synced = log.segments.last().unwrap().base.max(log.synced);
