@@ -101,8 +101,10 @@ pub fn journal(bytes: &[u8]) {
             let is_reported = !broker.recovery().damaged_files.is_empty();
             assert!(lost <= changes.len() / 4 || is_truncated || is_reported, "{}", broker.recovery());
         }
+        // A shortened journal stays in place until its file is back, and its topic stays closed.
+        let is_waiting = is_truncated && broker.recovery().partitions.is_empty() && !broker.recovery().is_whole();
         drop(broker);
-        assert!(!directory.dir().join("thalweg.journal").exists());
+        assert!(is_waiting || !directory.dir().join("thalweg.journal").exists());
         assert_eq!(read(&Broker::open(directory.dir()).unwrap()), logs);
     });
 }
