@@ -325,6 +325,9 @@ impl<'a> MutationCase<'a> {
             let changed: Vec<_> = before.0.keys().chain(after.0.keys()).collect();
             // The backup copy of the topic file is not part of the log. Importing a topic creates it.
             let changed = changed.into_iter().filter(|at| !at.ends_with("thalweg-topic.copy"));
+            // If only the replay of its state has failed, the log itself is open, and maintains its producer snapshots.
+            let is_open = report.partitions.iter().any(|log| log.partition == name && log.damage.is_none());
+            let changed = changed.filter(|at| !is_open || at.extension().is_none_or(|it| it != "snapshot"));
             let changed: BTreeSet<_> = changed.filter(|at| before.0.get(*at) != after.0.get(*at)).collect();
             self.check(changed.is_empty(), || format!("{name} is damaged, and {changed:?} changed"));
         }
