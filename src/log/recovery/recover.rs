@@ -227,8 +227,13 @@ impl Log {
             if !has_epochs {
                 let _ = start.epochs.store(&*context.disk, &context.dir); // retried by the next open
             }
-            for stray in strays {
-                let _ = context.disk.remove_file(&stray); // harmless if it stays
+            for stray in &strays {
+                let _ = context.disk.remove_file(stray); // harmless if it stays
+            }
+            if own.is_none() && !strays.is_empty() {
+                // Beside the new checkpoint, an orphaned index would pass for a missing segment.
+                let synced = context.disk.sync_dir(&context.dir, SyncPoint::RecoveredNames);
+                synced.map_err(|error| Error::io("sync the directory", &context.dir, error))?;
             }
         }
         let (sealed, active) = segments;
