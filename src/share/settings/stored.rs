@@ -97,9 +97,10 @@ impl Replay for SettingsCache {
         partition.fetch(offset, &FetchOptions::new().max_bytes(1))
     }
 
-    /// Logs and skips a corrupt batch of the settings topic, so that queues whose settings are in other batches keep
+    /// Logs and skips a corrupt batch of the settings topic, so that queues whose settings are in later batches keep
     /// working.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
+        self.by_group.clear(); // the batch may have replaced any earlier settings
         if self.corruption.is_none() {
             tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");
             self.corruption = Some(error);

@@ -183,3 +183,18 @@ fn failed_settings_sync_does_not_keep_other_queues_from_opening() {
     push(&queue, &["job"]);
     assert_eq!(fail_all(&queue), 3);
 }
+
+#[test]
+fn corrupt_settings_do_not_bring_back_those_that_they_replaced() {
+    let world = SimulatedDir::new();
+    let broker = world.open();
+    for (name, attempts) in [("q", 1), ("q", 7), ("other", 2)] {
+        drop(broker.queue_with(name, tries(attempts)).unwrap());
+    }
+    broker.close().unwrap();
+    let log = world.dir.path().join("__thalweg_group_configs-0/00000000000000000000.log");
+    let position = std::fs::read(&log).unwrap().windows(7).position(|bytes| bytes == b"limit=7").unwrap();
+    crate::support::overwrite(&log, position as _, b"?");
+    let error = Broker::open(world.dir.path()).unwrap().queue("q").unwrap_err();
+    assert!(matches!(error.kind(), thalweg::ErrorKind::CorruptRecord { .. }), "{error}");
+}
