@@ -4,6 +4,7 @@
 //! hold the job was read.
 
 use super::id::JobId;
+use super::lost::LostJobs;
 use super::status::JobStatus;
 use super::store::OutcomeEntry;
 use super::store::record::{OutcomeKind, QueueRecord};
@@ -58,6 +59,7 @@ pub(super) struct JobFacts<'a> {
     pub(super) queue: QueueRecord,
     pub(super) queue_name: &'a str,
     pub(super) restores: &'a RestoreHistory,
+    pub(super) lost: &'a LostJobs,
     pub(super) place: Place,
     /// `None` if no job of the queue has moved, so that nothing was searched.
     pub(super) unread: Option<&'a UnreadSources>,
@@ -118,6 +120,7 @@ impl JobFacts<'_> {
             Place::Nowhere | Place::Queue(RecordProgress::Finished) => {
                 let is_done = self.queue.remembers(self.id, self.now, self.unread)?
                     && !matches!(self.place, Place::Nowhere)
+                    && !self.id.scheduled_id().is_some_and(|id| self.lost.may_include(id))
                     && !self.was_lost_by_restore()?;
                 return Ok(Answer::Settled(if is_done {
                     JobStatus::Done { result: None }

@@ -33,6 +33,7 @@ mod facts;
 mod headers;
 mod id;
 mod keys;
+mod lost;
 mod push_ack;
 #[cfg(feature = "cron")]
 mod recurring;
@@ -47,6 +48,7 @@ pub use completion::JobCompletion;
 pub(crate) use headers::{KeyMode, application_headers};
 pub use id::JobId;
 pub(crate) use id::QueueTag;
+pub(crate) use lost::record_dropped_jobs;
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
 pub(crate) use recurring::Payload;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use uuid::Uuid;
 
+use super::lost::{LostJobs, record_dropped_jobs};
 use super::store::{JobStore, StoredQueue};
 use super::tracker::Tracker;
 use crate::client::ProducerRecord;
@@ -15,7 +16,7 @@ use crate::schedule::{Schedule, ScheduleAck, ScheduleObserver, ScheduledId, Send
 use crate::share::{Admission, DeadJob, DeathRecord, JobLocation, Priority, QueueControls, QueueObserver, ShareGroups};
 use crate::sync::{Arc, AtomicBool, Ordering, RwLock, Weak};
 use crate::topic::{Partition, Topic, Topics};
-use crate::types::{Offset, Timestamp};
+use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Timer;
 
 /// The job state of a broker.
@@ -39,13 +40,22 @@ pub(super) struct JobsContext {
     pub(super) store: JobStore,
     /// When the broker was opened.
     pub(super) opened_at: Timestamp,
-    /// Whether the store was corrupt or reset at that time, so that the outcomes of earlier jobs are unknown.
-    pub(super) has_lost_outcomes: bool,
+    pub(super) lost: LostJobs,
     /// Set once, before the waiters are woken.
     closed: AtomicBool,
 }
 
 impl JobsContext {
+    /// Records that unfinished jobs of `queue` were deleted, if the store is not there to record it.
+    pub(super) fn record_deletion_without_store(&self, queue: &str) {
+        let (layout, partition) = (self.topics.layout(), TopicPartition::new(queue, 0));
+        if self.store.check_loaded().is_err()
+            && let Err(error) = record_dropped_jobs(&*layout.disk, &layout.dir, &partition, 0, self.clock.now())
+        {
+            tracing::error!(queue, "deleted jobs may later be reported as done: {error}");
+        }
+    }
+
     pub(super) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
@@ -53,7 +63,7 @@ impl JobsContext {
 
 impl Jobs {
     /// Loads the state of all queues. The schedule must not have started, and no finished job may be deleted meanwhile.
-    /// Also returns the error of stored state that is corrupt or could not be loaded.
+    /// Also returns the error of stored state that could not be loaded.
     ///
     /// # Errors
     ///
@@ -66,12 +76,6 @@ impl Jobs {
         timer: &Arc<Timer>,
     ) -> Result<(Arc<Self>, Option<Error>)> {
         let (store, mut loaded) = JobStore::open(topics)?;
-        if let Some(error) = &loaded.corruption {
-            tracing::error!(
-                "stored job state is lost: cancelled jobs may run, paused queues may resume, and recurring jobs may \
-                 have to be declared again: {error}"
-            );
-        }
         let context = Arc::new(JobsContext {
             topics: Arc::clone(topics),
             shares: Arc::clone(shares),
@@ -80,7 +84,7 @@ impl Jobs {
             timer: Arc::clone(timer),
             store,
             opened_at: clock.now(),
-            has_lost_outcomes: loaded.corruption.is_some() || loaded.was_reset,
+            lost: LostJobs::read(topics.layout()),
             closed: AtomicBool::new(false),
         });
         let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
@@ -89,8 +93,10 @@ impl Jobs {
         schedule.set_observer(weak);
         for topic in topics.all() {
             jobs.stop_deliveries_if_not_loaded(&topic);
-            // Each queue stores that it has lost outcomes, because a later open cannot tell.
-            let is_affected = jobs.context.has_lost_outcomes && shares.is_share_group(topic.name());
+            // Each queue stores that it has lost outcomes, because an operator can clear the record of losses.
+            let is_affected = jobs.check_loaded().is_ok()
+                && 0 < jobs.context.lost.lost_before(topic.name())
+                && shares.is_share_group(topic.name());
             if let Some(stored) = loaded.queues.remove(&topic.id()).or_else(|| is_affected.then(StoredQueue::default)) {
                 let tracker = Tracker::new(&jobs.context, &topic, stored);
                 jobs.trackers.write().insert(topic.id(), Arc::clone(&tracker));
@@ -107,7 +113,7 @@ impl Jobs {
         if let Some(error) = &load_error {
             tracing::error!("no queue delivers jobs until the stored job state is put back or repaired: {error}");
         }
-        Ok((jobs, load_error.or(loaded.corruption)))
+        Ok((jobs, load_error))
     }
 
     /// Fails if the stored state of jobs could not be loaded.

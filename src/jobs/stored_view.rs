@@ -7,12 +7,13 @@ use uuid::Uuid;
 
 use super::facts::{Answer, JobFacts, Place, UnreadSources};
 use super::id::{JobId, QueueTag};
+use super::lost::LostJobs;
 #[cfg(feature = "cron")]
 use super::recurring::{RecurringJob, describe_stored};
 use super::status::JobStatus;
-use super::store::{Loaded, StoredQueue, is_replaced, is_reset, read_outcome};
-use super::view::QueueView;
-use crate::error::{Error, ErrorKind, Result};
+use super::store::{Loaded, StoredQueue, read_outcome};
+use super::view::{QueueView, read_job_record};
+use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
 use crate::share::{
     JobLocation, Priority, RecordProgress, StoredShareGroups, UnfinishedOffsets, UnfinishedRecords,
@@ -20,8 +21,7 @@ use crate::share::{
 };
 use crate::sync::Arc;
 use crate::topic::{
-    DirectoryLayout, FetchOptions, JOBS_TOPIC, Partition, RestoreHistory, SCHEDULE_TOPIC, TopicDescription,
-    none_if_unknown, replay,
+    DirectoryLayout, JOBS_TOPIC, Partition, RestoreHistory, SCHEDULE_TOPIC, TopicDescription, none_if_unknown, replay,
 };
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -31,6 +31,7 @@ pub(crate) struct StoredQueueView {
     name: String,
     topic_id: Uuid,
     restores: Arc<RestoreHistory>,
+    lost: Arc<LostJobs>,
     read_at: Timestamp,
     state: StoredQueue,
     /// The partition of `__thalweg_jobs`, if it exists.
@@ -65,10 +66,10 @@ fn read_store(layout: &DirectoryLayout) -> Result<(Option<Arc<Partition>>, Loade
     let (store, mut loaded) =
         (topic.map(|_| layout.open_read_only(&TopicPartition::new(JOBS_TOPIC, 0))).transpose()?, Loaded::default());
     if let Some(store) = &store {
-        loaded.was_reset = is_reset(store.availability().loaded()?)?;
+        store.availability().loaded()?;
         replay(store, &mut 0, &mut loaded)?;
     }
-    loaded.corruption.take().map_or(Ok((store, loaded)), Err)
+    Ok((store, loaded))
 }
 
 /// Reads all queues of a directory, with one pass over each internal topic. One queue's error does not hide the others.
@@ -78,8 +79,11 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     let (mut schedule, unread_slots) = read_unsent_entries(layout);
     let has_schedule = !matches!(none_if_unknown(layout.describe(SCHEDULE_TOPIC)), Ok(None));
     let restores = Arc::new(RestoreHistory::read(layout));
+    let lost = Arc::new(LostJobs::read(layout));
     let open_topic = |group: &str, name: &str| -> Result<Vec<Result<StoredPartition>>> {
-        let Some(topic) = none_if_unknown(layout.describe(name))? else { return Ok(Vec::new()) };
+        let Some(topic) = none_if_unknown(layout.describe(name))? else {
+            return groups.check_topic_not_missing(group, name).map(|()| Vec::new());
+        };
         let open = |number| {
             let log = layout.open_read_only(&TopicPartition::new(name, number))?;
             log.availability().loaded()?;
@@ -99,6 +103,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             name: name.to_owned(),
             topic_id,
             restores: Arc::clone(&restores),
+            lost: Arc::clone(&lost),
             read_at: layout.clock.now(),
             state: loaded.queues.remove(&topic_id).unwrap_or_default(),
             store: store.clone(),
@@ -116,13 +121,10 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
         }
-        let mut has_lost_jobs = loaded.was_reset;
-        for (_, stored) in &view.partitions {
-            has_lost_jobs |= is_replaced(&stored.log)?;
-        }
-        if has_lost_jobs {
-            view.state.record.get_or_insert_default().remembered_since = view.read_at;
-        }
+        let has_deleted_jobs = view.partitions.iter().any(|(_, stored)| stored.state.has_deleted_records());
+        let lost_before = if has_deleted_jobs { view.read_at } else { lost.lost_before(name) };
+        let record = view.state.record.get_or_insert_default();
+        record.remembered_since = record.remembered_since.max(lost_before);
         // A record that a producer has scheduled arrives with its id even if the queue has no index.
         if has_schedule || view.state.record.is_some_and(|record| record.indexed_since.is_some()) {
             view.find_moved_jobs()?;
@@ -180,17 +182,9 @@ impl StoredQueueView {
     fn is_position_reused(&self, id: JobId, location: JobLocation) -> Result<bool> {
         let found = self.partitions.iter().find(|(first, _)| *first == JobLocation { offset: 0, ..location });
         let Some((_, stored)) = found else { return Ok(false) };
-        let fetched = stored.log.fetch(location.offset, &FetchOptions::new().max_bytes(1));
-        let records = match fetched.and_then(|fetched| fetched.decode(true)) {
-            Err(error)
-                if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
-            {
-                return Ok(false);
-            }
-            records => records?,
-        };
-        let record = records.iter().next().filter(|record| record.offset() == location.offset);
-        Ok(record.is_some_and(|record| JobId::of_record(self.topic_id, location, &record) != id))
+        let found =
+            read_job_record(&stored.log, location.offset, |record| JobId::of_record(self.topic_id, location, record));
+        Ok(found?.is_some_and(|found| found != id))
     }
 
     /// Returns the location and the state of a job's record, if the queue has ever had that offset.
@@ -262,6 +256,7 @@ impl QueueView for StoredQueueView {
             queue: self.state.record.unwrap_or_default(),
             queue_name: &self.name,
             restores: &self.restores,
+            lost: &self.lost,
             place,
             unread: Some(&self.unread),
             outcome,

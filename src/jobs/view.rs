@@ -6,12 +6,13 @@ use super::id::JobId;
 #[cfg(feature = "cron")]
 use super::recurring::RecurringJob;
 use super::status::JobStatus;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
+use crate::record::Record;
 use crate::schedule::StoredEntry;
 use crate::share::{JobLocation, UnfinishedOffsets};
 use crate::sync::Arc;
-use crate::topic::Partition;
-use crate::types::Timestamp;
+use crate::topic::{FetchOptions, Partition};
+use crate::types::{Offset, Timestamp};
 
 /// The largest number of scheduled jobs that a running broker counts, because it holds the queue's lock meanwhile.
 pub(crate) const SCHEDULED_COUNT_MAX: usize = 100_000;
@@ -48,4 +49,18 @@ pub(crate) trait QueueView {
 
     #[cfg(feature = "cron")]
     fn recurring_jobs(&self) -> Vec<RecurringJob>;
+}
+
+/// Passes the record at `offset` to `convert`. Returns `None` if it is deleted, corrupt or not visible yet.
+pub(super) fn read_job_record<T>(
+    partition: &Partition,
+    offset: Offset,
+    convert: impl FnOnce(&Record<'_>) -> T,
+) -> Result<Option<T>> {
+    match partition.fetch(offset, &FetchOptions::new().max_bytes(1)).and_then(|fetched| fetched.decode(true)) {
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) => {
+            Ok(None)
+        }
+        records => Ok(records?.iter().next().filter(|record| record.offset() == offset).map(|record| convert(&record))),
+    }
 }

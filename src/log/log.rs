@@ -235,14 +235,6 @@ impl Log {
         Ok(first(&epochs))
     }
 
-    /// Returns whether the only damage that recovery found is a last record whose bytes are present, but corrupt.
-    pub(crate) fn has_only_corrupt_last_record(&self) -> bool {
-        let active = Arc::clone(self.view.load().active());
-        let end = active.written_end();
-        matches!(self.view.damaged_ranges(), [only] if (only.from, only.to) == (end.offset, end.offset + 1))
-            && self.context.disk.entry(&active.path()).is_ok_and(|file| u64::from(end.file_pos) < file.len)
-    }
-
     /// Returns the leader epoch in which the record at `offset` was appended, if it is known.
     pub(crate) fn leader_epoch_at(&self, offset: Offset) -> Option<i32> {
         self.leader_epochs.epoch_at(offset)

@@ -104,7 +104,7 @@ pub(crate) use producer::snapshot::{ProducerEntry, parse_snapshot, snapshot_offs
 pub(crate) use producer::state::ProducerBatch;
 pub(crate) use recovery::decision::{DamageClassifier, DamageKind};
 pub use recovery::losses::PossibleLoss;
-pub(crate) use recovery::losses::{LOSSES_FILE, LossRecorder};
+pub(crate) use recovery::losses::{LOSSES_FILE, LossRecorder, append_loss_line};
 pub(crate) use recovery::missing_segments::MissingSegment;
 pub(crate) use recovery::quarantine::{QUARANTINE_SUFFIX, quarantine_file, quarantine_range};
 pub(crate) use recovery::recover::LastShutdown;

@@ -149,9 +149,7 @@ impl ShareGroups {
         }
         let listed = coordinator.topics_with_share_state(group)?;
         if listed.iter().any(|topic| topic.name == name && state_log.has_preserved_state(group, topic.topic_id)) {
-            return Err(Error::storage(format!(
-                "the files of topic {name} are missing: restore them, or delete its offsets in the share group {group}"
-            )));
+            return Err(missing_topic_error(group, name));
         }
         Ok(())
     }
@@ -452,6 +450,12 @@ pub(super) fn check_dead_letter_topic(config: &ShareConsumerConfig) -> Result<()
         return Err(Error::new(ErrorKind::InvalidConfig { key, value: topic, expected }));
     }
     Ok(())
+}
+
+pub(super) fn missing_topic_error(group: &str, name: &str) -> Error {
+    Error::storage(format!(
+        "the files of topic {name} are missing: restore them, or delete its offsets in the share group {group}"
+    ))
 }
 
 #[cfg(test)]

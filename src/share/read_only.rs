@@ -8,6 +8,7 @@ use super::description::{
     ShareGroupDescription, SharePartitionDescription, ShareRecordDescription, describe_in_flight_records,
     describe_state, oldest_record_timestamp,
 };
+use super::groups::missing_topic_error;
 use super::in_flight::{ClockReading, InFlightRecords, RecordProgress, UnfinishedOffsets};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
@@ -72,12 +73,15 @@ fn describe(
 
 /// The offsets that a share group has not finished in one partition, according to its stored state.
 #[derive(Debug)]
-pub(crate) struct UnfinishedRecords(InFlightRecords);
+pub(crate) struct UnfinishedRecords {
+    in_flight: InFlightRecords,
+    has_deleted_records: bool,
+}
 
 impl UnfinishedRecords {
     /// Treats all offsets from `start` on as unfinished, for a group that has no state for the partition.
     pub(crate) fn all_from(start: Offset) -> Self {
-        UnfinishedRecords(InFlightRecords::new(start))
+        UnfinishedRecords { in_flight: InFlightRecords::new(start), has_deleted_records: false }
     }
 
     /// Reads the stored state of `group` for `partition`.
@@ -102,26 +106,31 @@ impl UnfinishedRecords {
         let Some(stored) = stored else { return Ok(UnfinishedRecords::all_from(log_start)) };
         let now = ClockReading { monotonic: 0, wall: layout.clock.now() };
         let mut in_flight = stored.to_in_flight_records(partition, Offset::MAX, now);
-        in_flight.advance_start(log_start);
-        Ok(UnfinishedRecords(in_flight))
+        let has_deleted_records = 0 < in_flight.advance_start(log_start);
+        Ok(UnfinishedRecords { in_flight, has_deleted_records })
+    }
+
+    /// Returns whether the log has deleted unfinished records, which now count as finished.
+    pub(crate) fn has_deleted_records(&self) -> bool {
+        self.has_deleted_records
     }
 
     pub(crate) fn unfinished_offsets(&self, log_end: Offset) -> UnfinishedOffsets {
-        self.0.unfinished_offsets(log_end)
+        self.in_flight.unfinished_offsets(log_end)
     }
 
     /// Returns the state of the record at `offset`, given the time at which the group's state was read.
     pub(crate) fn progress_of(&self, offset: Offset, read_at: Timestamp) -> RecordProgress {
-        self.0.progress_of(offset, ClockReading { monotonic: 0, wall: read_at })
+        self.in_flight.progress_of(offset, ClockReading { monotonic: 0, wall: read_at })
     }
 
     pub(crate) fn describe(&self) -> Vec<ShareRecordDescription> {
-        describe_in_flight_records(&self.0, 0)
+        describe_in_flight_records(&self.in_flight, 0)
     }
 
     /// Returns the first unfinished offset at or after `from`.
     pub(crate) fn next_unfinished_offset(&self, from: Offset) -> Offset {
-        self.0.first_unfinished_range_from(from).map_or(self.0.end().max(from), |(first, _)| first)
+        self.in_flight.first_unfinished_range_from(from).map_or(self.in_flight.end().max(from), |(first, _)| first)
     }
 }
 
@@ -141,6 +150,22 @@ impl<'a> StoredShareGroups<'a> {
 
     pub(crate) fn names(&self) -> Vec<String> {
         self.recorded.share_groups()
+    }
+
+    /// Fails if `group` has state for the topic `name`, which does not exist. A deletion would have removed that state.
+    pub(crate) fn check_topic_not_missing(&self, group: &str, name: &str) -> Result<()> {
+        let states = self.states.by_group.get(group).map_or(&[][..], Vec::as_slice);
+        if states.is_empty() {
+            return Ok(());
+        }
+        let has_state = |topic: &TopicWithShareState| {
+            topic.name == name && states.iter().any(|(key, _)| key.topic_id == topic.topic_id)
+        };
+        if self.recorded.topics_with_share_state(group)?.iter().any(has_state) {
+            Err(missing_topic_error(group, name))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the unfinished records of a partition of the topic `topic_id`. A group that does not exist has finished none.

@@ -103,6 +103,10 @@ pub(super) struct PendingDeletion {
 }
 
 impl Topics {
+    pub(crate) fn layout(&self) -> &DirectoryLayout {
+        &self.layout
+    }
+
     /// Opens every topic in the directory. A topic or partition that fails does not affect the others, and its error is
     /// returned when it is accessed. `previous_exit` is how the last process ended.
     ///

@@ -12,10 +12,10 @@ use crate::log::{JournalContext, JournalDirectory, LastShutdown, Log, copy_backu
 use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DirectoryLayout, FetchLimits, Flusher,
-    JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RESTORES_FILE,
-    TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
-    parse_partition_dir, topic_name_from_file_name,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
+    FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
+    RECOVERED_ENDS, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
+    is_backup_export, parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -23,8 +23,14 @@ use crate::types::{ReadMode, TopicPartition};
 /// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
 /// records, a broker that opens the backup could expire data too early. Without Kafka's file, `verify` would take the gaps
 /// of Kafka's compaction for missing segments.
-const COPIED_FILES: [&str; 5] =
-    [KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES, RECOVERED_ENDS, WALL_CLOCK_FILE, crate::log::LOSSES_FILE];
+const COPIED_FILES: [&str; 6] = [
+    KAFKA_CLEANER_CHECKPOINT,
+    META_PROPERTIES,
+    RECOVERED_ENDS,
+    WALL_CLOCK_FILE,
+    DROPPED_JOBS_FILE,
+    crate::log::LOSSES_FILE,
+];
 
 /// The limit on open files while the transactions of a backup are ended.
 const OPEN_FILES_MAX: usize = 8;

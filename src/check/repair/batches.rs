@@ -112,14 +112,17 @@ impl<'a> CorruptBatchRepair<'a> {
         }
         for repair in &self.planned_rewrites {
             let (path, mut executes) = (self.path(repair.base), false);
+            let mut lost_below = repair.base;
             for hole in &repair.unreadable_ranges {
                 let lost = self.lost_records(hole);
+                lost_below = lost.as_ref().map_or(lost_below, |lost| lost.offsets.end);
                 executes = context.begin_step(Some(self.name), &path, self.describe(hole, lost.as_ref()))?;
                 context.record_loss(lost);
             }
             if !executes {
                 continue;
             }
+            context.before_dropping_records(self.name, lost_below)?;
             let end = repair.apply(self.log).map_err(|error| io_error("write a repaired copy of", &path, error))?;
             let is_last = self.segments.last().is_some_and(|(last, _)| *last == repair.base);
             let outdated = self.checkpoint.filter(|old| old.has_file_positions() && old.log_end <= end.offset);

@@ -8,13 +8,15 @@ use std::path::{Path, PathBuf};
 use super::partition::PartitionRepair;
 use super::topic_file::{rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
+use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::record_dropped_jobs;
 use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
 use crate::topic::{
-    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, RESTORES_FILE, is_restores_file_valid, parse_partition_dir,
-    topic_name_from_file_name,
+    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, JOBS_TOPIC, RESTORES_FILE, SCHEDULE_TOPIC, TOPIC_FILE_EXTENSION,
+    TopicFile, is_restores_file_valid, parse_partition_dir, read_text, topic_name_from_file_name,
 };
 use crate::types::{Offset, TopicPartition};
 
@@ -274,6 +276,20 @@ impl RepairContext<'_> {
     /// Adds `lost`, the records that the current repair step removes from the log, to the report.
     pub(super) fn record_loss(&mut self, lost: Option<LostRecords>) {
         self.report.lost.extend(lost);
+    }
+
+    /// Prepares a step that gives up records of `partition` below the offset `end`. If they can be jobs or their outcomes, it records
+    /// that, because the jobs would otherwise count as done.
+    pub(super) fn before_dropping_records(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
+        let (LockedDirectory { path, disk, .. }, topic) = (self.directory, partition.topic());
+        let may_hold_jobs = [JOBS_TOPIC, SCHEDULE_TOPIC].contains(&topic)
+            || self.read_topic_file(topic).is_none_or(|file| file.config.get_retention_share_hold());
+        if may_hold_jobs { record_dropped_jobs(&**disk, path, partition, end, SystemClock.now()) } else { Ok(()) }
+    }
+
+    pub(super) fn read_topic_file(&self, topic: &str) -> Option<TopicFile> {
+        let path = self.directory.path.join(format!("{topic}{TOPIC_FILE_EXTENSION}"));
+        TopicFile::from_text(&read_text(&*self.directory.disk, &path).ok()?).ok()
     }
 
     /// Adds a problem that stays unrepaired to the report.

@@ -20,7 +20,7 @@ use crate::log::{
 };
 use crate::segment::{ExpectedOffsets, SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan, segment_path};
 use crate::sys::{Disk, DiskEntry, OpenMode, SyncPoint};
-use crate::topic::{TOPIC_FILE_EXTENSION, TopicFile, TopicState, is_partially_created_partition_dir, read_text};
+use crate::topic::{TOPIC_FILE_EXTENSION, TopicState, is_partially_created_partition_dir};
 use crate::types::{FilePos, Offset, TopicPartition};
 
 /// The state of the repair of one partition.
@@ -178,14 +178,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         self.reset_log(offset, &reason)
     }
 
-    fn read_topic_file(&self) -> Option<TopicFile> {
-        let path = self.context.directory.path.join(format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
-        TopicFile::from_text(&read_text(self.disk(), &path).ok()?).ok()
-    }
-
     /// Returns whether the topic file says that the topic is live and that this partition's directory has been created.
     fn is_listed_in_topic_file(&self) -> bool {
-        let file = self.read_topic_file();
+        let file = self.context.read_topic_file(self.name.topic());
         file.is_some_and(|file| file.state == TopicState::Live && file.has_partition_directory(self.name.partition()))
     }
 
@@ -193,7 +188,8 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
     fn is_left_by_interrupted_creation(&self) -> bool {
         let has_topic_file = self.context.directory.contains(&format!("{}{TOPIC_FILE_EXTENSION}", self.name.topic()));
         is_partially_created_partition_dir(self.disk(), &self.dir, None).unwrap_or(false)
-            && (!has_topic_file || self.read_topic_file().is_some() && !self.is_listed_in_topic_file())
+            && (!has_topic_file
+                || self.context.read_topic_file(self.name.topic()).is_some() && !self.is_listed_in_topic_file())
     }
 
     /// Scans the segments in order, and removes invalid index files. The scan stops at the first segment that is
@@ -522,6 +518,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
                 if !self.begin_step(&path, what)? {
                     return Ok(());
                 }
+                self.context.before_dropping_records(&self.name, end.offset)?;
                 let checkpoint = self.new_checkpoint(segment, end);
                 let (base, len) = self.segments.get(segment).copied().unwrap_or_default();
                 let later_segments = self.segments.get(segment + 1..).unwrap_or_default();
@@ -561,6 +558,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             let what = format!("{}; to continue without it, use the option to accept the loss", last.describe());
             self.record_unrepaired(&last.path, &what);
         } else if self.begin_step(&last.path, format!("{}: a new leader epoch starts there", last.describe()))? {
+            self.context.before_dropping_records(&self.name, last.base)?;
             last.accept_loss(disk, &dir).map_err(|error| self.io_error("replace", &last.path, error))?;
         }
         Ok(())
@@ -593,6 +591,9 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if !self.begin_step(&path, what)? {
             return Ok(());
         }
+        if lost_end || self.checkpoint.is_some_and(|old| old.log_start < corrected.log_start) {
+            self.context.before_dropping_records(&self.name, end)?;
+        }
         let log_dir = self.log_dir();
         let raised = if lost_end { log_dir.increment_leader_epoch(end) } else { Ok(()) };
         raised
@@ -606,6 +607,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
             "{reason}: the log is reset to an empty log at offset {offset}; any remaining segments are kept as .corrupt files"
         );
         if self.begin_step(&dir, what)? {
+            self.context.before_dropping_records(&self.name, offset)?;
             self.log_dir()
                 .replace_with_empty_log(offset, &self.segments)
                 .map_err(|error| self.io_error("reset the log in", &dir, error))?;

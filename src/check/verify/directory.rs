@@ -12,12 +12,12 @@ use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE,
-    META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS,
-    RESTORES_FILE, RecoveredEnds, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE,
-    WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic, is_meta_properties,
-    is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy,
-    topic_name_from_file_name,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, KAFKA_CLEANER_CHECKPOINT, LOCK,
+    LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS,
+    PRODUCER_IDS_TEMP, RECOVERED_ENDS, RESTORES_FILE, RecoveredEnds, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
+    TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic,
+    is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text,
+    read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -123,7 +123,7 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 10] = [
+        const KNOWN_FILE_NAMES: [&str; 11] = [
             LOCK,
             METRICS,
             META_PROPERTIES,
@@ -133,6 +133,7 @@ impl<'a> DirectoryCheck<'a> {
             RUNNING_MARKER_FILE,
             SOCKET,
             LOSSES_FILE,
+            DROPPED_JOBS_FILE,
             RECOVERED_ENDS,
         ];
         for DiskEntry { name, is_dir, .. } in self.entries {

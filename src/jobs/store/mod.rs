@@ -14,12 +14,9 @@ use super::id::JobId;
 use super::keys::{Holder, KeyHash};
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
-use crate::log::{Fetched, Log};
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::{Arc, OnceLock};
-use crate::topic::{
-    Availability, FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay,
-};
+use crate::topic::{FetchOptions, InternalTopic, JOBS_TOPIC, Partition, PendingWrite, Replay, Topics, replay};
 use crate::types::{Durability, Offset, Timestamp};
 
 /// The log of job state of all queues.
@@ -64,10 +61,6 @@ impl StoredQueue {
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     pub(super) queues: HashMap<Uuid, StoredQueue>,
-    /// The first corruption. Any record may have been lost to it.
-    pub(super) corruption: Option<Error>,
-    /// Whether the log [is reset](is_reset).
-    pub(super) was_reset: bool,
 }
 
 impl Replay for Loaded {
@@ -94,16 +87,6 @@ impl Replay for Loaded {
         }
         Ok(())
     }
-
-    /// Fetches one batch at a time, so that a corrupt batch does not hide its neighbours.
-    fn fetch(&self, partition: &Partition, offset: Offset) -> Result<Fetched> {
-        partition.fetch(offset, &FetchOptions::new().max_bytes(1))
-    }
-
-    fn on_corruption(&mut self, error: Error) -> Result<()> {
-        self.corruption.get_or_insert(error);
-        Ok(())
-    }
 }
 
 /// The maximum number of tombstones in one batch.
@@ -111,7 +94,7 @@ const TOMBSTONES_PER_BATCH: usize = 1000;
 
 impl JobStore {
     /// Opens the log and reads it, if it exists. If that fails, the state is empty and the store is not
-    /// [loaded](JobStore::check_loaded). Corrupt batches that hide no others are skipped, and are part of the result.
+    /// [loaded](JobStore::check_loaded). A corrupt batch fails it too, because it may hold any cancellation.
     ///
     /// # Errors
     ///
@@ -124,16 +107,8 @@ impl JobStore {
         let (mut store, mut loaded) =
             (JobStore { topic, partition: OnceLock::new(), replayed_end: 0, load_error: None }, Loaded::default());
         let Some(topic) = store.topic.get_if_exists().transpose() else { return Ok((store, loaded)) };
-        let partition = topic.and_then(|topic| topic.partition(0).cloned()).and_then(|partition| {
-            match partition.availability() {
-                Availability::Loaded(log) => loaded.was_reset = is_reset(log)?,
-                Availability::Lost(error) if partition.log()?.has_only_corrupt_last_record() => {
-                    loaded.corruption = Some(error)
-                }
-                Availability::Lost(error) | Availability::Unavailable(error) => return Err(error),
-            }
-            Ok(partition)
-        });
+        let partition = topic.and_then(|topic| topic.partition(0).cloned());
+        let partition = partition.and_then(|partition| partition.availability().loaded().map(drop).map(|()| partition));
         let read = match partition {
             Ok(partition) => match replay(&partition, &mut 0, &mut loaded) {
                 Err(error) if error.is_retriable() => return Err(error),
@@ -227,16 +202,6 @@ impl JobStore {
     ) -> Result<T> {
         read_outcome(self.partition()?, queue, id, entry, convert)
     }
-}
-
-/// Returns whether the log is empty because a repair or recovery has given up its records.
-pub(super) fn is_reset(log: &Log) -> Result<bool> {
-    Ok(log.log_start() == log.log_end() && log.first_truncation()?.is_some())
-}
-
-/// Returns whether an empty log has replaced a queue's partition. The jobs that had moved into it have left no trace.
-pub(super) fn is_replaced(partition: &Partition) -> Result<bool> {
-    Ok(matches!(partition.availability(), Availability::Loaded(log) if log.log_end() == 0 && is_reset(log)?))
 }
 
 /// Reads an outcome from the log `partition`, and passes it to `convert`.

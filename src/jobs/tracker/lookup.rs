@@ -2,18 +2,19 @@
 
 use super::{Locked, Tracker, WatchedJob, is_missing};
 use crate::client::RecordMetadata;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{Error, Result};
 use crate::jobs::facts::{Answer, JobFacts, Place, UnreadSources};
 use crate::jobs::headers::JobKey;
 use crate::jobs::id::JobId;
 use crate::jobs::status::JobStatus;
 use crate::jobs::store::OutcomeEntry;
 use crate::jobs::store::record::OutcomeKind;
+use crate::jobs::view::read_job_record;
 use crate::record::Record;
 use crate::schedule::ScheduledId;
 use crate::share::{JobLocation, Priority, RecordProgress, SharePartition};
 use crate::sync::Arc;
-use crate::topic::{Availability, FetchOptions, Partition, Topic};
+use crate::topic::{Availability, Partition, Topic};
 use crate::types::Offset;
 use crate::wait::Waiter;
 
@@ -180,17 +181,7 @@ impl Tracker {
 
     /// Reads the id and the key of the record at `location`. Returns `None` if it is deleted, corrupt or not visible yet.
     pub(super) fn read_job(&self, partition: &Partition, location: JobLocation) -> Result<Option<WatchedJob>> {
-        let fetched = partition.fetch(location.offset, &FetchOptions::new().max_bytes(1));
-        let records = match fetched.and_then(|fetched| fetched.decode(true)) {
-            Err(error)
-                if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. } | ErrorKind::CorruptRecord { .. }) =>
-            {
-                return Ok(None);
-            }
-            records => records?,
-        };
-        let record = records.iter().next().filter(|record| record.offset() == location.offset);
-        Ok(record.map(|record| self.identify(location, &record)))
+        read_job_record(partition, location.offset, |record| self.identify(location, record))
     }
 
     pub(super) fn identify(&self, location: JobLocation, record: &Record<'_>) -> WatchedJob {
@@ -282,6 +273,7 @@ impl Locked<'_> {
             queue: self.state.record,
             queue_name: self.tracker.name(),
             restores: &self.tracker.context.topics.restores,
+            lost: &self.tracker.context.lost,
             place: match whereabouts {
                 Whereabouts::OnItsWay if is_redriven => Place::Queue(RecordProgress::Waiting),
                 Whereabouts::OnItsWay => Place::Schedule,

@@ -12,8 +12,8 @@ use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
 use crate::error::Result;
 use crate::jobs::id::JobId;
+use crate::jobs::store::OutcomeEntry;
 use crate::jobs::store::record::{ExpiryMark, OutcomeKind, QueueRecord, StoredKey};
-use crate::jobs::store::{OutcomeEntry, is_replaced};
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::Timestamp;
@@ -32,11 +32,6 @@ impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
     pub(in crate::jobs) fn recover(&self) -> Result<()> {
         self.delete_outcomes_of_lost_records()?;
-        for (_, partition) in self.opened_partitions(&mut None)? {
-            if is_replaced(&partition)? {
-                self.on_jobs_lost();
-            }
-        }
         if let Err(error) = self.ensure_index_if(false) {
             tracing::warn!(
                 queue = &**self.name(),

@@ -142,9 +142,7 @@ impl Tracker {
     pub(super) fn new(context: &Arc<JobsContext>, topic: &Topic, stored: StoredQueue) -> Arc<Self> {
         let controls = context.shares.queue_controls(topic);
         let mut record = stored.record.unwrap_or_default();
-        if context.has_lost_outcomes {
-            record.remembered_since = record.remembered_since.max(context.opened_at);
-        }
+        record.remembered_since = record.remembered_since.max(context.lost.lost_before(topic.name()));
         controls.set_paused(record.is_paused);
         let mut keys = KeyTable::new(QueueTag::of(topic.id()));
         for (hash, holder) in stored.windows {
@@ -152,7 +150,7 @@ impl Tracker {
         }
         let state = TrackerState {
             record,
-            is_record_unwritten: context.has_lost_outcomes,
+            is_record_unwritten: record != stored.record.unwrap_or_default(),
             expires_outcomes: record.mark.is_some() || !stored.outcomes.is_empty(),
             outcomes: stored.outcomes,
             index: None,
@@ -320,6 +318,7 @@ impl Locked<'_> {
     fn forget_jobs_before(&mut self, time: Timestamp) {
         if self.state.record.remembered_since < time {
             (self.state.record.remembered_since, self.state.is_record_unwritten) = (time, true);
+            self.tracker.context.record_deletion_without_store(self.tracker.name());
             self.tracker.schedule_maintenance(Duration::ZERO);
         }
     }

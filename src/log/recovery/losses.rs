@@ -40,7 +40,12 @@ impl fmt::Display for PossibleLoss {
 impl PossibleLoss {
     /// Returns the losses that are on record in the data directory `dir`, oldest first.
     pub(crate) fn read_all(disk: &dyn Disk, dir: &Path) -> Vec<Self> {
-        let bytes = match read_start(disk, &dir.join(LOSSES_FILE), READ_BYTES_MAX) {
+        Self::read_file(disk, &dir.join(LOSSES_FILE))
+    }
+
+    /// Reads a file that has the format of [`LOSSES_FILE`].
+    pub(crate) fn read_file(disk: &dyn Disk, path: &Path) -> Vec<Self> {
+        let bytes = match read_start(disk, path, READ_BYTES_MAX) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
             Err(error) => return vec![Self::unknown(&format!("cannot be read: {error}"))],
@@ -91,20 +96,23 @@ impl LossRecorder<'_> {
         let file = file.strip_prefix(self.dir).unwrap_or(file).to_string_lossy();
         let [file, what] = [&*file, what].map(|text| text.replace(char::is_control, " "));
         let (path, line) = (self.dir.join(LOSSES_FILE), format!("{}\t{file}\t{what}\n", self.now));
-        let appended = self.reserve.retry_io_releasing_space(|| self.append(&path, &line));
+        let appended =
+            self.reserve.retry_io_releasing_space(|| append_loss_line(self.disk, self.dir, LOSSES_FILE, &line));
         appended.map_err(|error| Error::io("record a possible loss in", &path, error))
     }
+}
 
-    fn append(&self, path: &Path, line: &str) -> io::Result<()> {
-        let file = match self.disk.open(path, OpenMode::Write) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.disk.open(path, OpenMode::Create)?,
-            file => file?,
-        };
-        let (len, mut last) = (file.len()?, [b'\n']);
-        file.read_at(&mut last, len.saturating_sub(1))?;
-        let end_of_torn_line = if last == [b'\n'] { "" } else { "\n" };
-        file.write_at(format!("{end_of_torn_line}{line}").as_bytes(), len)?;
-        file.sync(SyncPoint::PossibleLoss)?;
-        self.disk.sync_dir(self.dir, SyncPoint::PossibleLoss)
-    }
+/// Durably appends a line to the file `name` in `dir`, which it creates if necessary.
+pub(crate) fn append_loss_line(disk: &dyn Disk, dir: &Path, name: &str, line: &str) -> io::Result<()> {
+    let path = &dir.join(name);
+    let file = match disk.open(path, OpenMode::Write) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.open(path, OpenMode::Create)?,
+        file => file?,
+    };
+    let (len, mut last) = (file.len()?, [b'\n']);
+    file.read_at(&mut last, len.saturating_sub(1))?;
+    let end_of_torn_line = if last == [b'\n'] { "" } else { "\n" };
+    file.write_at(format!("{end_of_torn_line}{line}").as_bytes(), len)?;
+    file.sync(SyncPoint::PossibleLoss)?;
+    disk.sync_dir(dir, SyncPoint::PossibleLoss)
 }

@@ -39,23 +39,30 @@ fn backup_has_the_state_of_all_jobs() {
 }
 
 #[test]
-fn corrupt_job_state_is_reported_and_keeps_no_job_from_finishing() {
+fn corrupt_job_state_stops_deliveries_until_it_is_repaired() {
     let w = World::new();
     let dead = w.push("dead");
     w.take().reject("no").detach();
     w.advance(SECOND);
     let ids = ["accepted", "rejected"].map(|job| w.push(job));
-    let log = w.data().join("__thalweg_jobs-0/00000000000000000000.log");
+    let data = w.data();
     let (disk, dir) = w.stop(Restart::Close);
-    overwrite(&log, 90, b"damage");
-    disk.clock().advance(SECOND);
+    overwrite(&data.join("__thalweg_jobs-0/00000000000000000000.log"), 90, b"damage");
 
+    let broker = disk.open_broker(&data, broker_config()).unwrap();
+    assert!(!broker.recovery().is_whole(), "{}", broker.recovery());
+    let error = broker.queue("q").unwrap().run_due(|_| ()).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
+    drop(broker);
+
+    thalweg::repair(&data, &thalweg::RepairOptions::new().drop_damaged(true)).unwrap();
+    let disk = SimulatedDisk::new();
+    disk.clock().advance(HOUR);
     let w = World::open(disk, dir);
-    assert!(!w.broker.recovery().is_whole(), "{}", w.broker.recovery());
     assert_eq!(w.status(dead), JobStatus::Unknown, "a lost failure is not a success");
     w.take().accept().wait().unwrap();
     w.take().reject("no").wait().unwrap();
     w.advance(SECOND);
     assert_eq!((w.q.len().unwrap(), w.broker.dead_letters("q").unwrap().len()), (0, 2));
-    assert_ne!(w.status(ids[1]).name(), "done");
+    assert_eq!(w.status(ids[1]).name(), "dead");
 }

@@ -10,7 +10,7 @@ use thalweg::simulation::{Background, Cut, SimulatedDisk, Survival};
 use thalweg::{Broker, Durability, ProducerRecord, ReadOnlyBroker, TopicConfig};
 
 use super::world::{DAY, DONE, HOUR, MINUTE, Restart, SECOND, World, broker_config};
-use crate::support::{producer, tp};
+use crate::support::{overwrite, producer, tp};
 
 const STORE: &str = "__thalweg_jobs-0";
 /// The slot of the hour in which a simulated clock starts. That hour ends after 46 minutes.
@@ -383,6 +383,8 @@ fn topic_whose_files_are_all_missing_keeps_its_outcomes_and_scheduled_jobs() {
     w.take().reject("no").wait().unwrap();
     w.advance(SECOND);
     w.q.job("later").priority(Priority::High).delay(MINUTE).push().wait().unwrap();
+    let due = w.q.job("due").priority(Priority::High).delay(SECOND).push().wait().unwrap().id;
+    w.advance(2 * SECOND);
     let dir = Directory::of(w);
     let move_topic = |from: &std::path::Path, to: &std::path::Path| {
         for name in ["__priority-high.q.topic", "__priority-high.q-0"] {
@@ -390,9 +392,48 @@ fn topic_whose_files_are_all_missing_keeps_its_outcomes_and_scheduled_jobs() {
         }
     };
     move_topic(&dir.data(), dir.0.path());
+    assert_fails_with(dir.stored_status(due), "__priority-high.q");
     dir.with_broker(2 * MINUTE, |_, _| {});
     move_topic(dir.0.path(), &dir.data());
     dir.with_queue(3 * MINUTE, |q| {
-        assert_eq!((q.status(dead).unwrap().name(), run_all(q)), ("dead", vec!["later".into()]))
+        assert_eq!((q.status(dead).unwrap().name(), run_all(q)), ("dead", vec!["due".into(), "later".into()]))
     });
+}
+
+#[test]
+fn job_in_a_batch_that_a_repair_drops_is_not_done() {
+    for (item, delay) in [("q-0", None), (SLOT, Some(10 * MINUTE))] {
+        let w = World::new();
+        let push =
+            |name| delay.map_or_else(|| w.push(name), |delay| w.q.job(name).delay(delay).push().wait().unwrap().id);
+        let [lost, _] = ["lost", "kept"].map(push);
+        let dir = Directory::of(w);
+        overwrite(&dir.data().join(item).join(SEGMENT), 64, b"damage");
+        admin::repair(dir.data(), &RepairOptions::new().drop_damaged(true)).unwrap();
+        dir.with_broker(MINUTE, |broker, disk| {
+            let q = broker.queue("q").unwrap();
+            disk.clock().advance(10 * MINUTE);
+            Background::of(broker).run_due();
+            assert_eq!((run_all(&q), q.status(lost).unwrap()), (vec!["kept".into()], JobStatus::Unknown), "{item}");
+        });
+        assert_eq!(dir.stored_status(lost).unwrap(), JobStatus::Unknown, "{item}");
+    }
+}
+
+#[test]
+fn job_that_is_deleted_while_the_store_is_away_is_not_done() {
+    for time_until_close in [Duration::ZERO, HOUR] {
+        let w = World::new();
+        w.q.pause().unwrap();
+        let (deleted, dir) = (w.push("deleted"), Directory::of(w));
+        dir.without(STORE, || {
+            dir.with_broker(MINUTE, |broker, disk| {
+                broker.partition(&thalweg::TopicPartition::new("q", 0)).unwrap().delete_records(1).unwrap();
+                disk.clock().advance(time_until_close);
+                Background::of(broker).run_due();
+            });
+        });
+        assert_eq!(dir.stored_status(deleted).unwrap(), JobStatus::Unknown);
+        dir.with_queue(2 * HOUR, |q| assert_eq!(q.status(deleted).unwrap(), JobStatus::Unknown));
+    }
 }

@@ -1,0 +1,61 @@
+//! The record of losses after which a job without an outcome may not have succeeded.
+//!
+//! Recovery lists its losses in `thalweg.losses`. Records that an operator gives up, while no broker can tell the job store, are listed
+//! in [`DROPPED_JOBS_FILE`]. It has the same format, with an offset above the dropped records as the description, and is never cleared.
+
+use std::path::Path;
+
+use crate::error::{Error, Result};
+use crate::log::{PossibleLoss, append_loss_line};
+use crate::schedule::ScheduledId;
+use crate::share::Priority;
+use crate::sys::Disk;
+use crate::topic::{DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, SCHEDULE_TOPIC, parse_partition_dir};
+use crate::types::{Offset, Timestamp, TopicPartition};
+
+/// Durably records in the data directory `dir` that `partition` loses records below the offset `end`.
+pub(crate) fn record_dropped_jobs(
+    disk: &dyn Disk,
+    dir: &Path,
+    partition: &TopicPartition,
+    end: Offset,
+    now: Timestamp,
+) -> Result<()> {
+    append_loss_line(disk, dir, DROPPED_JOBS_FILE, &format!("{now}\t{partition}\t{end}\n"))
+        .map_err(|error| Error::io("write", &dir.join(DROPPED_JOBS_FILE), error))
+}
+
+/// The losses that were on record when a directory was opened.
+#[derive(Debug)]
+pub(super) struct LostJobs {
+    losses: Vec<PossibleLoss>,
+    read_at: Timestamp,
+}
+
+impl LostJobs {
+    pub(super) fn read(layout: &DirectoryLayout) -> Self {
+        let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
+        losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
+        LostJobs { losses, read_at: layout.clock.now() }
+    }
+
+    /// Returns the time before which a job of `queue`, or its outcome, may have been lost. It is 0 if none was.
+    pub(super) fn lost_before(&self, queue: &str) -> Timestamp {
+        let holds_jobs = |topic| [JOBS_TOPIC, SCHEDULE_TOPIC, queue].contains(&Priority::split_topic(topic).0);
+        // A loss outside the partitions, as in the journal, can affect any of them.
+        let losses = self.losses.iter().filter(|loss| partition_of(loss).is_none_or(|(topic, _)| holds_jobs(topic)));
+        let times = losses.map(|loss| loss.found_at.unwrap_or(Timestamp::MAX).saturating_add(1));
+        times.max().unwrap_or(0).min(self.read_at)
+    }
+
+    /// Returns whether the schedule may have dropped a record. Its time says nothing about that, because it is the due time.
+    pub(super) fn may_include(&self, id: ScheduledId) -> bool {
+        let mut of_slot =
+            self.losses.iter().filter(|loss| partition_of(loss) == Some((SCHEDULE_TOPIC, id.wheel_slot())));
+        of_slot.any(|loss| loss.what.parse().is_ok_and(|end: Offset| id.offset() < end))
+    }
+}
+
+fn partition_of(loss: &PossibleLoss) -> Option<(&str, i32)> {
+    parse_partition_dir(loss.file.iter().next()?.to_str()?)
+}
