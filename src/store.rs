@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 #[cfg(feature = "kafka")]
 use crate::kafka::Cluster;
 use crate::producer::Producer;
-use crate::queue::{Queue, QueueConfig};
+use crate::queue::{DeadLetter, Queue, QueueConfig, Redriven};
 use crate::topic::TopicDescription;
 
 /// A [`Broker`] or a Kafka [`Cluster`](crate::manual::cluster), for programs that choose their backend at run time.
@@ -81,7 +81,34 @@ pub trait Store: Send + Sync {
     ///
     /// See [`Broker::queue_with`]. The provided method, for stores outside this crate, always fails.
     fn queue_with(&self, name: &str, _config: QueueConfig) -> Result<Queue> {
-        Err(Error::illegal_state(format!("cannot open queue {name}: this store has no queues")))
+        Err(no_queues(name))
+    }
+
+    /// Lists the dead letters of a queue. See [`Broker::dead_letters`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Broker::dead_letters`]. The default implementation always fails.
+    fn dead_letters(&self, queue: &str) -> Result<Vec<DeadLetter>> {
+        Err(no_queues(queue))
+    }
+
+    /// Resends the dead letters that a filter selects. See [`Broker::redrive`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Broker::redrive`]. The default implementation always fails.
+    fn redrive(&self, queue: &str, _filter: &dyn Fn(&DeadLetter) -> bool, _to: Option<&str>) -> Result<Redriven> {
+        Err(no_queues(queue))
+    }
+
+    /// Discards the dead letters that a filter selects. See [`Broker::discard`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Broker::discard`]. The default implementation always fails.
+    fn discard(&self, queue: &str, _filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
+        Err(no_queues(queue))
     }
 
     /// Closes the broker or the connection. Close producers and consumers first.
@@ -123,6 +150,18 @@ macro_rules! store {
                 $type::queue_with(self, name, config)
             }
 
+            fn dead_letters(&self, queue: &str) -> Result<Vec<DeadLetter>> {
+                $type::dead_letters(self, queue)
+            }
+
+            fn redrive(&self, queue: &str, filter: &dyn Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
+                $type::redrive(self, queue, filter, to)
+            }
+
+            fn discard(&self, queue: &str, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
+                $type::discard(self, queue, filter)
+            }
+
             fn close(self: Box<Self>) -> Result<()> {
                 $type::close(*self)
             }
@@ -133,3 +172,7 @@ macro_rules! store {
 store!(Broker);
 #[cfg(feature = "kafka")]
 store!(Cluster);
+
+fn no_queues(name: &str) -> Error {
+    Error::illegal_state(format!("cannot open queue {name}: this store has no queues"))
+}

@@ -15,7 +15,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
 use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
-use super::share::{NativeError, request_group_settings};
+use super::native::{NativeError, describe_group_settings, describe_topic};
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
@@ -325,8 +325,22 @@ impl ClusterAdmin {
         let is_kept = |key: &str| kept.contains(&key);
         let settings = config.to_properties();
         let settings = settings.iter().filter(|(key, value)| is_kept(key) && !value.is_empty());
+        self.create_topic_with(
+            name,
+            partition_count,
+            &Vec::from_iter(settings.map(|(key, value)| (*key, value.as_str()))),
+        )
+    }
+
+    /// Creates a topic with exactly these settings. Returns `false` if it already exists.
+    pub(super) fn create_topic_with(
+        &self,
+        name: &str,
+        partition_count: i32,
+        settings: &[(&str, &str)],
+    ) -> ClusterResult<bool> {
         let topic = NewTopic::new(name, partition_count, TopicReplication::Fixed(-1));
-        let topic = settings.fold(topic, |topic, (key, value)| topic.set(key, value));
+        let topic = settings.iter().fold(topic, |topic, (key, value)| topic.set(key, value));
         let options =
             AdminOptions::new().operation_timeout(Some(REQUEST_TIMEOUT)).request_timeout(Some(REQUEST_TIMEOUT));
         let created = crate::wait::block_on(self.admin.create_topics([&topic], &options));
@@ -380,15 +394,11 @@ impl ClusterAdmin {
 
     /// Returns the settings of a share group, which need not exist. The rdkafka crate cannot parse them.
     pub(super) fn group_config(&self, name: &str) -> std::result::Result<HashMap<String, String>, NativeError> {
-        request_group_settings(self.admin.inner(), name, &[])
+        describe_group_settings(self.admin.inner(), name)
     }
 
-    pub(super) fn alter_group_config(
-        &self,
-        name: &str,
-        changes: &[(&str, String)],
-    ) -> std::result::Result<(), NativeError> {
-        request_group_settings(self.admin.inner(), name, changes).map(drop)
+    pub(super) fn topic_id_and_partitions(&self, name: &str) -> std::result::Result<(u64, i32), NativeError> {
+        describe_topic(self.admin.inner(), name, REQUEST_TIMEOUT)
     }
 
     /// Sends one `DescribeConfigs` request. The map is empty if the cluster rejects it, because the rdkafka crate drops

@@ -18,7 +18,7 @@ pub(super) fn is_unreadable_batch_error(error: &KafkaError) -> bool {
     corruption_reason(error).is_some()
 }
 
-fn corruption_reason(error: &KafkaError) -> Option<&'static str> {
+pub(super) fn corruption_reason(error: &KafkaError) -> Option<&'static str> {
     let KafkaError::MessageConsumption(code) = error else { return None };
     match code {
         RDKafkaErrorCode::BadMessage => Some("the cluster sent a batch with a wrong checksum or structure"),

@@ -8,6 +8,10 @@ use crate::producer::TxnOperation;
 use crate::types::TopicPartition;
 
 impl ClusterFailure {
+    pub(super) fn of(error: Error) -> Self {
+        if error.is_retriable() { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) }
+    }
+
     /// Returns the underlying error, whether the failure is transient or permanent.
     pub(super) fn into_error(self) -> Error {
         match self {

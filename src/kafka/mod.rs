@@ -16,8 +16,8 @@ mod flush;
 #[allow(unsafe_code, reason = "two FFI calls into librdkafka, with SAFETY comments")]
 mod headers;
 mod mirror;
-#[allow(unsafe_code, reason = "the bindings to librdkafka's share consumer, with SAFETY comments")]
-mod share;
+#[allow(unsafe_code, reason = "bindings that the rdkafka crate lacks, with SAFETY comments")]
+mod native;
 mod threads;
 
 pub use client::{Cluster, ClusterConfig};

@@ -23,12 +23,12 @@ use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::Client;
-use crate::schedule::ScheduleAck;
+use crate::schedule::{ScheduleAck, ScheduledId};
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::topic::check_topic_name;
 use crate::types::{Timestamp, TopicPartition};
-use crate::wait::{CompletionFuture, Deadlines, OneShot, block_on, check_may_wait_for_replies};
+use crate::wait::{CompletionFuture, Deadlines, OneShot, Reply, block_on, check_may_wait_for_replies};
 
 /// The result of a metadata request: the topic's partition count, or `None` if the topic does not exist.
 pub(crate) type PartitionCount = Result<Option<i32>>;
@@ -64,6 +64,11 @@ pub(crate) trait ProducerTransport: fmt::Debug + Send + Sync {
         Err(Error::illegal_state(
             "a Kafka cluster does not support scheduled records: schedule them on a local broker, and mirror it",
         ))
+    }
+
+    /// Returns the id and the stored form of a scheduled record, if it is a job that waits in an ordinary topic.
+    fn delayed_job(&self, _record: &ProducerRecord<'_>, _at: Timestamp) -> Result<Option<(ScheduledId, OwnedRecord)>> {
+        Ok(None)
     }
 
     /// Returns whether the queued records are still delivered after the producer was dropped.
@@ -223,6 +228,11 @@ impl RemoteProducer {
     pub(super) fn schedule(&self, record: ProducerRecord<'_>, at: Timestamp) -> Result<ScheduleAck> {
         self.check_open()?;
         check_can_schedule(&self.config)?;
+        if let Some((id, delayed)) = self.transport.delayed_job(&record, at)? {
+            let (reply, slot) = Reply::pending();
+            self.send(delayed.as_record())?.on_complete(move |sent| slot.complete(sent.map(drop)));
+            return Ok(ScheduleAck::from_reply(id, reply));
+        }
         let intercepted = (!self.interceptors.is_empty()).then(|| self.interceptors.on_send(&record));
         let mut record = intercepted.as_ref().map_or(record, OwnedRecord::as_record);
         if must_choose_partition_when_scheduling(&record, &self.config) {

@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Duration;
 
 use super::calls::{PushJob, tracker_for_push};
-use super::cluster::{job_id_of, unsupported};
-use super::queue::{Backend, Queue};
+use super::cluster::{delayed_record, job_id_of, scheduled_job_id_of, unsupported};
+use super::queue::{Backend, ClusterBackend, Queue};
 use crate::client::{OwnedRecord, ProducerRecord};
 #[cfg(doc)]
 use crate::error::ErrorKind;
@@ -162,24 +162,30 @@ impl<'a> JobBuilder<'a> {
                 let request = |stamp| PushJob { queue: queue.shared_name(), record, priority, due_at, key, stamp };
                 PushAck::from_reply(client.start_stamped(request))
             }
-            Backend::Cluster if priority != Priority::Normal => PushAck::new(Err(unsupported("priorities"))),
-            Backend::Cluster if due_at.is_some() => PushAck::new(Err(unsupported("delayed jobs"))),
-            Backend::Cluster if key.is_some() => PushAck::new(Err(unsupported("unique and replaceable jobs"))),
-            Backend::Cluster => push_to_cluster(queue, &record),
+            Backend::Cluster(_) if priority != Priority::Normal => PushAck::new(Err(unsupported("priorities"))),
+            Backend::Cluster(_) if key.is_some() => PushAck::new(Err(unsupported("unique and replaceable jobs"))),
+            Backend::Cluster(cluster) => push_to_cluster(queue, cluster, &record, due_at)
+                .map_or_else(|error| PushAck::new(Err(error)), PushAck::from_reply),
         }
     }
 }
 
-fn push_to_cluster(queue: &Queue, record: &OwnedRecord) -> PushAck {
+fn push_to_cluster(
+    queue: &Queue,
+    cluster: &ClusterBackend,
+    record: &OwnedRecord,
+    due_at: Option<Timestamp>,
+) -> Result<Reply<Pushed>> {
+    let record = ProducerRecord { topic: queue.name(), ..record.as_record() };
+    let delayed = due_at.map(|at| delayed_record(&cluster.topics, cluster.max_job_bytes, &record, at)).transpose()?;
+    let id = delayed.as_ref().map(|(id, _)| scheduled_job_id_of(queue.name(), *id));
+    let sent = queue.producer().try_send(delayed.as_ref().map_or(record, |(_, delayed)| delayed.as_record()));
     let (reply, slot) = Reply::pending();
-    match queue.producer().try_send(ProducerRecord { topic: queue.name(), ..record.as_record() }) {
-        Ok(ack) => ack.on_complete(move |sent| {
-            let id = sent.map(|sent| job_id_of(&sent.partition, sent.offset, sent.timestamp));
-            slot.complete(id.map(|id| Pushed { id, is_duplicate: false }));
-        }),
-        Err(refused) => slot.complete(Err(refused.error)),
-    }
-    PushAck::from_reply(reply)
+    sent.map_err(|refused| refused.error)?.on_complete(move |sent| {
+        let id = sent.map(|sent| id.unwrap_or_else(|| job_id_of(&sent.partition, sent.offset, sent.timestamp)));
+        slot.complete(id.map(|id| Pushed { id, is_duplicate: false }));
+    });
+    Ok(reply)
 }
 
 /// Prints the options, but not the payload.

@@ -4,7 +4,7 @@ use super::calls::{
     AwaitJob, CancelJob, GetIdOfScheduled, GetIdOfSent, GetJobStatus, GetPaused, ListJobs, SetPaused, list_jobs,
     tracker,
 };
-use super::cluster::{job_id_of, unsupported};
+use super::cluster::{job_id_of, scheduled_job_id_of, unsupported};
 use super::job_record::{JobRecord, owned_headers};
 use super::queue::{Backend, Queue};
 use crate::client::RecordMetadata;
@@ -81,7 +81,7 @@ impl Queue {
         match self.backend() {
             Backend::Local(engine) => call.serve(engine),
             Backend::Remote(client) => JobCompletion::from_reply(client.start_long_poll(&call), call.id),
-            Backend::Cluster => JobCompletion::new(Err(unsupported("waiting for a job")), call.id),
+            Backend::Cluster(_) => JobCompletion::new(Err(unsupported("waiting for a job")), call.id),
         }
     }
 
@@ -111,7 +111,7 @@ impl Queue {
         let id = id.into();
         let engine = match self.backend() {
             Backend::Local(engine) if engine.linger_timer.has_thread() => engine,
-            Backend::Local(_) | Backend::Cluster => return self.cancel(id),
+            Backend::Local(_) | Backend::Cluster(_) => return self.cancel(id),
             Backend::Remote(client) => {
                 return CompletionFuture::new(client.start(&CancelJob { queue: self.shared_name(), id })).await;
             }
@@ -131,7 +131,7 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was sent to another topic, or with `acks=0`. Also the
     /// errors of [`status`](Queue::status).
     pub fn job_id(&self, sent: &RecordMetadata) -> Result<JobId> {
-        if matches!(self.backend(), Backend::Cluster) {
+        if matches!(self.backend(), Backend::Cluster(_)) {
             let is_of_queue = sent.partition.topic() == self.name() && 0 <= sent.offset;
             let id = is_of_queue.then(|| job_id_of(&sent.partition, sent.offset, sent.timestamp));
             return id.ok_or_else(|| Error::illegal_argument("the record was sent to another topic, or with acks=0"));
@@ -149,6 +149,9 @@ impl Queue {
     /// [`IllegalArgument`](ErrorKind::IllegalArgument) if the record was scheduled for another topic. Also the errors of
     /// [`status`](Queue::status).
     pub fn scheduled_job_id(&self, scheduled: ScheduledId) -> Result<JobId> {
+        if let Backend::Cluster(_) = self.backend() {
+            return Ok(scheduled_job_id_of(self.name(), scheduled));
+        }
         self.call("delayed jobs", GetIdOfScheduled { queue: self.shared_name(), scheduled })
     }
 
@@ -180,7 +183,7 @@ impl Queue {
         let listed = match self.backend() {
             Backend::Local(engine) => return list_jobs(&*tracker(engine, self.name())?, is_scheduled, max, convert),
             Backend::Remote(client) => client.call(&ListJobs { queue: self.shared_name(), is_scheduled, max })?,
-            Backend::Cluster => return Err(unsupported("listing jobs")),
+            Backend::Cluster(_) => return Err(unsupported("listing jobs")),
         };
         let convert = |JobInfo { id, status, priority, key, value, headers }: JobInfo| {
             // A deserializer takes the headers in their stored form.

@@ -89,7 +89,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire(is_for_handler)?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::remote)),
-            Source::Cluster(pool) => Ok(pool.take(Duration::ZERO)?.map(Delivery::cluster)),
+            Source::Cluster(pool) => Ok(pool.take(Duration::ZERO, is_for_handler)?.map(Delivery::cluster)),
         }
     }
 
@@ -108,7 +108,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.acquire_within(timeout, is_for_handler)?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::remote)),
-            Source::Cluster(pool) => Ok(pool.take(timeout)?.map(Delivery::cluster)),
+            Source::Cluster(pool) => Ok(pool.take(timeout, is_for_handler)?.map(Delivery::cluster)),
         }
     }
 
@@ -125,7 +125,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_async().await?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take_async(false).await?.map(Delivery::remote)),
-            Source::Cluster(pool) => Ok(pool.take_async().await?.map(Delivery::cluster)),
+            Source::Cluster(pool) => Ok(pool.take_async(false).await?.map(Delivery::cluster)),
         }
     }
 
@@ -134,7 +134,7 @@ impl Deliveries {
         match &self.0 {
             Source::Local(pool) => Ok(pool.take_for_async_handler(idle).await?.map(Delivery::local)),
             Source::Remote(pool) => Ok(pool.take_async(true).await?.map(Delivery::remote)),
-            Source::Cluster(pool) => Ok(pool.take_async().await?.map(Delivery::cluster)),
+            Source::Cluster(pool) => Ok(pool.take_async(true).await?.map(Delivery::cluster)),
         }
     }
 

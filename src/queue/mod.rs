@@ -46,7 +46,11 @@ pub use async_workers::AsyncWorkers;
 pub use browser::{BrowsedJob, JobBrowser, JobPage, JobPosition, JobState, QueueSummary};
 pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
-pub(crate) use cluster::{ClusterQueueSettings, FetchedRecord, LOCK_RESERVE, ShareClient, ShareTransport};
+pub(crate) use cluster::{
+    Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, DeadLetters, FetchEvent, Fetcher, GroupEvent,
+    GroupMember, PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, TopicInfo, delayed_record,
+    start_record_of_empty_queue,
+};
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};
 pub use deliveries::Deliveries;

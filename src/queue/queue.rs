@@ -1,13 +1,12 @@
 //! A job queue that needs no knowledge of Kafka.
 
-use std::collections::BTreeSet;
+use std::thread;
 use std::time::Duration;
-use std::{fmt, thread};
 
 use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
-use super::cluster::{BACKOFF_KEY, JOB_TIMEOUT_KEY, unsupported};
+use super::cluster::{Backlog, EmptyCheck, QueueTopics, unsupported};
 #[cfg(feature = "kafka")]
-use super::cluster::{ClusterPool, ClusterQueueSettings, ShareTransport};
+use super::cluster::{ClusterPool, ClusterQueue, ClusterQueueSettings};
 use super::deliveries::{Deliveries, Source, run_handler};
 use super::delivery::Delivery;
 use super::end::IntoEnd;
@@ -51,7 +50,14 @@ pub(super) enum Backend {
     Remote(Arc<Client>),
     /// A Kafka cluster, which has no such calls.
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this backend"))]
-    Cluster,
+    Cluster(Arc<ClusterBackend>),
+}
+
+#[derive(Debug)]
+pub(super) struct ClusterBackend {
+    pub(super) topics: QueueTopics,
+    pub(super) max_job_bytes: usize,
+    backlog: Backlog,
 }
 
 /// The settings of a [`Queue`]. [`Broker::queue_with`] stores them with the queue.
@@ -69,12 +75,10 @@ pub(super) enum Backend {
 /// # broker.close()
 /// # }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct QueueConfig {
     group: ShareConsumerConfig,
     topic: TopicConfig,
-    /// The keys that were set explicitly, among those whose default a cluster cannot provide.
-    explicit_keys: BTreeSet<&'static str>,
 }
 
 /// The longest duration in a setting, about 25 days. Longer ones saturate.
@@ -91,7 +95,7 @@ impl QueueConfig {
     /// power loss.
     pub fn new() -> Self {
         let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
-        QueueConfig { group: ShareConsumerConfig::new(), topic, explicit_keys: BTreeSet::new() }
+        QueueConfig { group: ShareConsumerConfig::new(), topic }
     }
 
     /// Sets the number of attempts after which a job moves to the dead-letter topic. The range is 1 to 32767, and the
@@ -111,7 +115,6 @@ impl QueueConfig {
     /// The delay after the nth attempt is n⁴ times as long, up to one day.
     pub fn retry_backoff(mut self, wait: Duration) -> Self {
         self.group = self.group.share_retry_backoff(wait.min(MAX_DURATION_SETTING));
-        self.explicit_keys.insert(BACKOFF_KEY);
         self
     }
 
@@ -126,7 +129,6 @@ impl QueueConfig {
     /// again while its handler is still running.
     pub fn job_timeout(mut self, time: Duration) -> Self {
         self.group = self.group.max_poll_interval(time.min(MAX_DURATION_SETTING));
-        self.explicit_keys.insert(JOB_TIMEOUT_KEY);
         self
     }
 
@@ -199,7 +201,6 @@ impl QueueConfig {
     /// Replaces all settings of the share group, including those set so far. `group.id` is always the queue's name.
     pub fn group(mut self, config: ShareConsumerConfig) -> Self {
         self.group = config;
-        self.explicit_keys.clear();
         self
     }
 
@@ -215,19 +216,8 @@ impl QueueConfig {
         &self.group
     }
 
-    pub(super) fn topic_settings(&self) -> &TopicConfig {
+    pub(crate) fn topic_settings(&self) -> &TopicConfig {
         &self.topic
-    }
-
-    pub(super) fn is_explicit(&self, key: &str) -> bool {
-        self.explicit_keys.contains(key)
-    }
-}
-
-/// Prints the values of the settings, so configurations with the same values print the same.
-impl fmt::Debug for QueueConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("QueueConfig").field("group", &self.group).field("topic", &self.topic).finish()
     }
 }
 
@@ -297,7 +287,7 @@ impl Broker {
 
 impl Engine {
     /// Creates a queue or stores its settings. Returns a member of its group, and the settings of its topic.
-    pub(super) fn open_queue(
+    pub(crate) fn open_queue(
         &self,
         name: &str,
         settings: Option<ShareConsumerConfig>,
@@ -355,20 +345,25 @@ impl Queue {
         })
     }
 
-    /// Creates the handle of a queue whose topics and share group exist on a cluster.
+    /// Creates the handle of a queue whose topics exist on a cluster.
     #[cfg(feature = "kafka")]
     pub(crate) fn for_cluster(
-        transport: Box<dyn ShareTransport>,
-        name: &str,
+        queue: ClusterQueue,
         settings: ClusterQueueSettings,
-        job_timeout: Duration,
+        producer: Producer,
         max_job_bytes: usize,
-    ) -> Result<Self> {
-        let producer = transport.producer(super::cluster::producer_config(max_job_bytes))?;
-        producer.partitions_for(name)?; // so that the first push does not block a task
-        let pool = ClusterPool::new(transport, name.into(), settings, job_timeout, max_job_bytes);
-        let deliveries = Deliveries(Source::Cluster(pool));
-        Ok(Queue { name: name.into(), producer: Arc::new(producer), deliveries, backend: Backend::Cluster })
+    ) -> Self {
+        let backlog = Backlog::new(queue.clone(), settings.isolation);
+        Queue {
+            name: Arc::clone(&queue.topics.jobs),
+            producer: Arc::new(producer),
+            backend: Backend::Cluster(Arc::new(ClusterBackend {
+                topics: queue.topics.clone(),
+                max_job_bytes,
+                backlog,
+            })),
+            deliveries: Deliveries(Source::Cluster(ClusterPool::new(queue, settings))),
+        }
     }
 
     /// Returns the queue's name, which is also the name of its topic and its group.
@@ -393,18 +388,14 @@ impl Queue {
         match &self.backend {
             Backend::Local(engine) => call.run(engine),
             Backend::Remote(client) => client.call(&call),
-            Backend::Cluster => Err(unsupported(feature)),
+            Backend::Cluster(_) => Err(unsupported(feature)),
         }
-    }
-
-    fn check_not_on_cluster(&self, feature: &str) -> Result<()> {
-        if matches!(self.backend, Backend::Cluster) { Err(unsupported(feature)) } else { Ok(()) }
     }
 
     fn now(&self) -> Timestamp {
         match &self.backend {
             Backend::Local(engine) => engine.clock.now(),
-            Backend::Remote(_) | Backend::Cluster => SystemClock.now(),
+            Backend::Remote(_) | Backend::Cluster(_) => SystemClock.now(),
         }
     }
 
@@ -531,7 +522,12 @@ impl Queue {
     ///
     /// The same as [`work`](Queue::work).
     pub fn work_until_empty<E: IntoEnd>(&self, workers: usize, handler: impl Fn(&Delivery) -> E + Sync) -> Result<()> {
-        self.check_not_on_cluster("work_until_empty")?;
+        if let Backend::Cluster(cluster) = &self.backend {
+            let check = EmptyCheck::new(&cluster.backlog);
+            return self.run_on_threads(workers, || {
+                self.deliveries.work_until(&handler, EmptyCheck::INTERVAL, || check.is_empty())
+            });
+        }
         self.run_on_threads(workers, || {
             self.deliveries.work_until(&handler, QUEUE_EMPTY_CHECK_INTERVAL, || self.is_empty())
         })
@@ -559,7 +555,9 @@ impl Queue {
 
     /// Acquires a job for a handler. If none is available, first does the background work that could make one available.
     pub(super) fn take_due(&self) -> Result<Option<Delivery>> {
-        self.check_not_on_cluster("run_due")?;
+        if let Backend::Cluster(_) = self.backend {
+            return Err(unsupported("run_due"));
+        }
         if let Some(job) = self.deliveries.acquire(true)? {
             return Ok(Some(job));
         }
@@ -628,7 +626,7 @@ impl Queue {
         self.deliveries.close_async(grace).await
     }
 
-    /// Returns the number of unfinished jobs, in constant time.
+    /// Returns the number of unfinished jobs. That takes constant time, except [on a cluster](crate::manual::cluster#queues).
     ///
     /// That includes jobs that are running, that wait for a retry, and that are scheduled and already due.
     ///
@@ -637,7 +635,15 @@ impl Queue {
     /// [`Closed`](ErrorKind::Closed), and [`GroupIdNotFound`](ErrorKind::GroupIdNotFound) if the queue's group was deleted.
     /// Also the error of an [unavailable partition](crate::manual::jobs#missing-or-damaged-state) that the count depends on.
     pub fn len(&self) -> Result<u64> {
-        self.call("counting jobs", CountJobs { queue: self.shared_name() })
+        self.count(u64::MAX)
+    }
+
+    /// Counts the unfinished jobs, or at least `enough` of them.
+    fn count(&self, enough: u64) -> Result<u64> {
+        match &self.backend {
+            Backend::Cluster(cluster) => cluster.backlog.count(enough),
+            _ => self.call("counting jobs", CountJobs { queue: self.shared_name() }),
+        }
     }
 
     /// Returns whether all jobs are done.
@@ -646,7 +652,7 @@ impl Queue {
     ///
     /// The same as [`len`](Queue::len).
     pub fn is_empty(&self) -> Result<bool> {
-        self.len().map(|len| len == 0)
+        self.count(1).map(|len| len == 0)
     }
 
     /// Returns the age of the oldest unfinished job.

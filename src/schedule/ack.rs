@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::id::ScheduledId;
 use crate::error::{Error, Result};
 use crate::topic::PendingWrite;
-use crate::wait::{Completion, CompletionFuture};
+use crate::wait::{Completion, CompletionFuture, Reply};
 
 /// The acknowledgement of a scheduled record.
 ///
@@ -18,21 +18,31 @@ use crate::wait::{Completion, CompletionFuture};
 #[must_use = "the record may not be durable yet: call `wait` or `detach` on this acknowledgement, or await it"]
 pub struct ScheduleAck {
     id: ScheduledId,
-    /// `None` if the record is already durable.
-    write: Option<CompletionFuture<PendingWrite>>,
+    write: Write,
+}
+
+#[derive(Debug)]
+enum Write {
+    Local(CompletionFuture<PendingWrite>),
+    /// Another process or a cluster stores the record.
+    Remote(CompletionFuture<Reply<()>>),
 }
 
 impl ScheduleAck {
     pub(crate) fn new(id: ScheduledId, write: PendingWrite) -> Self {
-        ScheduleAck { id, write: Some(CompletionFuture::new(write)) }
+        ScheduleAck { id, write: Write::Local(CompletionFuture::new(write)) }
     }
 
     pub(crate) fn durable(id: ScheduledId) -> Self {
-        ScheduleAck { id, write: None }
+        ScheduleAck::from_reply(id, Reply::ready(Ok(())))
+    }
+
+    pub(crate) fn from_reply(id: ScheduledId, reply: Reply<()>) -> Self {
+        ScheduleAck { id, write: Write::Remote(CompletionFuture::new(reply)) }
     }
 
     pub(crate) fn pending_write(&self) -> Option<&PendingWrite> {
-        self.write.as_ref().map(CompletionFuture::completion)
+        if let Write::Local(write) = &self.write { Some(write.completion()) } else { None }
     }
 
     /// Returns the id of the scheduled record. The id is not valid if [`wait`](ScheduleAck::wait) fails.
@@ -47,7 +57,11 @@ impl ScheduleAck {
     /// [`Storage`](crate::ErrorKind::Storage) or [`Io`](crate::ErrorKind::Io) if the record may not be durable, and
     /// [`Closed`](crate::ErrorKind::Closed).
     pub fn wait(self) -> Result<ScheduledId> {
-        self.pending_write().map_or(Ok(()), PendingWrite::wait).map(|()| self.id)
+        let result = match &self.write {
+            Write::Local(write) => write.completion().wait(),
+            Write::Remote(reply) => reply.completion().wait(),
+        };
+        result.map(|()| self.id)
     }
 
     /// Blocks like [`wait`](ScheduleAck::wait), but for at most `timeout`. The calling thread does not perform the fsync.
@@ -58,13 +72,20 @@ impl ScheduleAck {
     ///
     /// The errors of [`wait`](ScheduleAck::wait), and [`Timeout`](crate::ErrorKind::Timeout) if `timeout` expires.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<ScheduledId> {
-        let result = self.pending_write().map_or(Some(Ok(())), |write| write.wait_timeout(timeout));
+        let result = match &self.write {
+            Write::Local(write) => write.completion().wait_timeout(timeout),
+            Write::Remote(reply) => reply.completion().wait_timeout(timeout),
+        };
         result.unwrap_or_else(|| Err(Error::not_acknowledged_within("the scheduled record", timeout))).map(|()| self.id)
     }
 
     /// Returns the result, or `None` if it is not known yet. The call does not block, and does not trigger an fsync.
     pub fn try_wait(&self) -> Option<Result<ScheduledId>> {
-        Some(self.pending_write().map_or(Some(Ok(())), Completion::try_get)?.map(|()| self.id))
+        let result = match &self.write {
+            Write::Local(write) => write.completion().try_get(),
+            Write::Remote(reply) => reply.completion().try_get(),
+        };
+        Some(result?.map(|()| self.id))
     }
 
     /// Discards the acknowledgement. The record stays scheduled, but you do not receive an error.
@@ -76,7 +97,10 @@ impl Future for ScheduleAck {
     type Output = Result<ScheduledId>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = self.write.as_mut().map_or(Poll::Ready(Ok(())), |write| Pin::new(write).poll(context));
+        let polled = match &mut self.write {
+            Write::Local(write) => Pin::new(write).poll(context),
+            Write::Remote(reply) => Pin::new(reply).poll(context),
+        };
         polled.map_ok(|()| self.id)
     }
 }

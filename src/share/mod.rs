@@ -63,5 +63,5 @@ pub(crate) use read_only::{StoredShareGroups, UnfinishedRecords, describe_all_st
 #[cfg(feature = "cron")]
 pub(crate) use retention::RetainedRecord;
 pub(crate) use settings::queue::read_dead_letter_topic;
-pub(crate) use settings::rules::JobLimits;
+pub(crate) use settings::rules::{JobLimits, retry_backoff};
 pub(crate) use wakeups::DeferredWakeups;

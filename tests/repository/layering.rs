@@ -46,7 +46,7 @@ const THREADS: &[&str] = &[
 const UNSAFE: &[&str] = &[
     "kafka/flush.rs",
     "kafka/headers.rs",
-    "kafka/share.rs",
+    "kafka/native.rs",
     "record/crc.rs",
     "sys/erased_error.rs",
     "sys/unix/barrier.rs",

@@ -42,7 +42,7 @@ pub(crate) struct Mirror {
     /// Exit when all existing records are replicated. The exit code is 1 if any were rejected and dead-lettered
     #[arg(long)]
     once: bool,
-    /// With --once: also translate the committed offsets of consumer groups to the target
+    /// With --once: also translate the committed offsets of consumer groups, and move only the unfinished jobs of queues
     #[arg(long, requires = "once")]
     groups: bool,
     /// A prefix for the topic names on the target

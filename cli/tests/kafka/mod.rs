@@ -26,6 +26,8 @@ pub(crate) struct Kafka {
     port: u16,
     /// The TCP relay through which all clients connect, if any.
     relay: Option<Relay>,
+    /// The settings of a broker that is one of several.
+    cluster_settings: Vec<String>,
 }
 
 fn script(arguments: &[&str]) -> Output {
@@ -44,15 +46,41 @@ impl Kafka {
         Self::start_with(|port| Some(Relay::to(port)))
     }
 
+    /// Starts `count` brokers, each of which is also a controller and has a replica of every partition.
+    pub(crate) fn start_cluster(count: usize) -> Option<Vec<Self>> {
+        let mut brokers = Vec::from_iter((0..count).map(|_| Self::prepare(|_| None)));
+        let voters = Vec::from_iter(
+            brokers.iter().enumerate().map(|(id, broker)| format!("{id}@127.0.0.1:{}", broker.port + 1)),
+        )
+        .join(",");
+        for (id, broker) in brokers.iter_mut().enumerate() {
+            broker.cluster_settings = vec![
+                format!("node.id={id}"),
+                format!("controller.quorum.voters={voters}"),
+                format!("default.replication.factor={count}"),
+                format!("offsets.topic.replication.factor={count}"),
+                format!("min.insync.replicas={}", count / 2 + 1),
+            ];
+        }
+        let have_started = std::thread::scope(|scope| {
+            let starts = Vec::from_iter(brokers.iter().map(|broker| scope.spawn(|| broker.start_process())));
+            starts.into_iter().all(|start| start.join().unwrap())
+        });
+        have_started.then_some(brokers)
+    }
+
     fn start_with(relay: fn(u16) -> Option<Relay>) -> Option<Self> {
+        Some(Self::prepare(relay)).filter(Self::start_process)
+    }
+
+    fn prepare(relay: fn(u16) -> Option<Relay>) -> Self {
         static NEXT: AtomicU16 = AtomicU16::new(0);
         // The controller uses the port after the broker's.
         let first = 20_000 + std::process::id() as u16 % 500 * 20;
         let port = std::iter::repeat_with(|| first + NEXT.fetch_add(2, Ordering::Relaxed))
             .find(|port| [*port, port + 1].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
         let port = port.unwrap();
-        let kafka = Kafka { dir: tempfile::tempdir().unwrap(), port, relay: relay(port) };
-        kafka.start_process().then_some(kafka)
+        Kafka { dir: tempfile::tempdir().unwrap(), port, relay: relay(port), cluster_settings: Vec::new() }
     }
 
     pub(crate) fn relay(&self) -> &Relay {
@@ -72,7 +100,8 @@ impl Kafka {
             "transaction.abort.timed.out.transaction.cleanup.interval.ms=1000",
             &advertised,
         ];
-        let started = script(&[&["start", &self.data(), &self.port.to_string()][..], &settings].concat());
+        let of_cluster = Vec::from_iter(self.cluster_settings.iter().map(String::as_str));
+        let started = script(&[&["start", &self.data(), &self.port.to_string()][..], &settings, &of_cluster].concat());
         if started.status.code() == Some(SKIPPED) {
             println!("{}", String::from_utf8_lossy(&started.stderr).trim());
             return false;

@@ -12,6 +12,8 @@
 
 mod cancel;
 mod delivery;
+#[cfg(feature = "kafka")]
+mod export;
 mod index;
 mod listing;
 mod lookup;

@@ -6,7 +6,7 @@ use rdkafka::config::ClientConfig;
 use uuid::Uuid;
 
 use super::reader::KafkaReader;
-use super::writer::KafkaWriter;
+use super::writer::{KafkaWriter, ProducerRole};
 #[cfg(doc)]
 use crate::broker::Broker;
 use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
@@ -16,6 +16,7 @@ use crate::kafka::admin::ClusterAdmin;
 use crate::kafka::failure::ClusterFailure;
 use crate::kafka::threads::{TimerThread, WorkerThread};
 use crate::producer::Producer;
+use crate::queue::QueueTopics;
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{TopicDescription, check_topic_name};
@@ -51,7 +52,7 @@ pub struct Cluster(Arc<ClusterConnection>);
 /// # drop(config);
 /// ```
 #[derive(Clone)]
-pub struct ClusterConfig(Vec<(String, String)>);
+pub struct ClusterConfig(pub(in crate::kafka) Vec<(String, String)>);
 
 /// The state shared by a `Cluster` and all of its producers and consumers.
 pub(super) struct ClusterConnection {
@@ -130,9 +131,16 @@ impl Cluster {
     ///
     /// The same as for [`Broker::producer`].
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer> {
+        self.producer_for(config, ProducerRole::Application)
+    }
+
+    pub(super) fn producer_for(&self, config: ProducerConfig, role: ProducerRole) -> Result<Producer> {
         config.check()?;
         self.0.check_open()?;
-        let writer = KafkaWriter::new(Arc::clone(&self.0), &config)?;
+        let is_for_queue = !matches!(role, ProducerRole::Application);
+        let writer = KafkaWriter::new(Arc::clone(&self.0), &config, role)?;
+        // librdkafka still batches, but the partitioner changes the partition after each job, so that all processes get work.
+        let config = if is_for_queue { config.batch_size(1) } else { config };
         Ok(Producer::for_remote_broker(config, Box::new(writer)))
     }
 
@@ -184,14 +192,19 @@ impl Cluster {
         Ok(TopicDescription::new(name.into(), Uuid::nil(), partitions, config))
     }
 
-    /// Deletes a topic, like [`Broker::delete_topic`]. The topic may remain visible for a short time.
+    /// Deletes a topic, like [`Broker::delete_topic`]. The topic may remain visible for a short time. The delayed jobs and
+    /// retries of a queue are deleted with its topic.
     ///
     /// # Errors
     ///
     /// The same as for [`topic`](Cluster::topic).
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.topic(name)?;
-        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)
+        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)?;
+        // A program that has no queues may lack the permission to look for this topic.
+        let retry = QueueTopics::of(name).retry;
+        let is_queue = matches!(self.0.admin.partition_count(&retry), Ok(Some(_)));
+        if is_queue { self.0.admin.delete_topic(&retry).map_err(ClusterFailure::into_error) } else { Ok(()) }
     }
 
     /// Closes the connection. Its producers then accept no more records, and its consumers and queues return

@@ -251,7 +251,9 @@ fn librdkafka_assignor_names(config: &ConsumerConfig) -> Result<String> {
 
 /// Converts partitions to a librdkafka list. Topic names are validated first, because librdkafka cannot represent every
 /// string.
-fn to_topic_partition_list<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Result<TopicPartitionList> {
+pub(super) fn to_topic_partition_list<'a>(
+    partitions: impl IntoIterator<Item = &'a TopicPartition>,
+) -> Result<TopicPartitionList> {
     let mut all = TopicPartitionList::new();
     for name in partitions {
         check_topic_name(name.topic())?;
@@ -260,7 +262,7 @@ fn to_topic_partition_list<'a>(partitions: impl IntoIterator<Item = &'a TopicPar
     Ok(all)
 }
 
-fn partition_offset_list<'a>(
+pub(super) fn partition_offset_list<'a>(
     partitions: impl IntoIterator<Item = &'a (TopicPartition, Offset)>,
 ) -> Result<TopicPartitionList> {
     let mut all = TopicPartitionList::new();
@@ -568,7 +570,7 @@ impl ConsumerTransport for KafkaReader {
 
 /// Returns `false` if the response has an error caused by a leader or coordinator change, so that the request should be
 /// retried.
-fn is_free_of_leader_change_errors(response: &KafkaResult<TopicPartitionList>) -> bool {
+pub(super) fn is_free_of_leader_change_errors(response: &KafkaResult<TopicPartitionList>) -> bool {
     match response {
         Ok(found) => !found.elements().iter().any(|part| part.error().as_ref().is_err_and(is_leader_change)),
         Err(error) => !is_leader_change(error),

@@ -11,7 +11,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer, ProducerContext, Pur
 
 use super::cluster::{ClusterConnection, ForwardedSetting, UnavailableSchemaStore, numeric_setting};
 use super::reader::commit_offset_list;
-use crate::client::{ProducerRecord, RecordMetadata};
+use crate::client::{OwnedRecord, ProducerRecord, RecordMetadata};
 use crate::clock::{Clock, SystemClock};
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
@@ -21,9 +21,11 @@ use crate::kafka::failure::{ClusterFailure, config_failure};
 use crate::kafka::flush::flush;
 use crate::kafka::threads::spawn_poll_loop;
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
+use crate::queue::{QueueTopics, delayed_record};
+use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, OnceLock, Ordering};
-use crate::types::{Durability, NO_TIMESTAMP, TopicPartition};
+use crate::types::{Durability, NO_TIMESTAMP, Timestamp, TopicPartition};
 use crate::wait::{Deadlines, OneShot};
 
 /// Producer settings passed to librdkafka. The ranges are those of its `CONFIGURATION.md`.
@@ -54,7 +56,19 @@ const TOPIC_LIMIT_EXCEEDED: &str =
 /// Timeout of each librdkafka flush call, after which the producer checks whether all records are delivered.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
+pub(super) enum ProducerRole {
+    Application,
+    /// The producer of a queue's handle, which can also schedule jobs for that queue.
+    Jobs {
+        topics: QueueTopics,
+        max_job_bytes: usize,
+    },
+    /// The producer of a queue's retries, dead letters and state.
+    Copies,
+}
+
 pub(super) struct KafkaWriter {
+    role: ProducerRole,
     client: Arc<BaseProducer<DeliveryContext>>,
     connection: Arc<ClusterConnection>,
     is_dropped: Arc<AtomicBool>,
@@ -157,9 +171,16 @@ impl ProducerContext for DeliveryContext {
 }
 
 impl KafkaWriter {
-    pub(super) fn new(connection: Arc<ClusterConnection>, config: &ProducerConfig) -> Result<Self> {
+    pub(super) fn new(connection: Arc<ClusterConnection>, config: &ProducerConfig, role: ProducerRole) -> Result<Self> {
         let max_request_size = config.get_max_request_size();
         let mut client = connection.client_config(&config.to_properties(), FORWARDED_SETTINGS);
+        if !matches!(role, ProducerRole::Application) {
+            client.set("allow.auto.create.topics", "false"); // a deleted topic would come back with the cluster's retention
+        }
+        if matches!(role, ProducerRole::Copies) {
+            // The original is given up once its copy is acknowledged, whatever the cluster's properties say.
+            client.remove("request.required.acks").remove("transactional.id").set("acks", "all");
+        }
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.
         let messages = (config.get_buffer_memory() / ESTIMATED_RECORD_BYTES).clamp(1000, 100_000_000);
@@ -212,7 +233,7 @@ impl KafkaWriter {
             own.poll(time);
         })?;
         let generations = Mutex::new(vec![InFlightCounter::default()]);
-        Ok(KafkaWriter { client, connection, is_dropped, in_flight_counters_by_flush: generations })
+        Ok(KafkaWriter { role, client, connection, is_dropped, in_flight_counters_by_flush: generations })
     }
 }
 
@@ -281,6 +302,15 @@ impl ProducerTransport for KafkaWriter {
                 let size = key_size.unwrap_or(0) + value_size.unwrap_or(0);
                 Err(self.client.context().on_record_failed(&TopicPartition::new(record.topic, partition), size, &error))
             }
+        }
+    }
+
+    fn delayed_job(&self, record: &ProducerRecord<'_>, at: Timestamp) -> Result<Option<(ScheduledId, OwnedRecord)>> {
+        match &self.role {
+            ProducerRole::Jobs { topics, max_job_bytes } if record.topic == &*topics.jobs => {
+                delayed_record(topics, *max_job_bytes, record, at).map(Some)
+            }
+            _ => Ok(None),
         }
     }
 

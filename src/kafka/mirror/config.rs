@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::broker::Engine;
 use crate::client::TopicPattern;
 use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::Tracker;
 use crate::kafka::admin::{REQUIRED_SETTINGS, check_addresses};
 use crate::sync::Arc;
 use crate::topic::{Topic, check_topic_name, is_internal};
@@ -34,6 +35,8 @@ pub struct MirrorConfig {
     pub(super) retain_until_mirrored: bool,
     pub(super) retry_timeout: Duration,
     pub(super) groups: bool,
+    /// Whether the current run moves the unfinished jobs of queues, instead of replicating their topics.
+    pub(super) moves_queues: bool,
 }
 
 impl MirrorConfig {
@@ -49,6 +52,7 @@ impl MirrorConfig {
             retain_until_mirrored: true,
             retry_timeout: Duration::from_secs(30),
             groups: false,
+            moves_queues: false,
         }
     }
 
@@ -122,7 +126,7 @@ impl MirrorConfig {
 
     /// Sets whether [`run_once`](super::Mirror::run_once) also translates committed offsets, so that each consumer
     /// group resumes on the target with the same unread records. In compacted topics, groups restart at the beginning.
-    /// The default is `false`.
+    /// Of a job queue, it then moves only the [unfinished jobs](crate::manual::cluster#migrating). The default is `false`.
     ///
     /// The run fails if a group has members on the cluster, or if its unread records differ between source and target.
     /// A group that is already further ahead on the target is not changed. With `true`, the mirror deletes no local
@@ -156,6 +160,26 @@ impl MirrorConfig {
     /// Returns the local topics to replicate. Dead-letter topics are excluded, because their rejected records would be
     /// sent again.
     pub(super) fn local_topics(&self, engine: &Engine) -> Result<Vec<Arc<Topic>>> {
+        let mut topics = self.matching_topics(engine)?;
+        if self.moves_queues {
+            // `local_queues` reports the error.
+            topics.retain(|topic| matches!(engine.jobs.tracker_of_topic(topic.name()), Ok(None)));
+        }
+        Ok(topics)
+    }
+
+    /// Returns the local queues whose names match.
+    pub(super) fn local_queues(&self, engine: &Engine) -> Result<Vec<Arc<Tracker>>> {
+        let mut queues = Vec::new();
+        for topic in self.matching_topics(engine)? {
+            queues.extend(
+                engine.jobs.tracker_of_topic(topic.name())?.filter(|queue| queue.name()[..] == topic.name()[..]),
+            );
+        }
+        Ok(queues)
+    }
+
+    fn matching_topics(&self, engine: &Engine) -> Result<Vec<Arc<Topic>>> {
         let is_replicated = self.topic_filter()?;
         Ok(engine.topics.all().into_iter().filter(|topic| is_replicated(topic.name())).collect())
     }

@@ -163,6 +163,9 @@ pub(super) fn translate_group_offsets_from_cluster(
     config: &MirrorConfig,
     inbound: &InboundSession<'_>,
 ) -> ClusterResult<GroupOffsetTranslationSummary> {
+    if inbound.partitions().next().is_none() {
+        return Ok(GroupOffsetTranslationSummary::default());
+    }
     let cluster = &inbound.cluster;
     let groups = cluster.consumer.fetch_group_list(None, REQUEST_TIMEOUT);
     let groups = groups.map_err(|error| cluster.classify_error("list groups", &error))?;

@@ -26,6 +26,7 @@ use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
 use crate::kafka::headers::headers_of;
 use crate::kafka::threads::retry_until;
 use crate::log::Records;
+use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
@@ -43,6 +44,8 @@ const LINGER: Duration = Duration::from_millis(200);
 /// A session that copies topics from a cluster.
 pub(super) struct InboundSession<'a> {
     engine: &'a Engine,
+    /// The matching queues of a migration. Their topics are not copied.
+    pub(super) queues: Vec<String>,
     config: &'a MirrorConfig,
     /// The local group in which the mirror commits its checkpoints.
     group: String,
@@ -83,7 +86,15 @@ struct BufferedRecord {
 impl<'a> InboundSession<'a> {
     pub(super) fn open(engine: &'a Engine, config: &'a MirrorConfig, id: &str) -> ClusterResult<Self> {
         let (cluster, group) = (ClusterAdmin::connect(&config.properties)?, format!("{MIRROR_PREFIX}{id}"));
-        Ok(InboundSession { engine, config, group, cluster, copies: HashMap::new(), offsets_deleted_before_copy: 0 })
+        Ok(InboundSession {
+            engine,
+            config,
+            group,
+            cluster,
+            copies: HashMap::new(),
+            queues: Vec::new(),
+            offsets_deleted_before_copy: 0,
+        })
     }
 
     /// Starts copying new topics and partitions that match the pattern. Returns whether there were any.
@@ -99,12 +110,18 @@ impl<'a> InboundSession<'a> {
                 true,
             )));
         }
+        self.queues.clear();
         let mut has_new = false;
         for (name, &count) in &found {
             let name = name.as_str();
-            let is_internal = name.starts_with("__") || name.starts_with(MIRROR_PREFIX);
+            let is_internal =
+                name.starts_with("__") || name.starts_with(MIRROR_PREFIX) || QueueTopics::is_reserved(name);
             let is_known = |number| self.copies.contains_key(&TopicPartition::new(name, number));
             if is_internal || !pattern.matches(name) || (0..count).all(is_known) {
+                continue;
+            }
+            if self.config.moves_queues && found.contains_key(&*QueueTopics::of(name).retry) {
+                self.queues.push(name.to_owned());
                 continue;
             }
             let local = self.local_topic(name, count)?;

@@ -12,6 +12,8 @@ mod backlog;
 mod config;
 mod groups;
 mod inbound;
+mod queues_from_cluster;
+mod queues_to_cluster;
 mod rejected;
 mod retention;
 mod runner;

@@ -7,6 +7,8 @@ use super::backlog::{ReplicationBacklog, timestamp_at};
 use super::config::MirrorConfig;
 use super::groups;
 use super::inbound::InboundSession;
+use super::queues_from_cluster::move_queues_from_cluster;
+use super::queues_to_cluster::move_queues_to_cluster;
 use super::rejected::{RejectionTracker, write_dead_letter};
 use super::retention;
 use super::session::OutboundSession;
@@ -313,7 +315,8 @@ impl Mirror {
 
     /// Runs one session that replicates local records to the cluster.
     fn run_outbound_session(&self, mode: RunMode, rejections: &mut RejectionTracker) -> ClusterResult<()> {
-        self.refresh_topics()?;
+        let config = self.config_for(mode);
+        self.refresh_topics(&config)?;
         self.measure_backlog();
         let should_continue = |_| self.should_continue();
         let (mut session, checkpoints) =
@@ -323,7 +326,7 @@ impl Mirror {
         let mut next_maintenance = self.now();
         while self.should_continue() {
             if next_maintenance <= self.now() {
-                self.run_maintenance(&session, &mut source, rejections)?;
+                self.run_maintenance(&config, &session, &mut source, rejections)?;
                 next_maintenance = self.now() + MAINTENANCE_INTERVAL;
             }
             if mode == RunMode::Once && source.are_all_partitions_blocked_or_finished() {
@@ -344,11 +347,16 @@ impl Mirror {
             let is_transient = error.is_retriable() || matches!(error.kind(), ErrorKind::Io { .. });
             return Err(if is_transient { ClusterFailure::Transient(error) } else { ClusterFailure::Permanent(error) });
         }
+        drop(session);
+        if config.moves_queues {
+            let queues = move_queues_to_cluster(&self.engine, &config, &self.id, &|count| self.on_jobs_moved(count));
+            let queues = queues.map_err(ClusterFailure::of)?;
+            self.update_stats(|stats| stats.topics += queues);
+        }
         if self.config.groups && !source.partitions.is_empty() {
             // Translating group offsets reads the replicated records from the cluster, but a committed transaction
             // becomes visible only after a short delay. Open a new session, because opening waits until earlier
             // transactions are visible.
-            drop(session);
             let (mut fresh_session, _) =
                 OutboundSession::open(&self.config, &self.id, rejections.max_batch_bytes, should_continue)?;
             let groups =
@@ -361,13 +369,26 @@ impl Mirror {
         Ok(())
     }
 
+    fn config_for(&self, mode: RunMode) -> MirrorConfig {
+        MirrorConfig { moves_queues: self.config.groups && mode == RunMode::Once, ..self.config.clone() }
+    }
+
+    /// Counts migrated jobs, and returns whether to continue.
+    fn on_jobs_moved(&self, count: u64) -> bool {
+        if 0 < count {
+            self.mark_progress();
+            self.update_stats(|stats| stats.handed_over += count);
+        }
+        self.should_continue()
+    }
+
     fn manages_retention(&self) -> bool {
         self.config.retain_until_mirrored && !self.config.groups
     }
 
     /// Picks up new local topics and protects their records from retention and from other mirrors. This needs no
     /// connection to the cluster.
-    fn refresh_topics(&self) -> ClusterResult<()> {
+    fn refresh_topics(&self, config: &MirrorConfig) -> ClusterResult<()> {
         if self.manages_retention() {
             // Only log a failure to disable retention. The topic may just have been deleted, or the disk may be full,
             // in which case the mirror must keep running to free space.
@@ -376,7 +397,7 @@ impl Mirror {
                 .unwrap_or_else(|error| tracing::warn!("the mirror could not suspend a topic's retention: {error}"));
         }
         let mut backlog = self.backlog.lock();
-        backlog.refresh_topics(&self.engine, &self.config).map_err(ClusterFailure::Permanent)?;
+        backlog.refresh_topics(&self.engine, config).map_err(ClusterFailure::Permanent)?;
         backlog.commit(&self.engine, &self.config);
         Ok(())
     }
@@ -394,12 +415,13 @@ impl Mirror {
     /// blocked partitions.
     fn run_maintenance(
         &self,
+        config: &MirrorConfig,
         session: &OutboundSession,
         source: &mut MirrorSource,
         rejections: &mut RejectionTracker,
     ) -> ClusterResult<()> {
-        self.refresh_topics()?;
-        source.refresh_topics(&self.engine, &self.config, session.cluster(), &self.backlog.lock())?;
+        self.refresh_topics(config)?;
+        source.refresh_topics(&self.engine, config, session.cluster(), &self.backlog.lock())?;
         if source.max_batch_bytes < rejections.max_batch_bytes {
             rejections.max_batch_bytes = source.max_batch_bytes;
             return Err(ClusterFailure::Rejected(Vec::new())); // restart the session with smaller batches
@@ -443,7 +465,8 @@ impl Mirror {
 
     /// Runs one session that copies topics from the cluster.
     fn run_inbound_session(&self, mode: RunMode) -> ClusterResult<()> {
-        let mut inbound = InboundSession::open(&self.engine, &self.config, &self.id)?;
+        let config = self.config_for(mode);
+        let mut inbound = InboundSession::open(&self.engine, &config, &self.id)?;
         let stored = |count| {
             if 0 < count {
                 self.mark_progress();
@@ -491,6 +514,11 @@ impl Mirror {
             return Err(ClusterFailure::Permanent(error));
         }
         if mode == RunMode::Once && self.config.groups && self.should_continue() {
+            move_queues_from_cluster(&self.engine, &config, &self.id, &inbound.queues, &|count| {
+                self.on_jobs_moved(count)
+            })
+            .map_err(ClusterFailure::of)?;
+            self.update_stats(|stats| stats.topics += inbound.queues.len() as u64);
             let groups = groups::translate_group_offsets_from_cluster(&self.engine, &self.config, &inbound)?;
             self.update_stats(|stats| {
                 (stats.groups, stats.groups_ahead) =

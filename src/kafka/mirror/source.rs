@@ -230,8 +230,7 @@ impl MirrorSource {
         topic_id: [u8; 16],
         backlog: &ReplicationBacklog,
     ) -> Result<()> {
-        let topic: String = topic_id.iter().map(|byte| format!("{byte:02x}")).collect();
-        let key = format!("{topic}-{}", partition.name().partition());
+        let key = checkpoint_key(topic_id, partition.name().partition());
         let stored = self.checkpoints.get(&key).map(|text| parse_checkpoint(text));
         let (checkpoint, last) = stored.unwrap_or((0, None));
         let (start, end) = (partition.log_start()?, partition.log_end()?);
@@ -400,6 +399,10 @@ impl MirrorSource {
             .values()
             .all(|part| part.blocking_error.is_some() || part.stop_offset <= part.replicated_end_offset)
     }
+}
+
+pub(super) fn checkpoint_key(topic_id: [u8; 16], partition: i32) -> String {
+    format!("{:032x}-{partition}", u128::from_be_bytes(topic_id))
 }
 
 /// Parses a checkpoint: `<next offset> <offset of the last record> <its checksum>`. The last two fields are absent if

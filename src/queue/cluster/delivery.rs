@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::job::{Job, unsupported};
-use super::member::Outcome;
+use super::held::{Attempt, Outcome};
+use super::job::unsupported;
 use super::pool::{ClusterPool, JobNumber};
 use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::JobId;
@@ -11,7 +11,7 @@ use crate::queue::end::End;
 use crate::queue::job_record::JobRecord;
 use crate::queue::source::{Lease, Pool, reason_for_drop};
 use crate::share::{DeliveryStanding, Priority, ShareAck};
-use crate::sync::Arc;
+use crate::sync::{Arc, Mutex};
 use crate::wait::Reply;
 
 #[derive(Debug)]
@@ -25,16 +25,21 @@ pub(in crate::queue) struct ClusterDelivery {
 struct ClusterLease {
     pool: Arc<ClusterPool>,
     number: JobNumber,
-    job: Arc<Job>,
-    deadline: Instant,
+    attempt: Arc<Attempt>,
+    deadline: Mutex<Instant>,
     /// Whether dropping the delivery returns the job without using an attempt, instead of failing it.
     is_released_on_drop: bool,
 }
 
 impl ClusterDelivery {
-    pub(super) fn new(pool: Arc<ClusterPool>, number: JobNumber, job: Arc<Job>, deadline: Instant) -> Result<Self> {
-        let lease = ClusterLease { pool, number, job, deadline, is_released_on_drop: false };
-        Ok(ClusterDelivery { record: JobRecord::from_consumed(&lease.job.record)?, lease })
+    pub(super) fn new(
+        pool: Arc<ClusterPool>,
+        number: JobNumber,
+        attempt: Arc<Attempt>,
+        deadline: Instant,
+    ) -> Result<Self> {
+        let lease = ClusterLease { pool, number, attempt, deadline: Mutex::new(deadline), is_released_on_drop: false };
+        Ok(ClusterDelivery { record: JobRecord::from_consumed(&lease.attempt.job.content.record)?, lease })
     }
 
     pub(in crate::queue) fn record(&self) -> &JobRecord {
@@ -51,19 +56,12 @@ impl ClusterDelivery {
 
     /// Ends the job. The acknowledgement resolves once the cluster has stored the outcome.
     pub(in crate::queue) fn end(self, end: End) -> ShareAck {
-        let (outcome, refusal) = match end {
-            End::Accept => (Outcome::Done, None),
-            End::Fail(reason) => (Outcome::Failed(reason), None),
-            End::Reject(reason) => (Outcome::Rejected(reason), None),
-            End::Postpone(delay) if delay.is_zero() || self.lease.pool.gate().is_closing() => (Outcome::Returned, None),
-            // Without the delay, a job that used no attempt would run in a tight loop.
-            End::Postpone(_) => {
-                let error = unsupported("postponing a job, so the attempt has failed");
-                (Outcome::Failed(error.to_string()), Some(error))
-            }
-        };
-        let reply = self.lease.end(outcome);
-        ShareAck::from_reply(refusal.map_or(reply, |error| Reply::ready(Err(error))))
+        ShareAck::from_reply(self.lease.end(match end {
+            End::Accept => Outcome::Done,
+            End::Fail(reason) => Outcome::Failed(reason),
+            End::Reject(reason) => Outcome::Rejected(reason),
+            End::Postpone(delay) => Outcome::Postponed(delay),
+        }))
     }
 }
 
@@ -72,8 +70,11 @@ impl ClusterLease {
         if let Outcome::Failed(reason) | Outcome::Rejected(reason) = &outcome {
             self.log_failure(reason);
         }
-        let lost = || Error::new(ErrorKind::InvalidRecordState { offset: self.job.record.offset });
-        self.pool.end(self.number, outcome).unwrap_or_else(|| Reply::ready(Err(lost())))
+        self.pool.end(self.number, outcome).unwrap_or_else(|| Reply::ready(Err(self.lost())))
+    }
+
+    fn lost(&self) -> Error {
+        Error::new(ErrorKind::InvalidRecordState { offset: self.attempt.job.content.record.offset })
     }
 }
 
@@ -83,7 +84,7 @@ impl Lease for ClusterLease {
     }
 
     fn id(&self) -> JobId {
-        self.job.id
+        self.attempt.job.content.id
     }
 
     fn priority(&self) -> Priority {
@@ -91,7 +92,7 @@ impl Lease for ClusterLease {
     }
 
     fn delivery_count(&self) -> i16 {
-        self.job.used_attempts.saturating_add(1)
+        self.attempt.number
     }
 
     fn set_progress(&self, _: String) -> Result<()> {
@@ -105,11 +106,12 @@ impl Lease for ClusterLease {
     fn set_result(&self, _: Vec<u8>) {} // `max_result_bytes` has refused it
 
     fn renew(&self) -> Result<()> {
-        Err(unsupported("renewing the lock of a job"))
+        *self.deadline.lock() = self.pool.renew(self.number).ok_or_else(|| self.lost())?;
+        Ok(())
     }
 
     fn deadline(&self) -> Instant {
-        self.deadline
+        *self.deadline.lock()
     }
 
     fn standing(&self) -> DeliveryStanding {

@@ -1,41 +1,58 @@
-//! A job on a cluster, and the records that continue it: its copy in the queue, and its dead letter.
+//! A job on a cluster, and the records that continue it: its copies and its dead letter.
 //!
-//! A copy has the key, value, timestamp and headers of its original, and then two headers that handlers do not see: the job's
-//! id, and the number of attempts that it has used. Both are ASCII text.
+//! A copy has the key, value and headers of its job, and further headers that handlers do not see. Their values are ASCII text.
 
 use uuid::Uuid;
 
-use super::transport::FetchedRecord;
+use super::delay::class_for;
+use super::topics::QueueTopics;
+use crate::client::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind, Result};
 use crate::jobs::{JobId, QueueTag};
+use crate::schedule::ScheduledId;
 use crate::share::{
     DEAD_LETTER_JOB_ID_HEADER, DEAD_LETTER_PREFIX, EMPTY_ORIGINAL_RECORD_HEADER, JobLocation, Priority,
 };
+use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp, TopicPartition};
 
 const ID_HEADER: &str = "__retry.id";
+/// The number of attempts that the job has used. A scheduled job that has never run lacks this header.
 const ATTEMPTS_HEADER: &str = "__retry.attempts";
+const DUE_HEADER: &str = "__retry.due";
+/// The timestamp of the job. That of a record in the retry topic is the start of its stay.
+const TIMESTAMP_HEADER: &str = "__retry.timestamp";
 
 /// The longest reason in a dead letter, in bytes.
 const REASON_BYTES_MAX: usize = 4096;
 
-#[derive(Debug)]
-pub(super) struct Job {
-    /// The record without the headers of a copy.
-    pub(super) record: ConsumedRecord,
-    pub(super) id: JobId,
-    /// The attempts that have failed or were interrupted before this delivery.
-    pub(super) used_attempts: i16,
-    is_readable: bool,
+/// An upper bound for what a batch and the headers of a copy add to a job, in bytes.
+const COPY_OVERHEAD_BYTES: usize = 256;
+
+/// An unfinished job, independent of where it is stored.
+#[derive(Clone, Debug)]
+pub(crate) struct PortableJob {
+    /// The record as a handler sees it.
+    pub(crate) record: ConsumedRecord,
+    pub(crate) id: JobId,
+    /// The attempts that the job has used, or `None` if it was never delivered.
+    pub(crate) used_attempts: Option<i16>,
+    pub(crate) due_at: Option<Timestamp>,
+}
+
+fn tag_of(queue: &str) -> QueueTag {
+    QueueTag::of(Uuid::from_fields(crc32fast::hash(queue.as_bytes()), 0, 0, &[0; 8]))
 }
 
 /// Returns the id of the job that was first stored at this position.
 pub(in crate::queue) fn job_id_of(partition: &TopicPartition, offset: Offset, timestamp: Timestamp) -> JobId {
-    // librdkafka does not report a topic's id.
-    let name_hash = crc32fast::hash(partition.topic().as_bytes());
-    let queue = QueueTag::of(Uuid::from_fields(name_hash, 0, 0, &[0; 8]));
-    JobId::at(queue, JobLocation { priority: Priority::Normal, partition: partition.partition(), offset }, timestamp)
+    let location = JobLocation { priority: Priority::Normal, partition: partition.partition(), offset };
+    JobId::at(tag_of(partition.topic()), location, timestamp)
+}
+
+pub(in crate::queue) fn scheduled_job_id_of(queue: &str, id: ScheduledId) -> JobId {
+    JobId::scheduled(tag_of(queue), id)
 }
 
 /// Returns the error for a feature that Kafka cannot provide.
@@ -45,47 +62,139 @@ pub(in crate::queue) fn unsupported(feature: &str) -> Error {
     ))
 }
 
-impl Job {
-    pub(super) fn new(fetched: FetchedRecord) -> Self {
-        let FetchedRecord { mut record, delivery_count, corruption } = fetched;
+/// Returns the id and the record of a new job that is due at `at`.
+pub(crate) fn delayed_record(
+    topics: &QueueTopics,
+    max_job_bytes: usize,
+    job: &ProducerRecord<'_>,
+    at: Timestamp,
+) -> Result<(ScheduledId, OwnedRecord)> {
+    if at < 0 {
+        return Err(Error::illegal_argument(format!("cannot schedule a job for the negative time {at}")));
+    }
+    // The id is needed before the record has an offset, so it gets 48 random bits instead.
+    let [slot, a, b, c, d, e, ..] = Uuid::new_v4().into_bytes();
+    let scheduled = ScheduledId::new(at, slot.into(), Offset::from_be_bytes([0, 0, 0, a, b, c, d, e]));
+    let OwnedRecord { key, value, mut headers, .. } = OwnedRecord::from(job);
+    headers.retain(|(name, _)| !is_own_header(name));
+    let partition = TopicPartition::new(Arc::clone(&topics.jobs), 0);
+    let record = ConsumedRecord { partition, offset: 0, timestamp: at, key, value, headers };
+    let job =
+        PortableJob { record, id: scheduled_job_id_of(&topics.jobs, scheduled), used_attempts: None, due_at: Some(at) };
+    if max_job_bytes < job.size() {
+        return Err(Error::new(ErrorKind::RecordTooLarge { size: job.size(), limit: max_job_bytes }));
+    }
+    Ok((scheduled, job.copy(topics, None, at)))
+}
+
+/// Returns a record that is no job, and only shows that the retry topic accepts writes.
+pub(super) fn probe_record(topics: &QueueTopics) -> OwnedRecord {
+    OwnedRecord::from(&ProducerRecord::new(&topics.retry, "").partition(0))
+}
+
+pub(super) fn is_probe(topics: &QueueTopics, record: &ConsumedRecord) -> bool {
+    record.headers.is_empty() && topics.is_retry(&record.partition)
+}
+
+fn is_own_header(name: &str) -> bool {
+    [ID_HEADER, ATTEMPTS_HEADER, DUE_HEADER, TIMESTAMP_HEADER].contains(&name)
+}
+
+fn add_header(record: &mut OwnedRecord, name: impl Into<String>, value: impl ToString) {
+    record.headers.push((name.into(), Some(value.to_string().into_bytes())));
+}
+
+impl PortableJob {
+    /// Decodes a record of the queue's topic or of its retry topic. Any producer can write to them, so invalid headers are ignored.
+    pub(super) fn decode(topics: &QueueTopics, mut record: ConsumedRecord) -> Self {
         let header = |name: &str| record.headers.iter().rfind(|(key, _)| key == name)?.1.as_deref();
+        let number = |name: &str| str::from_utf8(header(name)?).ok()?.parse::<i64>().ok();
         let id = header(ID_HEADER).and_then(JobId::parse);
         let id = id.unwrap_or_else(|| job_id_of(&record.partition, record.offset, record.timestamp));
-        let attempts = header(ATTEMPTS_HEADER).and_then(|text| str::from_utf8(text).ok()?.parse::<i16>().ok());
-        let used_attempts = attempts.unwrap_or(0).max(0).saturating_add(delivery_count.max(1) - 1);
-        record.headers.retain(|(key, _)| key != ID_HEADER && key != ATTEMPTS_HEADER);
-        Job { record, id, used_attempts, is_readable: corruption.is_none() }
+        let used_attempts = number(ATTEMPTS_HEADER).and_then(|count| i16::try_from(count.max(0)).ok());
+        let due_at = number(DUE_HEADER).filter(|_| topics.is_retry(&record.partition));
+        if due_at.is_some() {
+            let (partition, offset) =
+                id.first_location().map_or((0, record.offset), |first| (first.partition, first.offset));
+            record.timestamp = number(TIMESTAMP_HEADER).unwrap_or(record.timestamp).max(-1);
+            (record.partition, record.offset) = (TopicPartition::new(Arc::clone(&topics.jobs), partition), offset);
+        }
+        record.headers.retain(|(name, _)| !is_own_header(name));
+        PortableJob { record, id, used_attempts, due_at }
     }
 
-    /// Returns the record that puts the job back into its queue.
-    pub(super) fn copy(&self, used_attempts: i16) -> ConsumedRecord {
-        let mut copy = self.record.clone();
-        let added = [(ID_HEADER, self.id.to_string()), (ATTEMPTS_HEADER, used_attempts.to_string())];
-        copy.headers.extend(added.map(|(name, value)| (name.to_owned(), Some(value.into_bytes()))));
-        copy
+    /// Returns an upper bound for the size of the key, the value and the headers, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers = self.record.headers.iter().map(|(name, value)| name.len() + len(value) + 10);
+        len(&self.record.key) + len(&self.record.value) + headers.sum::<usize>()
+    }
+
+    /// Returns whether the job has not entered the queue yet, unlike one that waits for a retry.
+    pub(super) fn is_scheduled_after(&self, now: Timestamp) -> bool {
+        self.used_attempts.is_none() && Some(now) < self.due_at
+    }
+
+    fn with_id(&self, topic: &str, used_attempts: Option<i16>) -> OwnedRecord {
+        let mut record = OwnedRecord::from(&ProducerRecord::forward(topic, &self.record));
+        add_header(&mut record, ID_HEADER, self.id);
+        if let Some(count) = used_attempts {
+            add_header(&mut record, ATTEMPTS_HEADER, count);
+        }
+        record
+    }
+
+    /// Returns the record in the retry topic that continues the job at `due_at`.
+    pub(super) fn copy(&self, topics: &QueueTopics, used_attempts: Option<i16>, due_at: Timestamp) -> OwnedRecord {
+        let (mut copy, now) = (self.with_id(&topics.retry, used_attempts), SystemClock.now());
+        add_header(&mut copy, DUE_HEADER, due_at);
+        add_header(&mut copy, TIMESTAMP_HEADER, self.record.timestamp);
+        OwnedRecord { partition: Some(class_for(due_at.saturating_sub(now))), timestamp: Some(now), ..copy }
+    }
+
+    /// Returns the record that brings a migrated or redriven job into a queue whose topic takes `max_job_bytes`.
+    pub(crate) fn arrival(&self, topics: &QueueTopics, max_job_bytes: usize) -> OwnedRecord {
+        match self.due_at {
+            None if self.size() + COPY_OVERHEAD_BYTES <= max_job_bytes => {
+                self.with_id(&topics.jobs, self.used_attempts)
+            }
+            due_at => self.copy(topics, self.used_attempts, due_at.unwrap_or_else(|| SystemClock.now())),
+        }
     }
 
     /// Returns the job's dead letter, with the headers that a local broker writes.
-    pub(super) fn dead_letter(&self, used_attempts: i16, reason: &str) -> ConsumedRecord {
-        let mut letter = ConsumedRecord { timestamp: SystemClock.now(), ..self.record.clone() };
-        let is_empty = self.is_readable && letter.key.is_none() && letter.value.is_none();
-        let reason_len = (0..=REASON_BYTES_MAX.min(reason.len())).rfind(|len| reason.is_char_boundary(*len));
-        let origin = [
-            ("topic", self.record.partition.topic().to_owned()),
-            ("partition", self.record.partition.partition().to_string()),
-            ("offset", self.record.offset.to_string()),
-            ("group", self.record.partition.topic().to_owned()),
-            ("delivery.count", used_attempts.to_string()),
-            ("message", reason.get(..reason_len.unwrap_or(0)).unwrap_or_default().to_owned()),
-            ("timestamp", self.record.timestamp.to_string()),
-        ];
-        let added = origin.into_iter().map(|(name, value)| (format!("{DEAD_LETTER_PREFIX}errors.{name}"), value));
-        let added = added.chain(self.is_readable.then(|| (DEAD_LETTER_JOB_ID_HEADER.to_owned(), self.id.to_string())));
-        let added = added.chain(is_empty.then(|| (EMPTY_ORIGINAL_RECORD_HEADER.to_owned(), "true".to_owned())));
-        letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
-        letter.headers.extend(added.map(|(name, value)| (name, Some(value.into_bytes()))));
+    pub(super) fn dead_letter(&self, queue: &str, topic: &str, used_attempts: i16, reason: &str) -> OwnedRecord {
+        let mut letter = dead_letter_of(&self.record, queue, topic, used_attempts, reason);
+        add_header(&mut letter, DEAD_LETTER_JOB_ID_HEADER, self.id);
+        if letter.key.is_none() && letter.value.is_none() {
+            add_header(&mut letter, EMPTY_ORIGINAL_RECORD_HEADER, true);
+        }
         letter
     }
+}
+
+/// Returns the empty dead letter for a record of which only the position is known.
+pub(super) fn dead_letter_of_corrupt(record: &ConsumedRecord, queue: &str, topic: &str, reason: &str) -> OwnedRecord {
+    dead_letter_of(record, queue, topic, 0, &format!("the record cannot be read: {reason}"))
+}
+
+fn dead_letter_of(record: &ConsumedRecord, queue: &str, topic: &str, used_attempts: i16, reason: &str) -> OwnedRecord {
+    let mut letter = OwnedRecord { timestamp: None, ..OwnedRecord::from(&ProducerRecord::forward(topic, record)) };
+    let reason_len = (0..=REASON_BYTES_MAX.min(reason.len())).rfind(|len| reason.is_char_boundary(*len));
+    let origin = [
+        ("topic", record.partition.topic().to_owned()),
+        ("partition", record.partition.partition().to_string()),
+        ("offset", record.offset.to_string()),
+        ("group", queue.to_owned()),
+        ("delivery.count", used_attempts.to_string()),
+        ("message", reason.get(..reason_len.unwrap_or(0)).unwrap_or_default().to_owned()),
+        ("timestamp", record.timestamp.to_string()),
+    ];
+    letter.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+    for (name, value) in origin {
+        add_header(&mut letter, format!("{DEAD_LETTER_PREFIX}errors.{name}"), value);
+    }
+    letter
 }
 
 #[cfg(test)]
@@ -93,34 +202,37 @@ mod tests {
     use super::*;
     use crate::queue::DeadLetter;
 
-    fn fetch(record: ConsumedRecord, offset: Offset, delivery_count: i16) -> Job {
-        Job::new(FetchedRecord { record: ConsumedRecord { offset, ..record }, delivery_count, corruption: None })
+    fn stored(OwnedRecord { topic, partition, timestamp, key, value, headers, .. }: OwnedRecord) -> ConsumedRecord {
+        let partition = TopicPartition::new(topic, partition.unwrap_or(0));
+        ConsumedRecord { partition, offset: 90, timestamp: timestamp.unwrap_or(0), key, value, headers }
     }
 
-    fn record_with_header(name: &str, value: &[u8]) -> ConsumedRecord {
+    fn job_with_header(name: &str, value: &[u8]) -> PortableJob {
         let headers = vec![(name.to_owned(), Some(value.to_vec()))];
-        ConsumedRecord { headers, timestamp: 5, ..ConsumedRecord::new(TopicPartition::new("mails", 0), 0) }
+        let record =
+            ConsumedRecord { headers, timestamp: 5, ..ConsumedRecord::new(TopicPartition::new("mails", 3), 7) };
+        PortableJob::decode(&QueueTopics::of("mails"), record)
     }
 
     #[test]
-    fn copy_keeps_the_id_and_adds_interrupted_deliveries_to_its_attempts() {
-        let original = fetch(record_with_header("trace", b"1"), 7, 1);
-        let copy = fetch(original.copy(2), 90, 3);
-        assert_eq!((original.used_attempts, copy.used_attempts), (0, 4));
-        assert_eq!((copy.id, &copy.record.headers), (original.id, &original.record.headers));
+    fn copy_looks_like_its_original_to_a_handler() {
+        let (topics, original) = (QueueTopics::of("mails"), job_with_header("trace", b"1"));
+        let copy = PortableJob::decode(&topics, stored(original.copy(&topics, Some(2), 99)));
+        assert_eq!((original.used_attempts, copy.used_attempts, copy.due_at), (None, Some(2), Some(99)));
+        assert_eq!((copy.id, copy.record), (original.id, original.record));
     }
 
     #[test]
-    fn invalid_attempts_header_counts_as_zero_and_a_large_one_saturates() {
-        for (text, expected) in [(&b"-3"[..], 1), (b"\xff", 1), (b"", 1), (b"99999", 1), (b"32767", i16::MAX)] {
-            assert_eq!(fetch(record_with_header(ATTEMPTS_HEADER, text), 0, 2).used_attempts, expected);
+    fn invalid_attempts_header_counts_as_zero() {
+        for (text, expected) in [(&b"-3"[..], 0), (b"\xff", 0), (b"", 0), (b"99999", 0), (b"32767", i16::MAX)] {
+            assert_eq!(job_with_header(ATTEMPTS_HEADER, text).used_attempts.unwrap_or(0), expected);
         }
     }
 
     #[test]
     fn dead_letter_parses_like_a_local_one() {
-        let job = fetch(record_with_header("__dlq.errors.message", b"older"), 7, 1);
-        let letter = DeadLetter::new(job.dead_letter(3, &"€".repeat(2000))).unwrap();
+        let job = job_with_header("__dlq.errors.message", b"older");
+        let letter = DeadLetter::new(stored(job.dead_letter("mails", "dlq.mails", 3, &"€".repeat(2000)))).unwrap();
         assert_eq!((letter.offset, letter.timestamp, letter.delivery_count), (7, 5, 3));
         assert_eq!((letter.job_id(), letter.message), (Some(job.id), "€".repeat(1365)));
     }

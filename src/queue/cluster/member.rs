@@ -1,185 +1,222 @@
-//! The thread of one member of the share group. It fetches jobs, and stores their outcomes.
+//! The thread of a handle's workers. Each turn stores the outcomes of their last jobs, and claims their next ones.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::job::Job;
-use super::pool::{MemberNumber, MemberStep, PoolCore};
-use super::transport::{FetchedRecord, ShareClient};
-use crate::client::ProducerRecord;
+use super::assignment::Assignment;
+use super::held::{Ending, HeldJobs, Outcome};
+use super::pool::{Demand, PoolCore};
+use super::session::{Session, SessionEvent};
+use super::state::{Report, StateChange};
+use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{ErrorKind, Result};
-use crate::producer::Ack;
+use crate::error::{Error, Result};
 use crate::sync::Arc;
-use crate::wait::{OneShot, Waiter};
+use crate::wait::{Completion, OneShot, Waiter};
 
-/// How long a poll waits. Nothing can interrupt it, so this is also how long a close waits for a fetching member.
-const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest time between two turns. It bounds how late due times, timeouts and the starts of handlers are noticed.
+pub(super) const TICK: Duration = Duration::from_millis(50);
 
-/// The delay before a member tries again to store a copy or a dead letter.
-const STORE_BACKOFF: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+const ERROR_BACKOFF: Duration = Duration::from_millis(200);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How a delivery has ended.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Done,
-    /// The attempt has failed for this reason.
-    Failed(String),
-    Rejected(String),
-    /// The job goes back to the queue without using an attempt.
-    Returned,
-    /// Kafka has delivered the record before, and no outcome has arrived.
-    Interrupted,
-}
+/// How long a member without a free worker keeps due jobs from the other members.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(10);
 
-#[derive(Debug)]
-pub(super) struct Ending {
-    pub(super) job: Arc<Job>,
-    pub(super) outcome: Outcome,
-    /// Receives the result, if a worker has chosen the outcome.
-    pub(super) reply: Option<Arc<OneShot<Result<()>>>>,
-}
+/// How long a closing member tries to store its outcomes, and then waits until it has left the group.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Removes the member from its pool when its thread ends, also after a panic.
-struct Membership<'a> {
+struct Member<'a> {
     pool: &'a PoolCore,
-    number: MemberNumber,
-    result: Result<()>,
+    writer: Writer,
+    held: HeldJobs,
+    /// It is empty while there is no session.
+    assignment: Assignment,
+    session: Option<Session>,
+    /// Completes when the previous session has left the group.
+    leaving: Option<Arc<OneShot<()>>>,
+    last_commit: Instant,
+    next_report: Instant,
+    next_checkpoint: Instant,
+    next_warning: Instant,
 }
 
-impl Drop for Membership<'_> {
-    fn drop(&mut self) {
-        self.pool.remove_member(self.number, self.result.clone().err());
+/// Runs a member until its pool is released. Fails if an outcome could not be stored by then.
+pub(super) fn run(pool: &PoolCore) -> Result<()> {
+    let now = SystemClock.instant();
+    let mut member = Member {
+        pool,
+        writer: Writer::new(pool.queue())?,
+        held: HeldJobs::new(pool.queue().topics.clone(), pool.settings().clone()),
+        assignment: Assignment::default(),
+        session: None,
+        leaving: None,
+        last_commit: now,
+        next_report: now,
+        next_checkpoint: now + CHECKPOINT_INTERVAL,
+        next_warning: now,
+    };
+    loop {
+        let demand = member.collect_endings(false);
+        if demand.is_released {
+            return member.close();
+        }
+        let polled = member.poll_session(demand);
+        let workers = member.collect_endings(false).workers;
+        match [member.exchange(workers), member.write_periodic_state(), polled] {
+            [Ok(()), Ok(()), Ok(())] => drop(pool.member_waiter().wait_until(Some(SystemClock.instant() + TICK))),
+            results => {
+                results.into_iter().filter_map(Result::err).for_each(|error| member.on_error(error));
+                sleep(ERROR_BACKOFF);
+            }
+        }
     }
 }
 
-pub(super) fn run(pool: &Arc<PoolCore>, number: MemberNumber, waiter: &Waiter) {
-    let mut membership = Membership { pool, number, result: Ok(()) };
-    let joined = pool.transport.join(&pool.queue);
-    membership.result = joined.and_then(|client| Member { pool, number, waiter, client }.run());
-}
-
-struct Member<'a> {
-    pool: &'a Arc<PoolCore>,
-    number: MemberNumber,
-    waiter: &'a Waiter,
-    client: Box<dyn ShareClient>,
+pub(super) fn sleep(time: Duration) {
+    Waiter::default().wait_until(Some(SystemClock.instant() + time));
 }
 
 impl Member<'_> {
-    fn run(mut self) -> Result<()> {
-        loop {
-            match self.pool.next_step(self.number) {
-                MemberStep::Fetch => self.fetch()?,
-                MemberStep::Store(endings) => self.store(endings)?,
-                MemberStep::Wait(deadline) => drop(self.waiter.wait_until(deadline)),
-                MemberStep::Leave => return Ok(()),
+    fn collect_endings(&mut self, withdraws_offers: bool) -> Demand {
+        let (endings, demand) = self.pool.collect(withdraws_offers);
+        endings.into_iter().for_each(|ending| self.held.end(&mut self.assignment, ending));
+        demand
+    }
+
+    fn on_error(&mut self, error: Error) {
+        let now = SystemClock.instant();
+        if self.next_warning <= now {
+            tracing::warn!(queue = &*self.pool.queue().topics.jobs, "the workers cannot continue for now: {error}");
+            self.next_warning = now + WARNING_INTERVAL;
+        }
+        if !error.is_retriable() {
+            self.pool.fail(error);
+        }
+    }
+
+    /// Joins and leaves the group as the workers need it, and follows its rebalances.
+    fn poll_session(&mut self, demand: Demand) -> Result<()> {
+        let is_busy = demand.is_closing || demand.last_wanted + BUSY_TIME_MAX <= SystemClock.instant();
+        let Some(session) = &mut self.session else {
+            if !is_busy {
+                self.session = Some(Session::open(
+                    self.pool.queue(),
+                    self.pool.settings(),
+                    &mut self.writer,
+                    self.pool.member_waiter(),
+                )?);
+            }
+            return Ok(());
+        };
+        match session.poll(&mut self.assignment, &mut self.held)? {
+            SessionEvent::Revoked => {
+                let handed_over = self.hand_over();
+                let assignment = std::mem::take(&mut self.assignment);
+                if let Some(session) = &mut self.session {
+                    session.confirm_revocation(assignment);
+                }
+                handed_over
+            }
+            SessionEvent::None if !(is_busy && session.has_other_members() && self.assignment.has_due_jobs()) => Ok(()),
+            SessionEvent::None | SessionEvent::TopicReplaced => {
+                let handed_over = self.hand_over().and_then(|()| self.write_checkpoint());
+                self.leave();
+                handed_over
             }
         }
     }
 
-    fn fetch(&mut self) -> Result<()> {
-        let records = self.client.poll(POLL_TIMEOUT)?;
-        let triage = |fetched: FetchedRecord| {
-            let outcome = match &fetched.corruption {
-                Some(reason) => Some(Outcome::Rejected(format!("the record cannot be read: {reason}"))),
-                None => (1 < fetched.delivery_count).then_some(Outcome::Interrupted),
-            };
-            (Job::new(fetched), outcome)
-        };
-        if !records.is_empty() {
-            self.pool.admit(self.number, records.into_iter().map(triage).collect());
+    fn leave(&mut self) {
+        self.assignment = Assignment::default();
+        self.leaving = self.session.take().map(Session::leave).or(self.leaving.take());
+    }
+
+    /// Stores the outcomes, and offers jobs to `workers`, with one commit for both.
+    fn exchange(&mut self, workers: usize) -> Result<()> {
+        self.held.move_overstaying_jobs(&mut self.assignment);
+        // No job starts while outcomes cannot be written, because they would pile up.
+        let written = self.held.write_successors(&mut self.writer);
+        let may_start = written.is_ok() && self.session.as_ref().is_some_and(Session::may_start_jobs);
+        let mut claimed = self.held.claim(&mut self.assignment, if may_start { workers } else { 0 });
+        self.held.update_stages(&mut self.assignment, self.last_commit + TICK <= SystemClock.instant());
+        if self.held.has_unstored_outcomes() {
+            self.pool.member_waiter().wake(); // their windows get room, which the fetcher does not announce
+        }
+        let stored = self.store();
+        if stored.is_err() {
+            for attempt in claimed.drain(..) {
+                self.held.end(&mut self.assignment, Ending { attempt, outcome: Outcome::Returned, reply: None });
+            }
+        }
+        self.pool.offer(claimed, may_start && stored.is_ok() && self.assignment.has_due_jobs());
+        written.and(stored)
+    }
+
+    /// Commits the windows, and reports the finished records of other members' partitions.
+    fn store(&mut self) -> Result<()> {
+        let (own, others) = self.held.finish_records(&mut self.assignment);
+        let reported = self
+            .write_state(others.iter().map(|position| StateChange::Job(*position, Some(Report::Finished))).collect());
+        self.held.on_stored(&others, &reported);
+        let committed = self.session.as_mut().map_or(Ok(false), |session| session.commit(&mut self.assignment));
+        if let Ok(true) = committed {
+            self.last_commit = SystemClock.instant();
+        }
+        let committed = committed.map(drop);
+        self.held.on_stored(&own, &committed);
+        committed.and(reported)
+    }
+
+    /// Stores everything that the next owners of the partitions need.
+    fn hand_over(&mut self) -> Result<()> {
+        self.collect_endings(true);
+        let written = self.held.write_successors(&mut self.writer);
+        let reported = self.write_state(self.held.running_reports(&Assignment::default()));
+        self.held.mark_as_elsewhere(&mut self.assignment);
+        written.and(reported).and(self.store())
+    }
+
+    fn write_periodic_state(&mut self) -> Result<()> {
+        let now = SystemClock.instant();
+        if self.next_report <= now {
+            self.write_state(self.held.running_reports(&self.assignment))?;
+            self.next_report = now + REPORT_INTERVAL;
+        }
+        if self.next_checkpoint <= now { self.write_checkpoint() } else { Ok(()) }
+    }
+
+    fn write_checkpoint(&mut self) -> Result<()> {
+        let changes = self.session.as_ref().map(|session| session.checkpoint(&self.assignment));
+        let written = self.write_state(changes.unwrap_or_default());
+        self.next_checkpoint = SystemClock.instant() + CHECKPOINT_INTERVAL;
+        written
+    }
+
+    fn write_state(&mut self, changes: Vec<StateChange>) -> Result<()> {
+        self.writer.write_state(&changes)?;
+        if let Some(session) = &mut self.session {
+            session.on_state_written(changes);
         }
         Ok(())
     }
 
-    /// Writes the copies and dead letters, and accepts each record once the cluster has its successor.
-    ///
-    /// A failed write is repeated until the pool is released, also beyond the record's lock. Kafka may have discarded the record
-    /// by then, so a duplicate is the smaller risk.
-    fn store(&mut self, mut endings: Vec<Ending>) -> Result<()> {
-        let mut was_stalled = false;
-        loop {
-            let sends: Vec<_> = endings.iter().map(|ending| self.send_successor(ending, false)).collect();
-            let (mut stored, mut error) = (Vec::new(), None);
-            for (mut ending, sent) in std::mem::take(&mut endings).into_iter().zip(sends) {
-                match self.wait_for_successor(&ending, sent) {
-                    Ok(()) => stored.push(ending),
-                    Err(failure) => {
-                        ending.reply.take().inspect(|reply| reply.complete(Err(failure.clone())));
-                        error = Some(failure);
-                        endings.push(ending);
-                    }
-                }
-            }
-            self.accept(stored);
-            let Some(error) = error else { break };
-            if !self.pool.set_stalled(self.number, Some(&error)) {
-                for Ending { job, .. } in &endings {
-                    let (queue, offset) = (&*self.pool.queue, job.record.offset);
-                    tracing::error!(queue, job.id = %job.id, offset, "cannot store the outcome of a job: {error}");
-                }
-                return Err(error);
-            }
-            was_stalled = true;
-            self.waiter.wait_until(Some(SystemClock.instant() + STORE_BACKOFF));
-            endings.extend(self.pool.take_endings(self.number)); // the other jobs of the batch must not wait
+    fn close(mut self) -> Result<()> {
+        let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
+        let mut stored = self.hand_over();
+        while stored.as_ref().is_err_and(Error::is_retriable) && SystemClock.instant() < deadline {
+            sleep(ERROR_BACKOFF);
+            // The commit may have failed because of a rebalance, after which the outcomes become reports.
+            let demand = self.collect_endings(true);
+            self.poll_session(demand).unwrap_or_else(|error| self.on_error(error));
+            stored = self.hand_over();
         }
-        if was_stalled {
-            self.pool.set_stalled(self.number, None);
+        if stored.is_ok() && self.pool.queue().transport.check_open().is_ok() {
+            self.write_checkpoint().unwrap_or_else(|error| self.on_error(error)); // it matters only if the commits expire
         }
-        Ok(())
-    }
-
-    /// Sends the record that continues a job, if it needs one. A job whose copy `is_too_large` for its topic is dead-lettered.
-    fn send_successor(&self, Ending { job, outcome, .. }: &Ending, is_too_large: bool) -> Result<Option<Ack>> {
-        let (used_attempts, reason) = match outcome {
-            Outcome::Done => return Ok(None),
-            Outcome::Failed(reason) | Outcome::Rejected(reason) => (job.used_attempts.saturating_add(1), &**reason),
-            Outcome::Interrupted => (job.used_attempts, "the worker stopped, or lost its connection"),
-            Outcome::Returned => (job.used_attempts, "the job was returned to the queue"),
-        };
-        let is_retried = match outcome {
-            Outcome::Failed(_) | Outcome::Interrupted => used_attempts < self.pool.settings.max_attempts,
-            outcome => *outcome == Outcome::Returned,
-        };
-        let (topic, record) = if is_retried && !is_too_large {
-            (&*self.pool.queue, job.copy(used_attempts))
-        } else {
-            let suffix = if is_retried { " (a retry would exceed max.message.bytes)" } else { "" };
-            let reason = format!("{reason}{suffix}");
-            tracing::error!(queue = &*self.pool.queue, job.id = %job.id, used_attempts, reason, "a job is dead");
-            let Some(topic) = &self.pool.settings.dead_letter_topic else { return Ok(None) };
-            (topic.as_str(), job.dead_letter(used_attempts, &reason))
-        };
-        self.pool.producer()?.send(ProducerRecord::forward(topic, &record)).map(Some)
-    }
-
-    fn wait_for_successor(&self, ending: &Ending, sent: Result<Option<Ack>>) -> Result<()> {
-        let wait = |sent: Result<Option<Ack>>| sent?.map_or(Ok(()), |ack| ack.wait().map(drop));
-        let is_too_large = |result: &Result<()>| {
-            result.as_ref().is_err_and(|error| matches!(error.kind(), ErrorKind::RecordTooLarge { .. }))
-        };
-        let mut result = wait(sent);
-        if is_too_large(&result) && ending.outcome == Outcome::Returned {
-            // The job has not failed, and it fitted without the headers of a copy. Omitting them only changes its id.
-            let original = ProducerRecord::forward(&self.pool.queue, &ending.job.record);
-            result = wait(self.pool.producer()?.send(original).map(Some));
-        }
-        if is_too_large(&result) { wait(self.send_successor(ending, true)) } else { result }
-    }
-
-    fn accept(&mut self, endings: Vec<Ending>) {
-        let records: Vec<_> =
-            endings.iter().map(|ending| (&ending.job.record.partition, ending.job.record.offset)).collect();
-        let results = self.client.accept(&records);
-        for (ending, result) in endings.into_iter().zip(results) {
-            match (ending.reply, result) {
-                (Some(reply), result) => reply.complete(result),
-                (None, Err(error)) => {
-                    tracing::warn!(queue = &*self.pool.queue, job.id = %ending.job.id, "a job may run twice: {error}");
-                }
-                (None, Ok(())) => {}
-            }
-        }
+        self.leave();
+        self.leaving.inspect(|left| _ = left.wait_timeout(CLOSE_TIMEOUT));
+        stored
     }
 }

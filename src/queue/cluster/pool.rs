@@ -1,128 +1,99 @@
-//! The pool of workers, which starts a member of the share group for each job that a worker waits for.
+//! The exchange of jobs between the workers of a handle and the thread of their [member](super::member).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use super::delivery::ClusterDelivery;
-use super::job::Job;
-use super::member::{self, Ending, Outcome};
-use super::settings::{ClusterQueueSettings, PREFETCH_TIME, producer_config};
-use super::transport::ShareTransport;
+use super::held::{Attempt, EndReply, Ending, Outcome};
+use super::member::{self, TICK};
+use super::settings::ClusterQueueSettings;
+use super::topics::ClusterQueue;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
-use crate::producer::Producer;
 use crate::queue::gate::PoolGate;
 use crate::queue::source::Pool;
 use crate::sync::{Arc, Mutex};
 use crate::wait::{Completion, Deadlines, OneShot, Reply, Waiter, Waiters};
 
-/// The largest number of members, and so of running jobs. Kafka allows 200 members in a group by default.
-const MEMBERS_MAX: usize = 64;
+/// How long a `take` waits at least while a job is due, because the claim needs a commit.
+const CLAIM_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a member stays in the group without work. An idle member blocks the partitions that only it is assigned, so all
-/// but the first leave early.
-const IDLE_TIME: Duration = Duration::from_secs(10);
-const IDLE_TIME_OF_FIRST_MEMBER: Duration = Duration::from_secs(60);
+/// How long claimed jobs wait for workers that no longer ask.
+const OFFER_TIME: Duration = Duration::from_secs(2);
 
-/// The shortest wait of a `take` while jobs arrive too late for their workers. Without it, a worker that polls with a zero timeout
-/// less often than every [`PREFETCH_TIME`] would never get a job.
-const WAIT_AFTER_UNCLAIMED_JOB: Duration = Duration::from_secs(1);
-
-/// How long closing and dropping the pool wait for the members to store their outcomes and leave.
+/// How long closing and dropping the pool wait for the member to store the outcomes and leave.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DROP_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) type MemberNumber = u64;
 pub(super) type JobNumber = u64;
 
-/// The application's handle. The members' threads do not hold it, so dropping it ends them.
+/// The application's handle. The member's thread does not hold it, so dropping it ends that thread.
 #[derive(Debug)]
 pub(in crate::queue) struct ClusterPool(Arc<PoolCore>);
 
-/// The state that workers and members share.
+/// The state that the workers and the member share.
 #[derive(Debug)]
 pub(super) struct PoolCore {
-    pub(super) queue: Arc<str>,
-    pub(super) settings: ClusterQueueSettings,
-    pub(super) transport: Box<dyn ShareTransport>,
-    job_timeout: Duration,
-    max_job_bytes: usize,
-    /// Writes copies and dead letters. It is not the queue's producer, which the application can close or fill.
-    producer: Mutex<Option<Arc<Producer>>>,
+    queue: ClusterQueue,
+    settings: ClusterQueueSettings,
     gate: PoolGate,
     watchers: Waiters,
+    member_waiter: Arc<Waiter>,
     state: Mutex<PoolState>,
 }
 
 #[derive(Debug, Default)]
 struct PoolState {
-    members: BTreeMap<MemberNumber, MemberState>,
-    /// The fetched jobs that no worker has taken, oldest first.
-    ready: VecDeque<HeldJob>,
-    running: HashMap<JobNumber, HeldJob>,
-    /// The workers that wait for a job, by the address of their waiter. Waking a worker removes it, so a future that is no
-    /// longer polled causes no further fetches.
-    takers: HashMap<usize, Arc<Waiter>>,
+    /// The claimed jobs that no worker has taken.
+    offered: VecDeque<Arc<Attempt>>,
+    running: HashMap<JobNumber, RunningJob, foldhash::fast::RandomState>,
+    endings: Vec<Ending>,
+    /// The workers that wait for a job, by the address of their waiter.
+    takers: BTreeMap<usize, Arc<Waiter>>,
+    /// The taker that was woken and has not arrived yet. It wakes the next one, so that short jobs do not wake every worker.
+    woken: Option<(usize, Instant)>,
+    last_wanted: Option<Instant>,
+    has_due_jobs: bool,
     /// An error for the next worker.
     error: Option<Error>,
-    /// Whether a job has gone back to the queue unclaimed, and no `take` has timed out since.
-    has_unclaimed_job: bool,
-    last_number: u64,
+    last_number: JobNumber,
+    has_member: bool,
     is_released: bool,
-    closers: Vec<Closer>,
-}
-
-/// A closing call that waits for the last member.
-#[derive(Debug)]
-struct Closer {
-    reply: Arc<OneShot<Result<u64>>>,
-    /// The number of jobs that the call has returned to the queue, or why a member has left without storing an outcome.
-    result: Result<u64>,
+    /// The closing calls that wait for the member, each with the number of jobs that it has returned.
+    closers: Vec<(Arc<OneShot<Result<u64>>>, u64)>,
 }
 
 #[derive(Debug)]
-struct MemberState {
-    waiter: Arc<Waiter>,
-    /// Whether a worker has asked for a job from this member. A fetch cannot be cancelled, so only its records reset this.
-    is_fetching: bool,
-    /// Whether the member cannot store a copy or a dead letter. No fetch starts meanwhile, because each would use up one of
-    /// the deliveries after which Kafka discards a record.
-    is_stalled: bool,
-    /// Whether the member has stopped for good, and is leaving the group.
-    is_leaving: bool,
-    /// The number of its jobs in `ready` and `running`.
-    held_jobs: usize,
-    endings: Vec<Ending>,
-    last_needed: Instant,
-}
-
-#[derive(Debug)]
-struct HeldJob {
-    job: Arc<Job>,
-    member: MemberNumber,
-    /// When the member takes the job back.
+struct RunningJob {
+    attempt: Arc<Attempt>,
     deadline: Instant,
+    /// A handler keeps its job beyond the deadline, so that the job never runs twice at the same time.
+    is_for_handler: bool,
+    is_overdue: bool,
 }
 
-/// The next task of a member.
-pub(super) enum MemberStep {
-    Store(Vec<Ending>),
-    Fetch,
-    /// Wait for a wake-up, or until this time.
-    Wait(Option<Instant>),
-    Leave,
+/// What the workers need from their member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    /// The number of waiting workers for which no job is claimed.
+    pub(super) workers: usize,
+    pub(super) last_wanted: Instant,
+    pub(super) is_closing: bool,
+    pub(super) is_released: bool,
 }
 
 /// A worker's wait for a job. Dropping it withdraws the worker.
 struct Taker<'a> {
     pool: &'a Arc<ClusterPool>,
     waiter: Arc<Waiter>,
+    is_for_handler: bool,
 }
 
 enum TakeAttempt {
     Job(Box<ClusterDelivery>),
     Closed,
-    Waiting,
+    Waiting { has_due_jobs: bool },
 }
 
 impl Taker<'_> {
@@ -130,122 +101,140 @@ impl Taker<'_> {
         Arc::as_ptr(&self.waiter).addr()
     }
 
-    /// Takes a job, or registers the worker and asks a member to fetch one.
+    /// Takes a job, or registers the worker and asks the member to claim one.
     fn attempt(&self) -> Result<TakeAttempt> {
-        let core = &self.pool.0;
-        core.transport.check_open()?;
+        let (core, now) = (&self.pool.0, SystemClock.instant());
         let mut state = core.state.lock();
+        core.queue.transport.check_open()?;
         if core.gate.is_closing() {
             return Ok(TakeAttempt::Closed);
         }
-        let now = SystemClock.instant();
-        state.return_unclaimed_jobs(now);
-        let Some(held) = state.ready.pop_front() else {
-            if let Some(error) = state.error.take() {
-                return Err(error);
+        state.last_wanted = Some(now);
+        state.withdraw(self.key());
+        let Some(attempt) = state.offered.pop_front() else {
+            state.error.take().map_or(Ok(()), Err)?;
+            if !state.has_member {
+                let own = Arc::clone(core);
+                core.queue.transport.spawn(Box::new(move || own.run_member()))?;
+                state.has_member = true;
             }
             state.takers.insert(self.key(), Arc::clone(&self.waiter));
-            core.request_fetches(&mut state)?;
-            return Ok(TakeAttempt::Waiting);
+            let has_due_jobs = state.has_due_jobs;
+            drop(state);
+            core.member_waiter.wake();
+            return Ok(TakeAttempt::Waiting { has_due_jobs });
         };
         core.gate.enter(); // under the lock, which closing takes before it counts the deliveries
-        let (number, job, deadline) = (state.next_number(), Arc::clone(&held.job), now + core.job_timeout);
-        if let Some(member) = state.members.get(&held.member).filter(|_| deadline < held.deadline) {
-            member.waiter.wake();
+        attempt.start();
+        state.last_number += 1;
+        let (number, deadline) = (state.last_number, now + core.settings.job_timeout);
+        let job = RunningJob {
+            attempt: Arc::clone(&attempt),
+            deadline,
+            is_for_handler: self.is_for_handler,
+            is_overdue: false,
+        };
+        state.running.insert(number, job);
+        if state.offered.is_empty() && !state.takers.is_empty() {
+            core.member_waiter.wake();
         }
-        state.running.insert(number, HeldJob { deadline, ..held });
         drop(state);
-        ClusterDelivery::new(Arc::clone(self.pool), number, job, deadline).map(|job| TakeAttempt::Job(Box::new(job)))
+        ClusterDelivery::new(Arc::clone(self.pool), number, attempt, deadline)
+            .map(|job| TakeAttempt::Job(Box::new(job)))
     }
 }
 
 impl Drop for Taker<'_> {
     fn drop(&mut self) {
-        self.pool.0.state.lock().takers.remove(&self.key());
+        let mut state = self.pool.0.state.lock();
+        state.withdraw(self.key());
+        let next = state.next_taker();
+        drop(state);
+        wake(next);
     }
 }
 
 impl PoolState {
-    fn next_number(&mut self) -> u64 {
-        self.last_number += 1;
-        self.last_number
+    fn withdraw(&mut self, taker: usize) {
+        self.takers.remove(&taker);
+        self.woken.take_if(|(woken, _)| *woken == taker);
     }
 
-    /// Passes the outcome of a job that is no longer in `ready` or `running` to its member.
-    fn end(&mut self, held: HeldJob, outcome: Outcome, reply: Option<Arc<OneShot<Result<()>>>>) {
-        if let Some(member) = self.members.get_mut(&held.member) {
-            member.held_jobs -= 1;
-            member.endings.push(Ending { job: held.job, outcome, reply });
-            member.waiter.wake();
-        }
+    /// Returns the taker to wake, if a job is offered and no taker is on its way.
+    fn next_taker(&mut self) -> Option<Arc<Waiter>> {
+        let (key, waiter) =
+            self.takers.first_key_value().filter(|_| self.woken.is_none() && !self.offered.is_empty())?;
+        self.woken = Some((*key, SystemClock.instant()));
+        Some(Arc::clone(waiter))
     }
 
-    fn return_unclaimed_jobs(&mut self, now: Instant) {
-        while self.ready.front().is_some_and(|held| held.deadline <= now)
-            && let Some(held) = self.ready.pop_front()
-        {
-            self.has_unclaimed_job = true;
-            self.end(held, Outcome::Returned, None);
-        }
+    fn end(&mut self, attempt: Arc<Attempt>, outcome: Outcome, reply: Option<EndReply>) {
+        self.endings.push(Ending { attempt, outcome, reply });
     }
 
-    fn drain_takers(&mut self) -> Vec<Arc<Waiter>> {
-        self.takers.drain().map(|(_, waiter)| waiter).collect()
+    /// Returns the running jobs to the queue, and their number to the caller.
+    fn release(&mut self) -> u64 {
+        self.is_released = true;
+        let running = std::mem::take(&mut self.running);
+        let count = running.len() as u64;
+        running.into_values().for_each(|job| self.end(job.attempt, Outcome::Returned, None));
+        count
     }
 }
 
-fn wake_all(waiters: Vec<Arc<Waiter>>) {
-    waiters.iter().for_each(|waiter| waiter.wake_catching_panic());
+fn wake(waiters: impl IntoIterator<Item = Arc<Waiter>>) {
+    waiters.into_iter().for_each(|waiter| waiter.wake_catching_panic());
 }
 
 impl ClusterPool {
-    pub(in crate::queue) fn new(
-        transport: Box<dyn ShareTransport>,
-        queue: Arc<str>,
-        settings: ClusterQueueSettings,
-        job_timeout: Duration,
-        max_job_bytes: usize,
-    ) -> Arc<Self> {
+    pub(in crate::queue) fn new(queue: ClusterQueue, settings: ClusterQueueSettings) -> Arc<Self> {
+        let (gate, watchers) = (PoolGate::default(), Waiters::default());
         Arc::new(ClusterPool(Arc::new(PoolCore {
             queue,
             settings,
-            transport,
-            job_timeout,
-            max_job_bytes,
-            producer: Mutex::default(),
-            gate: PoolGate::default(),
-            watchers: Waiters::default(),
+            gate,
+            watchers,
+            member_waiter: Arc::default(),
             state: Mutex::default(),
         })))
     }
 
-    /// Waits up to `timeout` for a job, or up to [`WAIT_AFTER_UNCLAIMED_JOB`] if an earlier call has missed one.
-    pub(in crate::queue) fn take(self: &Arc<Self>, timeout: Duration) -> Result<Option<Box<ClusterDelivery>>> {
-        let has_unclaimed_job = self.0.state.lock().has_unclaimed_job;
-        let timeout = if has_unclaimed_job { timeout.max(WAIT_AFTER_UNCLAIMED_JOB) } else { timeout };
-        let (taker, deadline) =
-            (Taker { pool: self, waiter: Arc::default() }, self.clock().instant().checked_add(timeout));
+    /// Waits up to `timeout` for a job, or up to [`CLAIM_WAIT`] if one is due.
+    pub(in crate::queue) fn take(
+        self: &Arc<Self>,
+        timeout: Duration,
+        is_for_handler: bool,
+    ) -> Result<Option<Box<ClusterDelivery>>> {
+        let (taker, began) = (Taker { pool: self, waiter: Arc::default(), is_for_handler }, SystemClock.instant());
         loop {
-            match taker.attempt()? {
+            let timeout = match taker.attempt()? {
                 TakeAttempt::Job(job) => return Ok(Some(job)),
-                TakeAttempt::Waiting if taker.waiter.wait_until(deadline) => {}
-                TakeAttempt::Waiting | TakeAttempt::Closed => break,
+                TakeAttempt::Closed => return Ok(None),
+                TakeAttempt::Waiting { has_due_jobs } => {
+                    if has_due_jobs {
+                        timeout.max(CLAIM_WAIT)
+                    } else {
+                        timeout
+                    }
+                }
+            };
+            if !taker.waiter.wait_until(began.checked_add(timeout)) {
+                return Ok(None);
             }
         }
-        if has_unclaimed_job {
-            self.0.state.lock().has_unclaimed_job = false;
-        }
-        Ok(None)
     }
 
     /// Waits for a job until the pool is closed.
-    pub(in crate::queue) async fn take_async(self: &Arc<Self>) -> Result<Option<Box<ClusterDelivery>>> {
-        let taker = Taker { pool: self, waiter: Arc::default() };
+    pub(in crate::queue) async fn take_async(
+        self: &Arc<Self>,
+        is_for_handler: bool,
+    ) -> Result<Option<Box<ClusterDelivery>>> {
+        let taker = Taker { pool: self, waiter: Arc::default(), is_for_handler };
         loop {
             match taker.attempt()? {
                 TakeAttempt::Job(job) => return Ok(Some(job)),
                 TakeAttempt::Closed => return Ok(None),
-                TakeAttempt::Waiting => {}
+                TakeAttempt::Waiting { .. } => {}
             }
             taker.waiter.woken().await;
         }
@@ -255,201 +244,134 @@ impl ClusterPool {
         self.0.state.lock().running.contains_key(&number)
     }
 
+    /// Restarts the time limit of a job, and returns its new deadline. Returns `None` if the old one has passed.
+    pub(super) fn renew(&self, number: JobNumber) -> Option<Instant> {
+        let (mut state, now) = (self.0.state.lock(), SystemClock.instant());
+        let job = state.running.get_mut(&number).filter(|job| now < job.deadline)?;
+        job.deadline = now + self.0.settings.job_timeout;
+        Some(job.deadline)
+    }
+
     /// Ends a delivery. Returns `None` if its job has already timed out or was returned to the queue.
     pub(super) fn end(&self, number: JobNumber, outcome: Outcome) -> Option<Reply<()>> {
-        let mut state = self.0.state.lock();
-        let held = state.running.remove(&number)?;
         let (reply, slot) = Reply::pending();
-        state.end(held, outcome, Some(slot));
+        let mut state = self.0.state.lock();
+        let job = state.running.remove(&number)?;
+        state.end(job.attempt, outcome, Some(slot));
+        drop(state);
+        // A handler's worker asks for its next job at once, and one commit should serve both.
+        if !job.is_for_handler {
+            self.0.member_waiter.wake();
+        }
         Some(reply)
     }
 
-    /// Returns all jobs to the queue. The reply is the number of those that were running, once every member has left.
+    /// Returns all jobs to the queue. The reply is the number of those that were running, once the member has left.
     pub(in crate::queue) fn start_release(&self) -> Reply<u64> {
-        let mut state = self.0.state.lock();
-        state.is_released = true;
-        let (ready, running) = (std::mem::take(&mut state.ready), std::mem::take(&mut state.running));
-        let count = running.len() as u64;
-        for held in ready.into_iter().chain(running.into_values()) {
-            state.end(held, Outcome::Returned, None);
-        }
-        state.members.values().for_each(|member| member.waiter.wake());
         let (reply, slot) = Reply::pending();
-        if state.members.is_empty() {
-            slot.complete(Ok(count));
+        let mut state = self.0.state.lock();
+        let count = state.release();
+        if state.has_member {
+            state.closers.push((slot, count));
         } else {
-            state.closers.push(Closer { reply: slot, result: Ok(count) });
+            slot.complete(Ok(count));
         }
         drop(state);
+        self.0.member_waiter.wake();
         self.0.watchers.wake_all();
         reply
     }
 }
 
 impl PoolCore {
-    /// Asks members to fetch, and starts new ones, until each waiting worker can expect a job.
-    fn request_fetches(self: &Arc<Self>, state: &mut PoolState) -> Result<()> {
-        if self.gate.is_closing() || state.is_released || state.members.values().any(|member| member.is_stalled) {
-            return Ok(());
-        }
-        let now = SystemClock.instant();
-        let mut missing = state.takers.len().saturating_sub(state.ready.len());
-        // The oldest members come first, so that the others become idle when the load falls.
-        for is_fetching in [true, false] {
-            let is_free = |member: &&mut MemberState| {
-                member.is_fetching == is_fetching && member.held_jobs == 0 && !member.is_leaving
-            };
-            for member in state.members.values_mut().filter(is_free).take(missing) {
-                if !is_fetching {
-                    member.waiter.wake();
-                }
-                (member.is_fetching, member.last_needed) = (true, now);
-                missing -= 1;
-            }
-        }
-        for _ in 0..missing.min(MEMBERS_MAX.saturating_sub(state.members.len())) {
-            let (number, waiter) = (state.next_number(), Arc::<Waiter>::default());
-            let (core, own_waiter) = (Arc::clone(self), Arc::clone(&waiter));
-            self.transport.spawn(Box::new(move || member::run(&core, number, &own_waiter)))?;
-            let member = MemberState {
-                waiter,
-                is_fetching: true,
-                is_stalled: false,
-                is_leaving: false,
-                held_jobs: 0,
-                endings: Vec::new(),
-                last_needed: now,
-            };
-            state.members.insert(number, member);
-        }
-        Ok(())
+    pub(super) fn queue(&self) -> &ClusterQueue {
+        &self.queue
     }
 
-    /// Applies the deadlines that have passed, and decides what a member does next.
-    pub(super) fn next_step(self: &Arc<Self>, number: MemberNumber) -> MemberStep {
+    pub(super) fn settings(&self) -> &ClusterQueueSettings {
+        &self.settings
+    }
+
+    pub(super) fn member_waiter(&self) -> &Arc<Waiter> {
+        &self.member_waiter
+    }
+
+    /// Applies the deadlines that have passed, and returns the jobs that have ended since the last call.
+    pub(super) fn collect(&self, withdraws_offers: bool) -> (Vec<Ending>, Demand) {
         let (mut state, now) = (self.state.lock(), SystemClock.instant());
-        state.return_unclaimed_jobs(now);
-        let timed_out: Vec<_> = state.running.extract_if(|_, held| held.deadline <= now).collect();
-        for (_, held) in timed_out {
-            state.end(held, Outcome::Failed("the worker did not finish in time".to_owned()), None);
+        if self.queue.transport.check_open().is_err() {
+            state.release();
         }
-        if let Err(error) = self.request_fetches(&mut state) {
-            tracing::warn!(queue = &*self.queue, "cannot start another worker: {error}");
+        // The future of that worker may no longer be polled. If it is, it registers again.
+        if let Some((taker, _)) = state.woken.filter(|(_, since)| *since + TICK <= now) {
+            state.withdraw(taker);
         }
+        let last_wanted = state.last_wanted.filter(|_| state.takers.is_empty()).unwrap_or(now);
+        state.last_wanted = Some(last_wanted);
         let is_closing = self.gate.is_closing() || state.is_released;
-        let is_other_fetching = state.members.iter().any(|(other, member)| *other != number && member.is_fetching);
-        let is_first = state.members.keys().next() == Some(&number);
-        let held = state.ready.iter().find(|held| held.member == number).into_iter().chain(state.running.values());
-        let next_deadline = held.filter(|held| held.member == number).map(|held| held.deadline).min();
-        let Some(member) = state.members.get_mut(&number) else { return MemberStep::Leave };
-        let idle_deadline = member.last_needed + if is_first { IDLE_TIME_OF_FIRST_MEMBER } else { IDLE_TIME };
-        if !member.endings.is_empty() {
-            if is_closing {
-                member.is_fetching = false;
+        if withdraws_offers || is_closing || last_wanted + OFFER_TIME <= now {
+            for attempt in std::mem::take(&mut state.offered) {
+                state.end(attempt, Outcome::Returned, None);
             }
-            // A member that is about to leave would acquire the copy, and so use up one of its attempts.
-            if is_closing
-                && is_other_fetching
-                && member.endings.iter().all(|ending| ending.outcome == Outcome::Returned)
-            {
-                return MemberStep::Wait(next_deadline);
-            }
-            member.last_needed = now;
-            MemberStep::Store(std::mem::take(&mut member.endings))
-        } else if 0 < member.held_jobs {
-            MemberStep::Wait(next_deadline)
-        } else if is_closing || idle_deadline <= now || self.transport.check_open().is_err() {
-            member.is_leaving = true;
-            MemberStep::Leave
-        } else if member.is_fetching {
-            MemberStep::Fetch
-        } else {
-            MemberStep::Wait(Some(idle_deadline))
         }
+        for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {
+            state.end(job.attempt, Outcome::Failed("the worker did not finish in time".to_owned()), None);
+        }
+        for job in state.running.values_mut().filter(|job| job.deadline <= now && !job.is_overdue) {
+            job.is_overdue = true;
+            tracing::warn!(queue = &*self.queue.topics.jobs, job.id = %job.attempt.job.content.id, "a handler has exceeded the job timeout");
+        }
+        let workers = if is_closing { 0 } else { state.takers.len().saturating_sub(state.offered.len()) };
+        (
+            std::mem::take(&mut state.endings),
+            Demand { workers, last_wanted, is_closing, is_released: state.is_released },
+        )
     }
 
-    /// Removes and returns the outcomes that wait for a member.
-    pub(super) fn take_endings(&self, number: MemberNumber) -> Vec<Ending> {
-        self.state.lock().members.get_mut(&number).map(|member| std::mem::take(&mut member.endings)).unwrap_or_default()
-    }
-
-    /// Offers fetched jobs to the workers, except those that already have an outcome.
-    pub(super) fn admit(&self, number: MemberNumber, jobs: Vec<(Job, Option<Outcome>)>) {
+    /// Passes claimed jobs to the workers.
+    pub(super) fn offer(&self, claimed: Vec<Arc<Attempt>>, has_due_jobs: bool) {
         let mut state = self.state.lock();
-        let deadline = SystemClock.instant() + PREFETCH_TIME;
-        if let Some(member) = state.members.get_mut(&number) {
-            (member.is_fetching, member.held_jobs) = (false, jobs.len());
-        }
-        let is_closing = self.gate.is_closing() || state.is_released;
-        for (job, outcome) in jobs {
-            let held = HeldJob { job: Arc::new(job), member: number, deadline };
-            match outcome.or(is_closing.then_some(Outcome::Returned)) {
-                Some(outcome) => state.end(held, outcome, None),
-                None => state.ready.push_back(held),
-            }
-        }
-        if is_closing {
-            state.members.values().for_each(|member| member.waiter.wake());
-        }
-        let takers = state.drain_takers();
+        state.error.take_if(|_| !claimed.is_empty());
+        state.offered.extend(claimed);
+        state.has_due_jobs = has_due_jobs;
+        let next = state.next_taker();
         drop(state);
-        wake_all(takers);
+        wake(next);
     }
 
-    /// Records whether a member has failed to store an outcome, and reports the error to a worker. Returns whether the member
-    /// should try again.
-    pub(super) fn set_stalled(&self, number: MemberNumber, error: Option<&Error>) -> bool {
-        let mut state = self.state.lock();
-        if let Some(member) = state.members.get_mut(&number) {
-            member.is_stalled = error.is_some();
-        }
-        state.error = error.cloned();
-        let (takers, is_released) = (state.drain_takers(), state.is_released);
-        drop(state);
-        wake_all(takers);
-        !is_released && self.transport.check_open().is_ok()
+    /// Passes an error to the next worker.
+    pub(super) fn fail(&self, error: Error) {
+        self.state.lock().error = Some(error);
+        self.wake_takers();
     }
 
-    /// Removes a member that has left the group. A worker gets its `error`.
-    pub(super) fn remove_member(&self, number: MemberNumber, error: Option<Error>) {
+    fn wake_takers(&self) {
+        let takers = std::mem::take(&mut self.state.lock().takers);
+        wake(takers.into_values());
+    }
+
+    fn run_member(&self) {
+        let result = catch_unwind(AssertUnwindSafe(|| member::run(self)));
+        let result =
+            result.unwrap_or_else(|_| Err(Error::illegal_state("internal error: the thread of a queue has panicked")));
         let mut state = self.state.lock();
-        let member = state.members.remove(&number);
-        state.ready.retain(|held| held.member != number);
-        state.running.retain(|_, held| held.member != number);
-        if let Some(error) = error.as_ref().filter(|_| member.as_ref().is_some_and(|member| member.is_stalled)) {
-            for closer in &mut state.closers {
-                closer.result = Err(error.clone());
-            }
-        }
-        state.error = error.or(state.error.take());
-        state.members.values().for_each(|member| member.waiter.wake());
-        let closers = if state.members.is_empty() { std::mem::take(&mut state.closers) } else { Vec::new() };
-        let takers = state.drain_takers();
+        let (error, last_number, is_released) = (result.clone().err(), state.last_number, state.is_released);
+        let old = std::mem::replace(&mut *state, PoolState { error, last_number, is_released, ..PoolState::default() });
         drop(state);
-        for reply in member.into_iter().flat_map(|member| member.endings).filter_map(|ending| ending.reply) {
+        for reply in old.endings.into_iter().filter_map(|ending| ending.reply) {
             reply.complete(Err(Error::new(ErrorKind::Closed)));
         }
-        for closer in closers {
-            closer.reply.complete(closer.result);
+        for (reply, count) in old.closers {
+            reply.complete(result.clone().map(|()| count));
         }
-        wake_all(takers);
-    }
-
-    pub(super) fn producer(&self) -> Result<Arc<Producer>> {
-        let mut producer = self.producer.lock();
-        if let Some(producer) = &*producer {
-            return Ok(Arc::clone(producer));
-        }
-        let timeout = Duration::from_secs(10);
-        let config =
-            producer_config(self.max_job_bytes).max_block(timeout).request_timeout(timeout).delivery_timeout(timeout);
-        Ok(Arc::clone(producer.insert(Arc::new(self.transport.producer(config)?))))
+        wake(old.takers.into_values());
+        self.watchers.wake_all();
     }
 }
 
 impl Pool for ClusterPool {
     fn group_name(&self) -> &str {
-        &self.0.queue
+        &self.0.queue.topics.jobs
     }
 
     fn gate(&self) -> &PoolGate {
@@ -457,7 +379,7 @@ impl Pool for ClusterPool {
     }
 
     fn check_open(&self) -> Result<()> {
-        self.0.transport.check_open()
+        self.0.queue.transport.check_open()
     }
 
     fn clock(&self) -> &dyn Clock {
@@ -465,7 +387,7 @@ impl Pool for ClusterPool {
     }
 
     fn deadlines(&self) -> &Deadlines {
-        self.0.transport.deadlines()
+        self.0.queue.transport.deadlines()
     }
 
     fn watchers(&self) -> &Waiters {
@@ -473,14 +395,12 @@ impl Pool for ClusterPool {
     }
 
     fn wake_idle_workers(&self) {
-        let takers = self.0.state.lock().drain_takers();
-        wake_all(takers);
+        self.0.wake_takers();
     }
 
     fn release_all(&self) -> Result<u64> {
         self.start_release().wait_timeout(CLOSE_TIMEOUT).unwrap_or_else(|| {
-            let what =
-                "the cluster did not confirm the close; it redelivers the jobs when their locks expire".to_owned();
+            let what = "the cluster did not confirm the close, so the last jobs may run again".to_owned();
             Err(Error::new(ErrorKind::Timeout { what }))
         })
     }
@@ -488,6 +408,6 @@ impl Pool for ClusterPool {
 
 impl Drop for ClusterPool {
     fn drop(&mut self) {
-        let _ = self.start_release().wait_timeout(DROP_TIMEOUT); // the members continue afterwards
+        let _ = self.start_release().wait_timeout(DROP_TIMEOUT); // the member continues afterwards
     }
 }

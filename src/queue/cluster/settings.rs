@@ -2,26 +2,23 @@
 
 use std::time::Duration;
 
-use crate::config::{ProducerConfig, ShareConsumerConfig, TopicConfig};
+use super::topics::QueueTopics;
+use crate::config::{IsolationLevel, ProducerConfig, ShareConsumerConfig, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::queue::QueueConfig;
 use crate::topic::{check_topic_name, is_internal};
 
-/// How long a fetched job waits for a worker of this process, before it goes back to the queue.
-pub(super) const PREFETCH_TIME: Duration = Duration::from_secs(2);
-
-/// How much longer than the job timeout a record's lock must last: [`PREFETCH_TIME`], and the time to store the outcome.
-pub(crate) const LOCK_RESERVE: Duration = Duration::from_secs(5);
+const BATCH_BYTES: usize = 16 << 10;
 
 /// How much larger than a job its dead letter can be, in bytes.
 const DEAD_LETTER_OVERHEAD_BYTES: usize = 16 << 10;
 
-pub(in crate::queue) const BACKOFF_KEY: &str = "share.retry.backoff.ms";
-pub(in crate::queue) const JOB_TIMEOUT_KEY: &str = "max.poll.interval.ms";
-
 /// The settings that apply on a cluster, and those that no queue uses. All others must have their defaults.
-const ACCEPTED_KEYS: [&str; 7] = [
-    JOB_TIMEOUT_KEY,
+const ACCEPTED_KEYS: [&str; 10] = [
+    "max.poll.interval.ms",
+    "share.isolation.level",
+    "share.retry.backoff.ms",
+    "share.retry.backoff.max.ms",
     "errors.deadletterqueue.topic.name",
     "share.delivery.count.limit",
     "client.id",
@@ -32,8 +29,10 @@ const ACCEPTED_KEYS: [&str; 7] = [
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterQueueSettings {
-    /// `None` unless the application has chosen it.
-    pub(crate) job_timeout: Option<Duration>,
+    pub(super) job_timeout: Duration,
+    pub(in crate::queue) isolation: IsolationLevel,
+    /// The first and the longest retry backoff.
+    pub(super) backoff: (Duration, Duration),
     /// `None` if the application has turned dead letters off.
     pub(crate) dead_letter_topic: Option<String>,
     pub(super) max_attempts: i16,
@@ -54,20 +53,10 @@ impl ClusterQueueSettings {
         let group = config.group_settings().clone().group_id(queue);
         group.check()?;
         let defaults = ShareConsumerConfig::new().to_properties();
-        let mut requested = group.to_properties();
-        requested.retain(|setting| config.is_explicit(setting.0) || !defaults.contains(setting));
-        let is_supported =
-            |(key, value): &(&str, String)| ACCEPTED_KEYS.contains(key) || (*key == BACKOFF_KEY && value == "0");
-        if let Some((key, value)) = requested.iter().find(|setting| !is_supported(setting)) {
-            let expected = match *key {
-                BACKOFF_KEY => "0 on a Kafka cluster, which cannot delay a retry: remove retry_backoff",
-                _ => "the default on a Kafka cluster, whose queues do not have this feature",
-            };
-            return Err(Error::new(ErrorKind::InvalidConfig {
-                key: (*key).to_owned(),
-                value: value.clone(),
-                expected,
-            }));
+        let is_supported = |setting: &(&str, String)| ACCEPTED_KEYS.contains(&setting.0) || defaults.contains(setting);
+        if let Some((key, value)) = group.to_properties().into_iter().find(|setting| !is_supported(setting)) {
+            let expected = "the default on a Kafka cluster, whose queues do not have this feature";
+            return Err(Error::new(ErrorKind::InvalidConfig { key: key.to_owned(), value, expected }));
         }
         let dead_letter_topic = group.get_dead_letter_topic();
         if let Some(topic) = &dead_letter_topic {
@@ -76,11 +65,16 @@ impl ClusterQueueSettings {
                 return Err(Error::illegal_argument("a queue cannot be its own dead-letter topic"));
             }
         }
+        if let Some(topic) =
+            [queue].into_iter().chain(dead_letter_topic.as_deref()).find(|name| QueueTopics::is_reserved(name))
+        {
+            let reason = "the suffixes .thalweg-retry and .thalweg-state are reserved for the topics of other queues";
+            return Err(Error::new(ErrorKind::InvalidTopic { topic: topic.to_owned(), reason }));
+        }
         Ok(ClusterQueueSettings {
-            job_timeout: requested
-                .iter()
-                .any(|(key, _)| *key == JOB_TIMEOUT_KEY)
-                .then(|| group.get_max_poll_interval()),
+            job_timeout: group.get_max_poll_interval(),
+            isolation: group.get_share_isolation_level(),
+            backoff: (group.get_share_retry_backoff(), group.get_share_retry_backoff_max()),
             dead_letter_topic,
             max_attempts: i16::try_from(group.get_share_delivery_count_limit()).unwrap_or(i16::MAX),
             topic: config.topic_settings().clone(),
@@ -92,20 +86,25 @@ impl ClusterQueueSettings {
         TopicConfig::new().retention(None).max_message_bytes(self.topic.get_max_message_bytes())
     }
 
-    /// Returns the settings of a new dead-letter topic for jobs of up to `max_job_bytes`.
-    pub(crate) fn dead_letter_topic_config(max_job_bytes: usize) -> TopicConfig {
-        TopicConfig::new().retention(None).max_message_bytes(dead_letter_bytes_max(max_job_bytes))
+    /// Returns the settings of a new retry or dead-letter topic for jobs of up to `max_job_bytes`.
+    pub(crate) fn config_of_copies(max_job_bytes: usize) -> TopicConfig {
+        TopicConfig::new().retention(None).max_message_bytes(copy_bytes_max(max_job_bytes))
+    }
+
+    /// Returns the settings of a producer for jobs of up to `max_job_bytes`, and for their copies.
+    pub(crate) fn producer_config(max_job_bytes: usize) -> ProducerConfig {
+        let defaults = ProducerConfig::new();
+        let max_request_size = copy_bytes_max(max_job_bytes).max(defaults.get_max_request_size());
+        let buffer_memory = defaults.get_buffer_memory().max(2 * max_request_size as u64);
+        let batch_size = BATCH_BYTES.min(max_job_bytes / 2).max(1);
+        defaults
+            .batch_size(batch_size)
+            .linger(Duration::ZERO)
+            .max_request_size(max_request_size)
+            .buffer_memory(buffer_memory)
     }
 }
 
-fn dead_letter_bytes_max(max_job_bytes: usize) -> usize {
+fn copy_bytes_max(max_job_bytes: usize) -> usize {
     max_job_bytes.saturating_add(DEAD_LETTER_OVERHEAD_BYTES).min(i32::MAX as usize)
-}
-
-/// Returns the settings of a producer that gives each job a batch of its own, so that each worker can acquire a single job.
-pub(in crate::queue) fn producer_config(max_job_bytes: usize) -> ProducerConfig {
-    let defaults = ProducerConfig::new();
-    let max_request_size = dead_letter_bytes_max(max_job_bytes).max(defaults.get_max_request_size());
-    let buffer_memory = defaults.get_buffer_memory().max(2 * max_request_size as u64);
-    defaults.batch_size(1).linger(Duration::ZERO).max_request_size(max_request_size).buffer_memory(buffer_memory)
 }

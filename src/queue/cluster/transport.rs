@@ -1,22 +1,51 @@
 //! The operations that a queue needs from a Kafka client library.
+//!
+//! An error that is not retriable ends the workers, so it must be one that only an operator can fix.
 
 use std::fmt;
 use std::time::Duration;
 
-use crate::config::ProducerConfig;
+use super::topics::QueueTopics;
+use crate::config::{IsolationLevel, ProducerConfig};
 use crate::error::Result;
 use crate::producer::Producer;
+use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
-use crate::wait::Deadlines;
+use crate::wait::{Deadlines, Waiter};
 
 /// A connection to a cluster.
-pub(crate) trait ShareTransport: fmt::Debug + Send + Sync {
+pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
+    /// Describes a topic. Fails with `UnknownTopicOrPartition` if it does not exist.
+    fn describe(&self, topic: &str) -> Result<TopicInfo>;
+
+    /// Returns a topic's `max.message.bytes`.
+    fn max_message_bytes(&self, topic: &str) -> Result<usize>;
+
+    /// Creates the retry topic and the state topic, unless they exist.
+    fn create_own_topics(&self, topics: &QueueTopics) -> Result<()>;
+
+    fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>>;
+
+    /// Joins the group of the workers, with a subscription to the jobs and the retries. Its events wake `waiter`.
+    fn join(&self, topics: &QueueTopics, waiter: &Arc<Waiter>) -> Result<Box<dyn GroupMember>>;
+
+    /// Creates a fetcher whose events wake `waiter`. A request waits up to `max_wait`, which delays partitions that start meanwhile.
+    fn fetcher(
+        &self,
+        group: &str,
+        isolation: IsolationLevel,
+        max_wait: Duration,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Box<dyn Fetcher>>;
+
+    /// Returns the lock duration of the share group `queue`, or `None` if release `58814e4d` cannot have used that group.
+    fn share_lock_duration(&self, queue: &str) -> Result<Option<Duration>>;
+
     /// Creates a member of the share group `queue` that subscribes to the topic `queue`.
-    fn join(&self, queue: &str) -> Result<Box<dyn ShareClient>>;
+    fn join_share_group(&self, queue: &str) -> Result<Box<dyn ShareClient>>;
 
     fn producer(&self, config: ProducerConfig) -> Result<Producer>;
 
-    /// Starts the thread of a member.
     fn spawn(&self, run: Box<dyn FnOnce() + Send>) -> Result<()>;
 
     fn deadlines(&self) -> &Deadlines;
@@ -25,26 +54,75 @@ pub(crate) trait ShareTransport: fmt::Debug + Send + Sync {
     fn check_open(&self) -> Result<()>;
 }
 
-/// A share consumer. Dropping it leaves the group, and releases the records that it has not accepted.
-pub(crate) trait ShareClient {
-    /// Waits up to `timeout` for records, after all records of the last poll were accepted. The fetch continues after a timeout,
-    /// and a later poll returns its records.
-    ///
-    /// # Errors
-    ///
-    /// Only errors that do not pass by themselves.
-    fn poll(&mut self, timeout: Duration) -> Result<Vec<FetchedRecord>>;
-
-    /// Accepts records, and waits for the cluster's response. Returns one result for each record.
-    fn accept(&mut self, records: &[(&TopicPartition, Offset)]) -> Vec<Result<()>>;
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TopicInfo {
+    /// A hash of the topic's name and id.
+    pub(crate) tag: u64,
+    pub(crate) partitions: i32,
 }
 
-/// A record that a share consumer has acquired.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Boundary {
+    Start,
+    /// The last stable offset.
+    End,
+}
+
+/// A committed offset and its metadata.
+pub(crate) type Commit = (Offset, String);
+
+/// A member of a consumer group that fetches nothing. Dropping it leaves the group, and can block.
+pub(crate) trait GroupMember: Send {
+    /// Returns the next event without waiting.
+    fn poll(&mut self) -> Result<Option<GroupEvent>>;
+
+    /// Lets the rebalance continue after [`GroupEvent::Revoked`].
+    fn confirm_revocation(&mut self);
+
+    /// Commits, and waits for the response. After an error, any of the commits may have been stored.
+    fn commit(&mut self, commits: &[(TopicPartition, Commit)]) -> Result<()>;
+}
+
 #[derive(Debug)]
-pub(crate) struct FetchedRecord {
-    pub(crate) record: ConsumedRecord,
-    /// How often Kafka has delivered the record, including this time.
-    pub(crate) delivery_count: i16,
-    /// Why the record cannot be decoded. It then has only its position.
-    pub(crate) corruption: Option<String>,
+pub(crate) enum GroupEvent {
+    Assigned(Vec<TopicPartition>),
+    /// The member must give up all partitions. It can still commit, unless the group has expelled it.
+    Revoked,
+}
+
+/// A reader of partitions, each with a bounded buffer of its own.
+pub(crate) trait Fetcher: Send {
+    /// Reads `partition` from `offset` on, and discards its earlier events.
+    fn start(&mut self, partition: &TopicPartition, offset: Offset) -> Result<()>;
+
+    fn stop(&mut self, partition: &TopicPartition);
+
+    /// Returns the next event of a partition without waiting.
+    fn poll(&mut self, partition: &TopicPartition) -> Result<Option<FetchEvent>>;
+
+    /// Handles the events that belong to no partition. They pile up unless this is called regularly.
+    fn check_connection(&mut self) -> Result<()>;
+
+    /// Returns the group's commits.
+    fn committed(&mut self, partitions: &[TopicPartition]) -> Result<Vec<Option<Commit>>>;
+}
+
+#[derive(Debug)]
+pub(crate) enum FetchEvent {
+    Record(ConsumedRecord),
+    /// The partition has no further record for now.
+    End,
+    /// The position is not in the log. The partition must be started again.
+    OutOfRange,
+    /// The next batch cannot be decoded. The partition must be started again, or its records would be skipped.
+    Corrupt(String),
+}
+
+/// A share consumer. Dropping it leaves the group, and releases the records that it has not accepted.
+pub(crate) trait ShareClient {
+    /// Waits up to `timeout` for records. One that cannot be decoded has only its position, and comes with the reason.
+    fn poll(&mut self, timeout: Duration) -> Result<Vec<(ConsumedRecord, Option<String>)>>;
+
+    /// Accepts all records of the last poll, and waits for the response.
+    fn accept_all(&mut self) -> Result<()>;
 }

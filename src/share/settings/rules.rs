@@ -122,15 +122,19 @@ impl GroupRules {
         }
     }
 
-    /// Returns the retry backoff after `delivery_count` deliveries. `seed` selects the jitter, which spreads out records that
-    /// failed together.
     pub(in crate::share) fn retry_backoff(&self, delivery_count: i16, seed: u64) -> Duration {
-        let delivery_count = u32::from(delivery_count.unsigned_abs());
-        let wait = self.backoff.saturating_mul(delivery_count.saturating_pow(4)).min(self.backoff_max);
-        let jitter =
-            u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(delivery_count) % 201).unwrap_or(0);
-        (wait / 1000).saturating_mul(900 + jitter)
+        retry_backoff(self.backoff, self.backoff_max, delivery_count, seed)
     }
+}
+
+/// Returns the retry backoff after `delivery_count` deliveries. `seed` selects the jitter, which spreads out records that
+/// failed together.
+pub(crate) fn retry_backoff(first: Duration, longest: Duration, delivery_count: i16, seed: u64) -> Duration {
+    let delivery_count = u32::from(delivery_count.unsigned_abs());
+    let wait = first.saturating_mul(delivery_count.saturating_pow(4)).min(longest);
+    let jitter =
+        u32::try_from(foldhash::quality::FixedState::with_seed(seed).hash_one(delivery_count) % 201).unwrap_or(0);
+    (wait / 1000).saturating_mul(900 + jitter)
 }
 
 #[cfg(test)]

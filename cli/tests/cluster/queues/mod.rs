@@ -1,10 +1,13 @@
 //! The queue contract. Every check in `checks` and `processes` runs on an embedded broker, on thalweg's server and, if it is
-//! installed, on Apache Kafka. The checks in `on_cluster` run on the last two.
+//! installed, on Apache Kafka. The checks in `on_cluster` and `migration` run on the last two.
 
 mod checks;
+mod migration;
 mod on_cluster;
 mod on_server;
 mod processes;
+mod soak;
+mod upgrade;
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +29,8 @@ fn embedded_broker_meets_the_queue_contract() {
     let broker = Broker::open(dir.path()).unwrap();
     run_concurrently::<dyn Store>(&broker, checks::CHECKS);
     processes::killed_worker_loses_no_job(&broker, &WorkerTarget::Directory(dir.path()));
+    broker.close().unwrap();
+    processes::job_that_crashes_its_process_dies_alone(&WorkerTarget::Owner(dir.path()), "poison");
 }
 
 #[test]
@@ -38,19 +43,19 @@ fn thalweg_server_meets_the_queue_contract() {
 fn apache_kafka_meets_the_queue_contract() {
     let Some(kafka) = Kafka::start() else { return };
     check_cluster(&kafka.address());
-    let cluster = Cluster::connect(kafka.address()).unwrap();
-    let error = cluster.queue_with("slow", config().job_timeout(Duration::from_secs(300))).unwrap_err();
-    assert!(error.to_string().contains("lower job_timeout"), "{error}");
 }
 
 fn check_cluster(address: &str) {
     let cluster = Cluster::connect(address).unwrap();
-    run_concurrently::<dyn Store>(&cluster, checks::CHECKS);
-    run_concurrently(&cluster, on_cluster::CHECKS);
-    processes::killed_worker_loses_no_job(&cluster, &WorkerTarget::Cluster(address));
+    std::thread::scope(|scope| {
+        scope.spawn(|| run_concurrently(address, processes::CLUSTER_CHECKS));
+        run_concurrently::<dyn Store>(&cluster, checks::CHECKS);
+        run_concurrently(&cluster, on_cluster::CHECKS);
+        run_concurrently(address, migration::CHECKS);
+    });
 }
 
-/// Runs the checks at the same time, because Kafka takes seconds to start each share group.
+/// Runs the checks at the same time, because they mostly wait.
 fn run_concurrently<S: Sync + ?Sized>(store: &S, checks: &[Check<S>]) {
     let failed: Vec<_> = std::thread::scope(|scope| {
         let threads: Vec<_> = checks.iter().map(|(name, check)| (name, scope.spawn(|| check(store, name)))).collect();

@@ -7,13 +7,14 @@ use thalweg::kafka::Cluster;
 use thalweg::queue::{Priority, QueueConfig};
 use thalweg::{CleanupPolicy, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::{Check, TIMEOUT, assert_drained, config, dead_letter, header, take};
+use super::{Check, TIMEOUT, assert_drained, config, take};
 
 pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("unsupported", features_that_kafka_lacks_are_refused),
     ("unclaimed", job_that_no_worker_claims_uses_no_attempt),
     ("batch", batch_of_another_producer_is_shared_with_other_handles),
-    ("large", job_too_large_for_a_retry_is_dead_lettered),
+    ("moves", running_job_stays_with_its_worker_when_its_partition_moves),
+    ("pages", dead_letters_are_listed_in_pages),
     ("rare", rare_take_without_a_timeout_gets_every_job),
     ("partitions", every_job_of_a_topic_with_several_partitions_runs),
 ];
@@ -21,7 +22,6 @@ pub(super) const CHECKS: &[Check<Cluster>] = &[
 fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
     let second = Duration::from_secs(1);
     for (config, key) in [
-        (QueueConfig::new().retry_backoff(second), "share.retry.backoff.ms"),
         (QueueConfig::new().one_at_a_time_by_key(), "share.order"),
         (QueueConfig::new().rate_limit(5, second), "share.rate.limit.records"),
     ] {
@@ -41,28 +41,20 @@ fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
     let job = take(&queue);
     let errors = [
         queue.job("x").priority(Priority::High).push().wait().unwrap_err(),
-        queue.job("x").delay(second).push().wait().unwrap_err(),
         queue.job("x").unique("k").push().wait().unwrap_err(),
-        queue.push_after(second, "x").map(drop).unwrap_err(),
         queue.cron("c", "* * * * *", "UTC", "x").unwrap_err(),
         queue.status(id).unwrap_err(),
         queue.finished(id).wait().unwrap_err(),
         queue.cancel(id).unwrap_err(),
         queue.pause().unwrap_err(),
-        queue.len().unwrap_err(),
         queue.unfinished_jobs(1).unwrap_err(),
         queue.run_due(|_| ()).unwrap_err(),
-        queue.work_until_empty(1, |_| ()).unwrap_err(),
-        job.renew().unwrap_err(),
         job.set_progress(1).unwrap_err(),
         job.set_result("x").unwrap_err(),
-        job.postpone(second).wait().unwrap_err(),
     ];
     for error in errors {
         assert!(error.to_string().contains("Kafka cluster does not support"), "{error}");
     }
-    let job = take(&queue);
-    assert_eq!((job.id(), job.delivery_count()), (id, 2));
     job.accept().wait().unwrap();
     assert_drained(&queue);
 }
@@ -71,7 +63,7 @@ fn job_that_no_worker_claims_uses_no_attempt(cluster: &Cluster, name: &str) {
     let [idle, active] = [(); 2].map(|()| cluster.queue_with(name, config().max_attempts(1)).unwrap());
     idle.push("first").unwrap().wait().unwrap();
     take(&idle).accept().wait().unwrap();
-    assert_drained(&idle); // its fetch stays in flight, and acquires the next job
+    assert_drained(&idle); // it keeps the partition for now
     let pushed = idle.job("second").push().wait().unwrap();
     std::thread::sleep(Duration::from_secs(1));
     let job = take(&active);
@@ -93,19 +85,33 @@ fn batch_of_another_producer_is_shared_with_other_handles(cluster: &Cluster, nam
     held.accept().wait().unwrap();
 }
 
-fn job_too_large_for_a_retry_is_dead_lettered(cluster: &Cluster, name: &str) {
-    let queue = cluster.queue_with(name, config().topic(TopicConfig::new().max_message_bytes(2000))).unwrap();
-    let error = queue.push([b'x'; 3000]).unwrap().wait().unwrap_err();
-    assert!(error.to_string().contains("exceeds the topic's max.message.bytes"), "{error}");
-    let payload = vec![b'x'; 1920];
-    queue.push(&payload).unwrap().wait().unwrap();
-    take(&queue).postpone(Duration::ZERO).wait().unwrap(); // a job that has not failed stays in the queue
-    let job = take(&queue);
-    assert_eq!(job.delivery_count(), 1);
-    job.fail("busy").wait().unwrap();
-    let letter = dead_letter(cluster, name);
-    assert_eq!(letter.value, Some(payload));
-    assert_eq!(header(&letter, "__dlq.errors.message"), "busy (a retry would exceed max.message.bytes)");
+fn running_job_stays_with_its_worker_when_its_partition_moves(cluster: &Cluster, name: &str) {
+    let [old, new] = [(); 2].map(|()| cluster.queue_with(name, config()).unwrap());
+    old.push_all(["succeeds", "fails", "returns", "next"]).unwrap().wait().unwrap();
+    let [succeeds, fails, returns] = [(); 3].map(|()| take(&old));
+    let next = take(&new);
+    assert_eq!(next.text(), "next");
+    next.accept().wait().unwrap();
+    assert!(new.take(Duration::from_secs(12)).unwrap().is_none(), "this is longer than a report lasts");
+    succeeds.accept().wait().unwrap();
+    fails.fail("busy").wait().unwrap();
+    assert_eq!((old.close(Duration::ZERO).unwrap(), returns.is_cancelled(), new.len().unwrap()), (1, true, 2));
+    let ran = std::sync::Mutex::new(BTreeSet::new());
+    new.work_until_empty(1, |job| {
+        assert!(ran.lock().unwrap().insert(format!("{} {}", job.text(), job.delivery_count())))
+    })
+    .unwrap();
+    assert_eq!(Vec::from_iter(ran.into_inner().unwrap()), ["fails 2", "returns 1"]);
+}
+
+fn dead_letters_are_listed_in_pages(cluster: &Cluster, name: &str) {
+    cluster.create_topic(&format!("dlq.{name}"), 2, TopicConfig::new()).unwrap();
+    let queue = cluster.queue(name).unwrap();
+    queue.push_all(["job"; 7]).unwrap().wait().unwrap();
+    queue.work_until_empty(7, |_| thalweg::queue::End::Reject(String::new())).unwrap();
+    let first = cluster.dead_letters_page(name, None, 5).unwrap();
+    let second = cluster.dead_letters_page(name, first.last(), 5).unwrap();
+    assert_eq!((second.len(), [first, second].concat()), (2, cluster.dead_letters(name).unwrap()));
 }
 
 fn rare_take_without_a_timeout_gets_every_job(cluster: &Cluster, name: &str) {
@@ -121,7 +127,7 @@ fn rare_take_without_a_timeout_gets_every_job(cluster: &Cluster, name: &str) {
                 job.accept().wait().unwrap();
                 left -= 1;
             }
-            None => std::thread::sleep(Duration::from_secs(3)), // longer than a fetched job is kept
+            None => std::thread::sleep(Duration::from_secs(3)), // longer than a claimed job is kept
         }
     }
 }

@@ -7,23 +7,26 @@ use thalweg::kafka::{Cluster, ClusterConfig};
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
-use super::{TIMEOUT, assert_drained, config, dead_letter, take};
+use super::{TIMEOUT, assert_drained, config, dead_letter, take, wait_until};
 
 /// The permissions that the manual lists.
-const MINIMAL_RULES: [&str; 8] = [
+const MINIMAL_RULES: [&str; 10] = [
     "allow * create topic *",
     "allow * read topic jobs",
     "allow * write topic jobs",
     "allow * describe-configs topic jobs",
+    "allow * read topic jobs.thalweg-*",
+    "allow * write topic jobs.thalweg-*",
+    "allow * describe-configs topic jobs.thalweg-*",
     "allow * write topic dlq.jobs",
-    "allow * read group jobs",
-    "allow * describe-configs group jobs",
-    "allow * alter-configs group jobs",
+    "allow * read topic dlq.jobs",
+    "allow * read group jobs.thalweg-workers",
 ];
 
 fn with_rules(omitted: &str, test: impl FnOnce(&Cluster, &Broker)) {
     let dir = tempfile::tempdir().unwrap();
-    let rules: Vec<_> = MINIMAL_RULES.into_iter().filter(|rule| *rule != omitted).collect();
+    let rules: Vec<_> =
+        MINIMAL_RULES.into_iter().filter(|rule| omitted.is_empty() || !rule.contains(omitted)).collect();
     std::fs::write(dir.path().join("rules"), rules.join("\n")).unwrap();
     let config = ServerConfig::new().acl_file(dir.path().join("rules"));
     let server = thalweg::testing::server_with(BrokerConfig::new(), config).unwrap();
@@ -37,7 +40,8 @@ fn documented_permissions_suffice() {
         let id = queue.job("x").push().wait().unwrap().id;
         take(&queue).fail("once").wait().unwrap();
         take(&queue).reject("never").wait().unwrap();
-        let letters = broker.dead_letters("jobs").unwrap();
+        let letters = cluster.dead_letters("jobs").unwrap();
+        assert_eq!(letters, broker.dead_letters("jobs").unwrap());
         assert_eq!(
             Vec::from_iter(letters.iter().map(|letter| (letter.job_id(), &*letter.message))),
             [(Some(id), "never")]
@@ -47,13 +51,11 @@ fn documented_permissions_suffice() {
 
 #[test]
 fn missing_permission_reaches_the_caller() {
-    with_rules("allow * alter-configs group jobs", |cluster, _| {
-        let error = cluster.queue_with("jobs", config().job_timeout(Duration::from_secs(50))).unwrap_err();
-        assert!(!error.is_retriable() && error.to_string().contains("grant AlterConfigs"), "{error}");
-    });
-    for omitted in ["allow * read group jobs", "allow * read topic jobs"] {
+    for omitted in ["read group", "read topic jobs", "read topic jobs.thalweg-", "thalweg-"] {
         with_rules(omitted, |cluster, _| {
-            let error = cluster.queue("jobs").unwrap().take(TIMEOUT).unwrap_err();
+            let queue = cluster.queue("jobs").unwrap();
+            queue.push("x").unwrap().wait().unwrap();
+            let error = queue.take(TIMEOUT).unwrap_err();
             assert!(!error.is_retriable() && error.to_string().contains("uthoriz"), "{error}");
         });
     }
@@ -77,13 +79,16 @@ fn job_is_kept_until_its_dead_letter_can_be_written() {
 }
 
 #[test]
-fn workers_ignore_properties_that_share_consumers_reject() {
+fn workers_ignore_properties_that_are_meant_for_other_consumers() {
     let server = thalweg::testing::server().unwrap();
     let config = ClusterConfig::new(server.bootstrap_servers())
         .property("allow.auto.create.topics", "false")
         .property("group.protocol.type", "consumer")
         .property("heartbeat.interval.ms", "3000")
         .property("session.timeout.ms", "45000")
+        .property("group.instance.id", "a")
+        .property("partition.assignment.strategy", "cooperative-sticky")
+        .property("auto.offset.reset", "latest")
         .property("socket.max.fails", "3");
     let queue = Cluster::connect(config).unwrap().queue("jobs").unwrap();
     queue.push("x").unwrap().wait().unwrap();
@@ -132,9 +137,10 @@ fn workers_continue_after_a_restart_of_the_cluster() {
     broker.close().unwrap();
 
     let _restarted = start();
-    assert!(interrupted.accept().wait().is_err());
+    interrupted.accept().wait().unwrap();
+    queue.push("next").unwrap().wait().unwrap();
     let job = take(&queue);
-    assert_eq!(job.text(), "interrupted");
+    assert_eq!(job.text(), "next");
     job.accept().wait().unwrap();
     assert_drained(&queue);
 }
@@ -148,4 +154,70 @@ fn closing_the_cluster_ends_a_waiting_take() {
     let taker = std::thread::spawn(move || queue.take(TIMEOUT).map(drop));
     cluster.close().unwrap();
     assert_eq!(*taker.join().unwrap().unwrap_err().kind(), ErrorKind::Closed);
+}
+
+#[test]
+fn finished_jobs_stay_finished_after_the_commits_have_expired() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    queue.push_all(["running", "done", "waiting"]).unwrap().wait().unwrap();
+    let _running = take(&queue);
+    take(&queue).accept().wait().unwrap();
+    queue.close(Duration::ZERO).unwrap();
+    server.broker().delete_group("jobs.thalweg-workers").unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    assert_eq!([take(&queue), take(&queue)].map(|job| job.text().into_owned()), ["running", "waiting"]);
+}
+
+#[test]
+fn worker_waits_for_room_in_a_full_group() {
+    let config = BrokerConfig::from_properties([("group.max.size", "1")]).unwrap();
+    let server = thalweg::testing::server_with(config, ServerConfig::new()).unwrap();
+    let [first, second] =
+        [(); 2].map(|()| Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap());
+    first.push_all(["1", "2"]).unwrap().wait().unwrap();
+    take(&first).accept().wait().unwrap();
+    assert!(second.take(Duration::from_secs(3)).unwrap().is_none());
+    first.close(Duration::ZERO).unwrap();
+    assert_eq!(take(&second).text(), "2");
+}
+
+#[test]
+fn running_workers_skip_no_job_of_a_topic_that_is_created_again() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    queue.push("old").unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
+    cluster.delete_topic("jobs").unwrap();
+    cluster.queue("jobs").unwrap().push_all(["first", "second"]).unwrap().wait().unwrap();
+    wait_until("the job at the reused offset", || {
+        let job = take(&queue);
+        let is_first = job.text() == "first";
+        job.accept().detach();
+        is_first
+    });
+}
+
+#[test]
+fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
+    use std::io::{Seek, SeekFrom, Write};
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::open(dir.path()).unwrap();
+    let server = Server::bind(&broker, ServerConfig::new().listeners("127.0.0.1:0")).unwrap();
+    let cluster = Cluster::connect(server.local_addr().to_string()).unwrap();
+    let (queue, ran) = (cluster.queue("jobs").unwrap(), std::sync::Mutex::new(Vec::new()));
+    for job in ["deleted", "before", "corrupt", "after"] {
+        queue.push(job).unwrap().wait().unwrap();
+    }
+    broker.partition(&thalweg::TopicPartition::new("jobs", 0)).unwrap().delete_records(1).unwrap();
+    let path = dir.path().join("jobs-0/00000000000000000000.log");
+    let position = std::fs::read(&path).unwrap().windows(7).position(|bytes| bytes == b"corrupt").unwrap();
+    let mut log = std::fs::File::options().write(true).open(path).unwrap();
+    log.seek(SeekFrom::Start(position as u64)).and_then(|_| log.write_all(b"?")).unwrap();
+    queue.work_until_empty(1, |job| ran.lock().unwrap().push(job.text().into_owned())).unwrap();
+    assert_eq!(ran.into_inner().unwrap(), ["before", "after"]);
+    let letters = cluster.dead_letters("jobs").unwrap();
+    assert_eq!(Vec::from_iter(letters.into_iter().map(|dead| (dead.offset, dead.letter.value))), [(2, None)]);
 }

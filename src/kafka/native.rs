@@ -1,6 +1,5 @@
-//! Bindings to librdkafka's share consumer and to its requests for group settings, which the rdkafka crate does not wrap.
+//! Bindings to librdkafka's share consumer and to its requests for topic ids and group settings, which the rdkafka crate does not wrap.
 
-use std::cell::Cell;
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
@@ -14,7 +13,6 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
 
 use super::headers::headers_at;
-use crate::queue::FetchedRecord;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 /// An error of librdkafka with its explanation.
@@ -22,18 +20,12 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 pub(super) struct NativeError {
     pub(super) code: RDKafkaErrorCode,
     pub(super) text: String,
-    pub(super) is_fatal: bool,
 }
 
 impl From<RDKafkaErrorCode> for NativeError {
     fn from(code: RDKafkaErrorCode) -> Self {
-        NativeError { code, text: code.to_string(), is_fatal: false }
+        NativeError { code, text: code.to_string() }
     }
-}
-
-thread_local! {
-    /// The latest connection error. librdkafka reports it on the thread that polls.
-    static CONNECTION_ERROR: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 /// A share consumer with explicit acknowledgements. It is neither `Send` nor `Sync`, because librdkafka's is not thread-safe.
@@ -45,7 +37,6 @@ impl NativeShareConsumer {
         // SAFETY: `config` is alive, and the buffer has the given length. After a failure it holds a C string.
         unsafe {
             ffi::rd_kafka_conf_set_log_cb(config.ptr(), Some(on_log));
-            ffi::rd_kafka_conf_set_error_cb(config.ptr(), Some(on_error));
             let created = NonNull::new(ffi::rd_kafka_share_consumer_new(config.ptr(), text.as_mut_ptr(), text.len()));
             let consumer = created.ok_or_else(|| KafkaError::ClientCreation(to_string(text.as_ptr())))?;
             std::mem::forget(config); // the consumer owns it now
@@ -61,7 +52,7 @@ impl NativeShareConsumer {
         check_code(unsafe { ffi::rd_kafka_share_subscribe(self.0.as_ptr(), topics.ptr()) })
     }
 
-    pub(super) fn poll(&mut self, timeout: Duration) -> Result<Vec<FetchedRecord>, NativeError> {
+    pub(super) fn poll(&mut self, timeout: Duration) -> Result<Vec<(ConsumedRecord, Option<String>)>, NativeError> {
         let mut batch = ptr::null_mut();
         // SAFETY: the consumer is alive. The batch functions accept null, and each message lives until its batch is destroyed.
         unsafe {
@@ -71,11 +62,6 @@ impl NativeShareConsumer {
             ffi::rd_kafka_messages_destroy(batch);
             take_error(error).map(|()| records)
         }
-    }
-
-    /// Returns the latest connection error that a poll has seen since the last call.
-    pub(super) fn take_connection_error(&mut self) -> Option<String> {
-        CONNECTION_ERROR.take()
     }
 
     /// Marks a record of the last poll as accepted. [`commit`](Self::commit) sends that to the cluster.
@@ -88,18 +74,17 @@ impl NativeShareConsumer {
         })
     }
 
-    /// Sends the acknowledgements, and returns the numbers of the partitions whose acknowledgements have failed.
-    pub(super) fn commit(&mut self, timeout: Duration) -> Result<Vec<(i32, NativeError)>, NativeError> {
+    /// Sends the acknowledgements, and waits for the response.
+    pub(super) fn commit(&mut self, timeout: Duration) -> Result<(), NativeError> {
         let mut list = ptr::null_mut();
         // SAFETY: the consumer is alive. The list is null, or belongs to the caller and has `cnt` elements.
         unsafe {
             take_error(ffi::rd_kafka_share_commit_sync(self.0.as_ptr(), millis(timeout), &raw mut list))?;
-            let Some(results) = list.as_ref() else { return Ok(Vec::new()) };
-            let results = (0..usize::try_from(results.cnt).unwrap_or(0)).map(|at| &*results.elems.add(at));
-            let failures =
-                results.filter_map(|result| Some((result.partition, check_code(result.err).err()?))).collect();
+            let Some(results) = list.as_ref() else { return Ok(()) };
+            let mut results = (0..usize::try_from(results.cnt).unwrap_or(0)).map(|at| &*results.elems.add(at));
+            let result = results.try_for_each(|result| check_code(result.err));
             ffi::rd_kafka_topic_partition_list_destroy(list);
-            Ok(failures)
+            result
         }
     }
 }
@@ -113,14 +98,48 @@ impl Drop for NativeShareConsumer {
     }
 }
 
-/// Changes settings of a group with Kafka's `IncrementalAlterConfigs`, or reads them with `DescribeConfigs` if there are no
-/// `changes`. The client's `socket.timeout.ms` bounds the wait.
-pub(super) fn request_group_settings<C: ClientContext>(
+/// Returns 64 bits of a topic's id, and its partition count.
+pub(super) fn describe_topic<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+    timeout: Duration,
+) -> Result<(u64, i32), NativeError> {
+    let (name, mut text) = (c_string(topic), [0; 256]);
+    // SAFETY: the client outlives the queue, librdkafka copies the name, the collection and the options, and each object is destroyed
+    // once. A poll without a timeout returns the request's event, which owns the descriptions.
+    unsafe {
+        let topics = ffi::rd_kafka_TopicCollection_of_topic_names([name.as_ptr()].as_mut_ptr(), 1);
+        let options =
+            ffi::rd_kafka_AdminOptions_new(client.native_ptr(), ffi::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
+        ffi::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), text.as_mut_ptr(), text.len());
+        let queue = ffi::rd_kafka_queue_new(client.native_ptr());
+        ffi::rd_kafka_DescribeTopics(client.native_ptr(), topics, options, queue);
+        ffi::rd_kafka_AdminOptions_destroy(options);
+        ffi::rd_kafka_TopicCollection_destroy(topics);
+        let event = ffi::rd_kafka_queue_poll(queue, -1);
+        let result =
+            explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
+                let mut count = 0;
+                let described = ffi::rd_kafka_DescribeTopics_result_topics(event, &raw mut count);
+                if count == 0 || (*described).is_null() {
+                    return Err(RDKafkaErrorCode::BadMessage.into());
+                }
+                check_code(ffi::rd_kafka_error_code(ffi::rd_kafka_TopicDescription_error(*described)))?;
+                ffi::rd_kafka_TopicDescription_partitions(*described, &raw mut count);
+                let id = ffi::rd_kafka_Uuid_least_significant_bits(ffi::rd_kafka_TopicDescription_topic_id(*described));
+                Ok((id.cast_unsigned(), i32::try_from(count).unwrap_or(i32::MAX)))
+            });
+        ffi::rd_kafka_event_destroy(event);
+        ffi::rd_kafka_queue_destroy(queue);
+        result
+    }
+}
+
+/// Reads the settings of a group. The client's `socket.timeout.ms` bounds the wait.
+pub(super) fn describe_group_settings<C: ClientContext>(
     client: &Client<C>,
     group: &str,
-    changes: &[(&str, String)],
 ) -> Result<HashMap<String, String>, NativeError> {
-    let set = ffi::rd_kafka_AlterConfigOpType_t::RD_KAFKA_ALTER_CONFIG_OP_TYPE_SET;
     // SAFETY: the client outlives the queue, librdkafka copies the strings and the resource, and each object is destroyed once.
     // A poll without a timeout returns the request's event, which owns the results and their texts.
     unsafe {
@@ -129,25 +148,14 @@ pub(super) fn request_group_settings<C: ClientContext>(
         if resource.is_null() {
             return Err(NativeError::from(RDKafkaErrorCode::InvalidGroupId));
         }
-        for (key, value) in changes {
-            let (key, value) = (c_string(key), c_string(value));
-            let error =
-                ffi::rd_kafka_ConfigResource_add_incremental_config(resource, key.as_ptr(), set, value.as_ptr());
-            let _ = take_error(error); // only an empty key fails
-        }
-        let [send, describe] = [ffi::rd_kafka_IncrementalAlterConfigs, ffi::rd_kafka_DescribeConfigs];
-        let send = if changes.is_empty() { describe } else { send };
         let queue = ffi::rd_kafka_queue_new(client.native_ptr());
-        send(client.native_ptr(), &raw mut resource, 1, ptr::null(), queue);
+        ffi::rd_kafka_DescribeConfigs(client.native_ptr(), &raw mut resource, 1, ptr::null(), queue);
         ffi::rd_kafka_ConfigResource_destroy(resource);
         let event = ffi::rd_kafka_queue_poll(queue, -1);
         let result =
             explain(ffi::rd_kafka_event_error(event), ffi::rd_kafka_event_error_string(event)).and_then(|()| {
                 let mut count = 0;
-                let resources = match changes {
-                    [] => ffi::rd_kafka_DescribeConfigs_result_resources(event, &raw mut count),
-                    _ => ffi::rd_kafka_IncrementalAlterConfigs_result_resources(event, &raw mut count),
-                };
+                let resources = ffi::rd_kafka_DescribeConfigs_result_resources(event, &raw mut count);
                 if count == 0 || (*resources).is_null() {
                     return Ok(HashMap::new());
                 }
@@ -173,7 +181,7 @@ pub(super) fn request_group_settings<C: ClientContext>(
 /// # Safety
 ///
 /// `message` must come from a share consumer's poll.
-unsafe fn copy_message(message: &ffi::rd_kafka_message_t) -> FetchedRecord {
+unsafe fn copy_message(message: &ffi::rd_kafka_message_t) -> (ConsumedRecord, Option<String>) {
     // SAFETY: such a message has a topic. Its key and payload are null, or have the given lengths.
     unsafe {
         let copy =
@@ -182,12 +190,12 @@ unsafe fn copy_message(message: &ffi::rd_kafka_message_t) -> FetchedRecord {
             if message.rkt.is_null() { String::new() } else { to_string(ffi::rd_kafka_topic_name(message.rkt)) };
         let mut record = ConsumedRecord::new(TopicPartition::new(topic, message.partition), message.offset);
         if let Err(error) = check_code(message.err) {
-            return FetchedRecord { record, delivery_count: 1, corruption: Some(error.text) };
+            return (record, Some(error.text));
         }
         record.timestamp = ffi::rd_kafka_message_timestamp(message, ptr::null_mut()).max(record.timestamp);
         (record.key, record.value) = (copy(message.key, message.key_len), copy(message.payload, message.len));
         record.headers = headers_at(message);
-        FetchedRecord { record, delivery_count: ffi::rd_kafka_message_delivery_count(message), corruption: None }
+        (record, None)
     }
 }
 
@@ -201,9 +209,8 @@ unsafe fn take_error(error: *mut ffi::rd_kafka_error_t) -> Result<(), NativeErro
     // SAFETY: the error and its text are alive until it is destroyed here.
     unsafe {
         let result = explain(ffi::rd_kafka_error_code(error), ffi::rd_kafka_error_string(error));
-        let is_fatal = ffi::rd_kafka_error_is_fatal(error) != 0;
         ffi::rd_kafka_error_destroy(error);
-        result.map_err(|error| NativeError { is_fatal, ..error })
+        result
     }
 }
 
@@ -238,14 +245,6 @@ unsafe fn to_string(text: *const c_char) -> String {
 unsafe extern "C" fn on_log(_: *const ffi::rd_kafka_t, level: c_int, _: *const c_char, text: *const c_char) {
     // SAFETY: librdkafka passes a C string.
     tracing::debug!(level, "librdkafka: {}", unsafe { to_string(text) });
-}
-
-unsafe extern "C" fn on_error(_: *mut ffi::rd_kafka_t, code: c_int, text: *const c_char, _: *mut c_void) {
-    // This code follows the error that explains it.
-    if code != ffi::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN as c_int {
-        // SAFETY: librdkafka passes a C string.
-        CONNECTION_ERROR.set(Some(unsafe { to_string(text) }));
-    }
 }
 
 /// Converts a validated name or a setting, which contains no NUL.

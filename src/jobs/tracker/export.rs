@@ -1,0 +1,67 @@
+//! Reading the unfinished jobs of a queue, for a migration to a cluster.
+
+use super::Tracker;
+use crate::config::IsolationLevel;
+use crate::error::Result;
+use crate::jobs::id::JobId;
+use crate::record::Record;
+use crate::schedule::ScheduledId;
+use crate::share::{JobLocation, RecordProgress};
+use crate::sync::Arc;
+use crate::topic::{FetchOptions, Partition};
+use crate::types::{Offset, Timestamp};
+
+/// A job in one of a queue's partitions that still has to run.
+pub(crate) struct ExportedJob<'a> {
+    pub(crate) id: JobId,
+    pub(crate) record: Record<'a>,
+    /// The attempts that it has used and the time of the next one, if it waits for a retry.
+    pub(crate) retry: Option<(i16, Timestamp)>,
+}
+
+impl Tracker {
+    pub(crate) fn id_of_entry(&self, scheduled: ScheduledId) -> JobId {
+        JobId::scheduled(self.tag(), scheduled)
+    }
+
+    /// Syncs a partition, and visits its unfinished jobs from the location `from` on.
+    pub(crate) fn export(
+        &self,
+        partition: &Arc<Partition>,
+        from: JobLocation,
+        mut visit: impl FnMut(ExportedJob<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let end = partition.log_end()?;
+        partition.sync_to(end)?;
+        let share = self.context.shares.share_partition(self.name(), partition)?;
+        let next_unfinished = |from: Offset| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from));
+        let mut offset = next_unfinished(from.offset.max(partition.log_start()?));
+        while offset < end {
+            let records = partition
+                .fetch(offset, &FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted))?
+                .decode(true)?;
+            for record in records.iter().filter(|record| record.offset() < end) {
+                let retry = match share
+                    .as_ref()
+                    .map_or(Ok(RecordProgress::Waiting), |share| share.progress_of(record.offset()))?
+                {
+                    RecordProgress::Finished | RecordProgress::Archiving { .. } => continue,
+                    RecordProgress::Waiting | RecordProgress::Acquired { .. } => None,
+                    RecordProgress::Retrying { attempts, due_at, .. } => Some((attempts, due_at)),
+                };
+                let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
+                let locked = self.lock();
+                let has_ended = locked.binding_outcome(id).is_some() || locked.state.keys.is_being_replaced(id);
+                drop(locked);
+                if !has_ended {
+                    visit(ExportedJob { id, record, retry })?;
+                }
+            }
+            if records.next_offset() <= offset {
+                break; // a transaction is open
+            }
+            offset = next_unfinished(records.next_offset());
+        }
+        Ok(())
+    }
+}

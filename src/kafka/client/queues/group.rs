@@ -1,0 +1,79 @@
+//! The membership of a queue's workers in their consumer group.
+
+use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
+
+use super::events::{QueueConsumer, consumer_config, create_consumer, request_error, serve_events};
+use crate::error::{Error, Result};
+use crate::kafka::client::cluster::{ClusterConnection, numeric_setting};
+use crate::queue::{Commit, GroupEvent, GroupMember, QueueTopics};
+use crate::sync::Arc;
+use crate::types::TopicPartition;
+use crate::wait::Waiter;
+
+/// The jobs of a crashed process wait for its session to end, and all jobs wait for a heartbeat in each rebalance.
+const DEFAULTS: [(&str, &str); 3] =
+    [("session.timeout.ms", "8000"), ("heartbeat.interval.ms", "500"), ("topic.metadata.refresh.interval.ms", "30000")];
+
+/// How long the member's thread may be blocked before the group continues without it. Handlers do not block it.
+const POLL_INTERVAL_MS: u64 = 120_000;
+
+pub(super) struct KafkaGroupMember {
+    consumer: QueueConsumer,
+    group: Arc<str>,
+    /// An error that a commit has found among the events.
+    error: Option<Error>,
+}
+
+impl KafkaGroupMember {
+    pub(super) fn join(connection: &ClusterConnection, topics: &QueueTopics, waiter: &Arc<Waiter>) -> Result<Self> {
+        let mut config = consumer_config(connection, &topics.group, &DEFAULTS);
+        let session = numeric_setting(&config, "session.timeout.ms").unwrap_or(0);
+        config.set("max.poll.interval.ms", session.max(POLL_INTERVAL_MS).to_string());
+        let member = KafkaGroupMember {
+            consumer: create_consumer(&config, waiter)?,
+            group: Arc::clone(&topics.group),
+            error: None,
+        };
+        member
+            .consumer
+            .subscribe(&[&topics.jobs, &topics.retry])
+            .map_err(|error| request_error("subscribe", &error))?;
+        Ok(member)
+    }
+}
+
+impl GroupMember for KafkaGroupMember {
+    fn poll(&mut self) -> Result<Option<GroupEvent>> {
+        self.error.take().map_or_else(|| serve_events(&self.consumer, &self.group), Err)?;
+        Ok(self.consumer.context().0.lock().rebalances.pop_front())
+    }
+
+    fn confirm_revocation(&mut self) {
+        if std::mem::take(&mut self.consumer.context().0.lock().is_revoking) {
+            let _ = self.consumer.unassign(); // fails only after a fatal error, which the next poll returns
+        }
+    }
+
+    fn commit(&mut self, commits: &[(TopicPartition, Commit)]) -> Result<()> {
+        let failed = |error| request_error(&format!("commit for group {}", self.group), &error);
+        let mut list = TopicPartitionList::with_capacity(commits.len());
+        for (name, (offset, metadata)) in commits {
+            let mut entry = list.add_partition(name.topic(), name.partition());
+            entry.set_metadata(metadata);
+            entry.set_offset(KafkaOffset::Offset(*offset)).map_err(failed)?;
+        }
+        let committed = self.consumer.commit(&list, CommitMode::Sync);
+        while let Err(error) = serve_events(&self.consumer, &self.group) {
+            self.error = self.error.take().filter(|earlier| !earlier.is_retriable()).or(Some(error));
+        }
+        committed.and(self.consumer.context().0.lock().commit_error.take().map_or(Ok(()), Err)).map_err(failed)
+    }
+}
+
+impl Drop for KafkaGroupMember {
+    fn drop(&mut self) {
+        self.consumer.context().0.lock().is_leaving = true;
+        self.confirm_revocation();
+    }
+}

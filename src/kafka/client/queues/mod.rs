@@ -1,0 +1,133 @@
+//! Job queues on a cluster: opening them, their dead letters, and the [`transport`] that their workers use.
+
+mod events;
+mod fetcher;
+mod group;
+mod share_group;
+mod transport;
+
+use self::transport::KafkaQueueTransport;
+use super::cluster::Cluster;
+use super::writer::ProducerRole;
+#[cfg(doc)]
+use crate::broker::Broker;
+use crate::config::TopicConfig;
+use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::failure::ClusterFailure;
+use crate::queue::{
+    ClusterQueue, ClusterQueueSettings, DeadLetter, DeadLetters, Queue, QueueConfig, QueueTopics, Redriven,
+    start_record_of_empty_queue,
+};
+use crate::sync::Arc;
+
+impl Cluster {
+    /// Opens a job queue on the cluster with the default settings. See [`Broker::queue`], and the
+    /// [differences](crate::manual::cluster#queues).
+    ///
+    /// The call creates the topics `name`, `dlq.<name>`, `<name>.thalweg-retry` and `<name>.thalweg-state` unless they exist.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidTopic`](ErrorKind::InvalidTopic), [`IllegalArgument`](ErrorKind::IllegalArgument) if the settings of an existing topic
+    /// would lose jobs, or [`Cluster`](ErrorKind::Cluster) if a request fails or a permission is missing.
+    pub fn queue(&self, name: &str) -> Result<Queue> {
+        self.queue_with(name, QueueConfig::new())
+    }
+
+    /// Opens a job queue like [`queue`](Cluster::queue), with the given settings. The cluster does not store them, so they apply
+    /// only to this handle and its clones.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`queue`](Cluster::queue), and [`InvalidConfig`](ErrorKind::InvalidConfig) for a setting that Kafka cannot
+    /// provide.
+    pub fn queue_with(&self, name: &str, config: QueueConfig) -> Result<Queue> {
+        self.connection().check_open()?;
+        let settings = ClusterQueueSettings::new(name, &config)?;
+        let admin = &self.connection().admin;
+        admin.ensure_topic(name, 1, &settings.topic_config()).map_err(ClusterFailure::into_error)?;
+        let topic = admin.topic_config(name).map_err(ClusterFailure::into_error)?;
+        check_not_compacted(name, &topic)?;
+        warn_of_retention(name, &topic);
+        let max_job_bytes = topic.get_max_message_bytes();
+        if let Some(dead_letters) = &settings.dead_letter_topic {
+            let config = ClusterQueueSettings::config_of_copies(max_job_bytes);
+            admin.ensure_topic(dead_letters, 1, &config).map_err(ClusterFailure::into_error)?;
+            // Without the permission to read its settings, the topic is trusted.
+            if let Ok(Some(config)) = admin.topic_config_or_default(dead_letters) {
+                check_not_compacted(dead_letters, &config)?;
+            }
+        }
+        let queue = self.queue_named(name);
+        let role = ProducerRole::Jobs { topics: queue.topics.clone(), max_job_bytes };
+        let producer = self.producer_for(ClusterQueueSettings::producer_config(max_job_bytes), role)?;
+        producer.partitions_for(name)?; // so that the first push does not block a task
+        let prepared = queue.transport.create_own_topics(&queue.topics).and_then(|()| {
+            producer.partitions_for(&queue.topics.retry)?;
+            start_record_of_empty_queue(&queue)?
+                .map_or(Ok(()), |record| producer.send(record.as_record())?.wait().map(drop))
+        });
+        match prepared {
+            // A program that only pushes needs no permission on those topics. Any other gets the error when it uses them.
+            Err(error) if matches!(error.kind(), ErrorKind::Cluster { .. }) => tracing::warn!(queue = name, "{error}"),
+            prepared => prepared?,
+        }
+        Ok(Queue::for_cluster(queue, settings, producer, max_job_bytes))
+    }
+
+    pub(in crate::kafka) fn queue_named(&self, name: &str) -> ClusterQueue {
+        ClusterQueue { topics: QueueTopics::of(name), transport: Arc::new(KafkaQueueTransport(self.clone())) }
+    }
+
+    /// Returns the unhandled dead letters of a queue, like [`Broker::dead_letters`].
+    ///
+    /// # Errors
+    ///
+    /// [`CorruptRecord`](ErrorKind::CorruptRecord) if a dead letter is corrupt, or [`Cluster`](ErrorKind::Cluster) if a request fails.
+    pub fn dead_letters(&self, queue: &str) -> Result<Vec<DeadLetter>> {
+        self.dead_letters_page(queue, None, usize::MAX)
+    }
+
+    /// Returns up to `max` of the dead letters that follow `after`, like [`Broker::dead_letters_page`].
+    ///
+    /// # Errors
+    ///
+    /// The same as [`dead_letters`](Cluster::dead_letters).
+    pub fn dead_letters_page(&self, queue: &str, after: Option<&DeadLetter>, max: usize) -> Result<Vec<DeadLetter>> {
+        DeadLetters::of(self.queue_named(queue)).page(after.map(DeadLetter::position), max)
+    }
+
+    /// Resends the dead letters that `filter` selects, like [`Broker::redrive`]. The cluster has them when the call returns. A crash, or
+    /// a concurrent call for the same letters, can send a job twice.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`dead_letters`](Cluster::dead_letters), and that of the first job that could not be sent. Its letter is kept.
+    pub fn redrive(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
+        DeadLetters::of(self.queue_named(queue)).redrive(&filter, to)
+    }
+
+    /// Discards the dead letters that `filter` selects, like [`Broker::discard`]. Their records stay in the topic.
+    ///
+    /// # Errors
+    ///
+    /// The same as [`dead_letters`](Cluster::dead_letters).
+    pub fn discard(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool) -> Result<usize> {
+        DeadLetters::of(self.queue_named(queue)).discard(&filter)
+    }
+}
+
+fn warn_of_retention(topic: &str, config: &TopicConfig) {
+    if config.get_retention().is_some() || config.get_retention_bytes().is_some() {
+        tracing::warn!(topic, "the retention of a queue's topic also deletes unfinished jobs");
+    }
+}
+
+fn check_not_compacted(topic: &str, config: &TopicConfig) -> Result<()> {
+    if config.get_cleanup_policy().compacts() {
+        return Err(Error::illegal_argument(format!(
+            "topic {topic} is compacted, so it would lose jobs: choose another name"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! The transport of a queue, built on librdkafka.
+
+use std::time::Duration;
+
+use rdkafka::consumer::Consumer;
+use rdkafka::error::RDKafkaErrorCode;
+
+use super::events::{queue_error, request_error};
+use super::fetcher::KafkaFetcher;
+use super::group::KafkaGroupMember;
+use super::share_group::{ShareGroupMember, lock_duration};
+use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig};
+use crate::error::{Error, ErrorKind, Result};
+use crate::kafka::Cluster;
+use crate::kafka::admin::REQUEST_TIMEOUT;
+use crate::kafka::client::reader::{is_free_of_leader_change_errors, partition_offset_list};
+use crate::kafka::client::writer::ProducerRole;
+use crate::kafka::failure::{ClusterFailure, cluster_error};
+use crate::kafka::threads::{retry_until, spawn};
+use crate::producer::Producer;
+use crate::queue::{
+    Boundary, ClusterQueueSettings, Fetcher, GroupMember, QueueTopics, QueueTransport, ShareClient, TopicInfo,
+};
+use crate::sync::Arc;
+use crate::topic::check_topic_name;
+use crate::types::{Offset, TopicPartition};
+use crate::wait::{Deadlines, Waiter};
+
+/// Each new member reads the state topic, and Kafka compacts only segments that it has rolled.
+const STATE_TOPIC_SETTINGS: [(&str, &str); 2] = [("cleanup.policy", "compact"), ("segment.ms", "14400000")];
+
+#[derive(Debug)]
+pub(super) struct KafkaQueueTransport(pub(super) Cluster);
+
+impl QueueTransport for KafkaQueueTransport {
+    fn describe(&self, topic: &str) -> Result<TopicInfo> {
+        check_topic_name(topic)?;
+        let (id, partitions) =
+            self.0.connection().admin.topic_id_and_partitions(topic).map_err(|error| match error.code {
+                RDKafkaErrorCode::UnknownTopicOrPartition => {
+                    Error::new(ErrorKind::UnknownTopicOrPartition { topic: topic.to_owned(), partition: None })
+                }
+                code => queue_error(&format!("describe topic {topic}"), Some(code), &error.text),
+            })?;
+        Ok(TopicInfo { tag: id ^ u64::from(crc32fast::hash(topic.as_bytes())), partitions })
+    }
+
+    fn max_message_bytes(&self, topic: &str) -> Result<usize> {
+        Ok(self.0.connection().admin.topic_config(topic).map_err(ClusterFailure::into_error)?.get_max_message_bytes())
+    }
+
+    fn create_own_topics(&self, topics: &QueueTopics) -> Result<()> {
+        let (admin, classes) = (&self.0.connection().admin, QueueTopics::RETRY_PARTITIONS);
+        let config = ClusterQueueSettings::config_of_copies(self.max_message_bytes(&topics.jobs)?);
+        let partitions = admin.ensure_topic(&topics.retry, classes, &config).map_err(ClusterFailure::into_error)?;
+        if admin.partition_count(&topics.state).map_err(ClusterFailure::into_error)?.is_none() {
+            admin.create_topic_with(&topics.state, 1, &STATE_TOPIC_SETTINGS).map_err(ClusterFailure::into_error)?;
+        }
+        // An administrator may have created them.
+        let [retry, state] =
+            [&topics.retry, &topics.state].map(|topic| admin.topic_config(topic).map_err(ClusterFailure::into_error));
+        let (retry, state) = (retry?, state?);
+        if partitions < classes || retry.get_cleanup_policy().compacts() {
+            return Err(Error::illegal_argument(format!(
+                "topic {} must have {classes} partitions and cleanup.policy=delete",
+                topics.retry
+            )));
+        }
+        if state.get_cleanup_policy() != CleanupPolicy::Compact {
+            return Err(Error::illegal_argument(format!("topic {} must have cleanup.policy=compact", topics.state)));
+        }
+        super::warn_of_retention(&topics.retry, &retry);
+        Ok(())
+    }
+
+    fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>> {
+        // These are the timestamps that Kafka's `ListOffsets` reserves.
+        let time = match boundary {
+            Boundary::Start => -2,
+            Boundary::End => -1,
+        };
+        let request = partition_offset_list(&Vec::from_iter(partitions.iter().map(|name| (name.clone(), time))))?;
+        let consumer = &self.0.connection().admin.consumer;
+        let found = retry_until(
+            REQUEST_TIMEOUT,
+            |left| consumer.offsets_for_times(request.clone(), left),
+            is_free_of_leader_change_errors,
+        );
+        let found = found.map_err(|error| request_error("list offsets", &error))?;
+        let offset_of = |name: &TopicPartition| {
+            let entry = found.find_partition(name.topic(), name.partition());
+            entry
+                .iter()
+                .try_for_each(|entry| entry.error())
+                .map_err(|error| request_error("list offsets", &error).in_partition(name))?;
+            let offset = entry.and_then(|entry| entry.offset().to_raw()).filter(|offset| 0 <= *offset);
+            offset.ok_or_else(|| cluster_error(format!("the cluster has not returned the offsets of {name}"), true))
+        };
+        partitions.iter().map(offset_of).collect()
+    }
+
+    fn join(&self, topics: &QueueTopics, waiter: &Arc<Waiter>) -> Result<Box<dyn GroupMember>> {
+        Ok(Box::new(KafkaGroupMember::join(self.0.connection(), topics, waiter)?))
+    }
+
+    fn fetcher(
+        &self,
+        group: &str,
+        isolation: IsolationLevel,
+        max_wait: Duration,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Box<dyn Fetcher>> {
+        Ok(Box::new(KafkaFetcher::new(self.0.connection(), group, isolation, max_wait, waiter)?))
+    }
+
+    fn share_lock_duration(&self, queue: &str) -> Result<Option<Duration>> {
+        lock_duration(self.0.connection(), queue)
+    }
+
+    fn join_share_group(&self, queue: &str) -> Result<Box<dyn ShareClient>> {
+        Ok(Box::new(ShareGroupMember::join(self.0.connection(), queue)?))
+    }
+
+    fn producer(&self, config: ProducerConfig) -> Result<Producer> {
+        self.0.producer_for(config, ProducerRole::Copies)
+    }
+
+    fn spawn(&self, run: Box<dyn FnOnce() + Send>) -> Result<()> {
+        spawn("thalweg-kafka-job", run)
+    }
+
+    fn deadlines(&self) -> &Deadlines {
+        &self.0.connection().timer_thread.deadlines
+    }
+
+    fn check_open(&self) -> Result<()> {
+        self.0.connection().check_open()
+    }
+}

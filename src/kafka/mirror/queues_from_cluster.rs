@@ -1,0 +1,82 @@
+//! The migration of a cluster's unfinished jobs to a directory.
+//!
+//! Jobs are durable before their positions are committed to the mirror's local group, so an interruption can only repeat some.
+
+use std::collections::HashMap;
+
+use super::backlog::MIRROR_PREFIX;
+use super::config::MirrorConfig;
+use crate::broker::Engine;
+use crate::client::ProducerRecord;
+use crate::config::IsolationLevel;
+use crate::error::{Error, ErrorKind, Result};
+use crate::jobs::{NewJob, PushAck};
+use crate::kafka::{Cluster, ClusterConfig};
+use crate::queue::{Backlog, PartitionId, QueueConfig};
+use crate::share::Priority;
+use crate::types::{Durability, Offset, TopicPartition};
+
+const JOBS_PER_CHECKPOINT: usize = 1000;
+
+/// How much the headers of a scheduled job can add to it, in bytes.
+const HEADER_BYTES: usize = 1024;
+
+/// Moves the jobs of `queues`. `on_moved` receives numbers of jobs, and returns whether to continue.
+pub(super) fn move_queues_from_cluster(
+    engine: &Engine,
+    config: &MirrorConfig,
+    id: &str,
+    queues: &[String],
+    on_moved: &dyn Fn(u64) -> bool,
+) -> Result<()> {
+    if queues.is_empty() {
+        return Ok(());
+    }
+    let (cluster, group) =
+        (Cluster::connect(ClusterConfig(config.properties.clone()))?, format!("{MIRROR_PREFIX}{id}"));
+    let offsets = match engine.coordinator.describe(&group) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        described => described?.offsets,
+    };
+    let stored: HashMap<_, _> =
+        offsets.into_iter().filter_map(|at| Some((at.partition, at.committed?.offset()))).collect();
+    for source in queues {
+        let name = config.target_topic(source);
+        if engine.topics.find(&name)?.is_some() && engine.jobs.tracker_of_topic(&name)?.is_none() {
+            return Err(Error::illegal_state(format!(
+                "cannot migrate queue {source}: the local topic {name} is not a queue, and its records would become jobs; delete it, \
+                 or give the queue another name"
+            )));
+        }
+        let limit =
+            cluster.topic(source)?.config().get_max_message_bytes().saturating_add(HEADER_BYTES).min(i32::MAX as usize);
+        let _member =
+            engine.open_queue(&name, None, QueueConfig::new().topic_settings().clone().max_message_bytes(limit))?;
+        let (queue, topic_id) = (engine.jobs.tracker(&name)?, engine.topics.get(&name)?.id());
+        let key = |source: PartitionId| TopicPartition::new(format!("__mirror_jobs.{source}.{}", topic_id.simple()), 0);
+        let checkpoint = |pushes: &mut Vec<(PartitionId, Offset, PushAck)>| {
+            let count = pushes.len() as u64;
+            let durable = pushes.drain(..).map(|(source, offset, push)| push.wait().map(|_| (key(source), offset + 1)));
+            let ends: HashMap<_, _> = durable.collect::<Result<_>>()?;
+            engine
+                .coordinator
+                .commit_mirror_offsets(&group, &Vec::from_iter(ends.iter().map(|(key, end)| (key, None, *end, ""))))?;
+            if on_moved(count) { Ok(()) } else { Err(Error::new(ErrorKind::Closed)) }
+        };
+        let (mut pushes, resume_at) = (Vec::new(), |source| stored.get(&key(source)).copied().unwrap_or(0));
+        let read = Backlog::new(cluster.queue_named(source), IsolationLevel::ReadCommitted).for_each(
+            resume_at,
+            |source, offset, job| {
+                let record =
+                    ProducerRecord::forward(&name, &job.record).without_job_headers().durability(Durability::Fsync);
+                let record = ProducerRecord { timestamp: None, ..record };
+                let due_at = job.due_at.filter(|at| engine.clock.now() < *at);
+                let push = queue.push(NewJob { record, priority: Priority::Normal, due_at, key: None, stamp: None })?;
+                pushes.push((source, offset, PushAck::new(Ok(push))));
+                if pushes.len() < JOBS_PER_CHECKPOINT { Ok(()) } else { checkpoint(&mut pushes) }
+            },
+        );
+        read.and(if pushes.is_empty() { Ok(()) } else { checkpoint(&mut pushes) })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! The migration of a directory's unfinished jobs to a cluster.
+//!
+//! Like other records, jobs are sent in transactions with their checkpoints, so a repeated migration sends none of them again. A
+//! partition has one checkpoint. Each scheduled job has its own, because it can move from the schedule to its queue at any time.
+
+use std::collections::HashMap;
+
+use super::config::MirrorConfig;
+use super::session::OutboundSession;
+use super::source::checkpoint_key;
+use crate::broker::Engine;
+use crate::config::TopicConfig;
+use crate::error::{Error, Result};
+use crate::jobs::{JobId, QueueView, Tracker, application_headers};
+use crate::kafka::failure::{ClusterFailure, cluster_error};
+use crate::kafka::{Cluster, ClusterConfig};
+use crate::queue::{ClusterQueueSettings, PortableJob, QueueConfig, QueueTopics};
+use crate::record::Headers;
+use crate::share::JobLocation;
+use crate::sync::Arc;
+use crate::types::{ConsumedRecord, Timestamp, TopicPartition};
+
+/// The number of jobs, and their size in bytes, at which a transaction is committed.
+const TRANSACTION_JOBS: u64 = 10_000;
+const TRANSACTION_BYTES: usize = 16 << 20;
+
+/// A queue on the cluster.
+struct Target {
+    topics: QueueTopics,
+    partitions: u64,
+    max_job_bytes: usize,
+}
+
+/// Moves the jobs of all matching queues, and returns the number of queues. `on_moved` receives numbers of jobs, and returns whether
+/// to continue.
+pub(super) fn move_queues_to_cluster(
+    engine: &Engine,
+    config: &MirrorConfig,
+    id: &str,
+    on_moved: &dyn Fn(u64) -> bool,
+) -> Result<u64> {
+    let queues = config.local_queues(engine)?;
+    if queues.is_empty() {
+        return Ok(0);
+    }
+    let cluster = Cluster::connect(ClusterConfig(config.properties.clone()))?;
+    let create = |queue: &Arc<Tracker>| {
+        let (name, limit) =
+            (config.target_topic(queue.name()), engine.topics.get(queue.name())?.config().get_max_message_bytes());
+        cluster.queue_with(&name, QueueConfig::new().topic(TopicConfig::new().max_message_bytes(limit)))?;
+        let (target, topic) = (cluster.queue_named(&name), cluster.topic(&name)?);
+        target.transport.create_own_topics(&target.topics)?; // opening the queue only warns
+        let partitions = topic.partitions().max(1).unsigned_abs().into();
+        Ok(Target { topics: target.topics, partitions, max_job_bytes: topic.config().get_max_message_bytes() })
+    };
+    let targets: Vec<_> = queues.iter().map(create).collect::<Result<_>>()?;
+    let smallest_limit = targets.iter().map(|target| target.max_job_bytes).min().unwrap_or(0);
+    let batch_bytes = ClusterQueueSettings::producer_config(smallest_limit).get_batch_size() as i64;
+    let (session, stored) = OutboundSession::open(config, id, batch_bytes, |_| on_moved(0)).map_err(to_error)?;
+    let mut mover = JobMover { session, stored, pending: HashMap::new(), count: 0, bytes: 0, on_moved };
+    for (queue, target) in queues.iter().zip(&targets) {
+        mover.check_not_mirrored(queue, target)?;
+        // The schedule comes first, so that a job which becomes due meanwhile is not missed.
+        mover.move_scheduled(queue, target)?;
+        mover.move_queued(queue, target)?;
+    }
+    Ok(queues.len() as u64)
+}
+
+struct JobMover<'a> {
+    session: OutboundSession,
+    /// The committed checkpoints.
+    stored: HashMap<String, String>,
+    /// The checkpoints, the number of jobs and the size of the open transaction.
+    pending: HashMap<String, String>,
+    count: u64,
+    bytes: usize,
+    on_moved: &'a dyn Fn(u64) -> bool,
+}
+
+impl JobMover<'_> {
+    /// Fails if the target has finished jobs from an ordinary run of this mirror. Workers on the cluster would run them again.
+    fn check_not_mirrored(&mut self, queue: &Tracker, target: &Target) -> Result<()> {
+        let (mirrored, name) = (checkpoint_key(QueueView::topic_id(queue).into_bytes(), 0), &target.topics.jobs);
+        let checked = format!("checked-{name}-{mirrored}");
+        if !self.stored.contains_key(&mirrored) || self.stored.contains_key(&checked) {
+            return Ok(());
+        }
+        if 0 < self.session.cluster().watermarks(name, 0).map_err(to_error)?.1 {
+            return Err(Error::illegal_state(format!(
+                "cannot migrate queue {}: an earlier run of the mirror has copied its records, including finished jobs; delete \
+                 topic {name} on the cluster, or exclude the queue",
+                queue.name()
+            )));
+        }
+        self.pending.insert(checked, String::new());
+        Ok(())
+    }
+
+    fn move_scheduled(&mut self, queue: &Tracker, target: &Target) -> Result<()> {
+        let mut ids = queue.scheduled_ids(None, usize::MAX)?;
+        ids.retain(|id| !self.stored.contains_key(&scheduled_key(target, *id)));
+        let mut result = Ok(());
+        queue.read_scheduled(&ids, &mut |entry| {
+            if result.is_ok() {
+                let (id, record) = (
+                    queue.id_of_entry(entry.id),
+                    record_of(target, entry.id.at(), entry.key, entry.value, entry.headers),
+                );
+                let job = PortableJob { record, id, used_attempts: None, due_at: Some(entry.id.at()) };
+                result = self.send(target, &job, scheduled_key(target, id), String::new());
+            }
+        })?;
+        result.and_then(|()| self.commit())
+    }
+
+    fn move_queued(&mut self, queue: &Tracker, target: &Target) -> Result<()> {
+        for (first, partition) in QueueView::partitions(queue)? {
+            let key = format!(
+                "jobs-{}-{}",
+                target.topics.jobs,
+                checkpoint_key(partition.topic_id().into_bytes(), first.partition)
+            );
+            let offset = self.stored.get(&key).map_or(Ok(0), |offset| offset.parse());
+            let offset =
+                offset.map_err(|_| cluster_error(format!("the mirror's checkpoint {key} is malformed"), false))?;
+            queue.export(&partition, JobLocation { offset, ..first }, |job| {
+                if job.id.first_location().is_none() && self.stored.contains_key(&scheduled_key(target, job.id)) {
+                    return Ok(());
+                }
+                let record = record_of(
+                    target,
+                    job.record.timestamp(),
+                    job.record.key(),
+                    job.record.value(),
+                    job.record.headers(),
+                );
+                let (used_attempts, due_at) = job.retry.unzip();
+                let portable = PortableJob { record, id: job.id, used_attempts, due_at };
+                self.send(target, &portable, key.clone(), (job.record.offset() + 1).to_string())
+            })?;
+        }
+        self.commit()
+    }
+
+    fn send(&mut self, target: &Target, job: &PortableJob, key: String, checkpoint: String) -> Result<()> {
+        if self.count == 0 {
+            self.session.begin_transaction().map_err(to_error)?;
+        }
+        let record = job.arrival(&target.topics, target.max_job_bytes);
+        let partition = record.partition.unwrap_or((self.count % target.partitions) as i32);
+        self.session.send_owned(&record, partition).map_err(to_error)?;
+        self.pending.insert(key, checkpoint);
+        (self.count, self.bytes) = (self.count + 1, self.bytes + job.size());
+        if TRANSACTION_JOBS <= self.count || TRANSACTION_BYTES <= self.bytes { self.commit() } else { Ok(()) }
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        if 0 < self.count {
+            let checkpoints = Vec::from_iter(self.pending.drain());
+            self.session.commit(&checkpoints, |_| (self.on_moved)(0)).map_err(to_error)?;
+            self.stored.extend(checkpoints);
+            (self.on_moved)(self.count);
+            (self.count, self.bytes) = (0, 0);
+        }
+        Ok(())
+    }
+}
+
+fn scheduled_key(target: &Target, id: JobId) -> String {
+    format!("job-{}-{id}", target.topics.jobs)
+}
+
+fn record_of(
+    target: &Target,
+    timestamp: Timestamp,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: Headers<'_>,
+) -> ConsumedRecord {
+    let headers = application_headers(headers)
+        .map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec)))
+        .collect();
+    let partition = TopicPartition::new(Arc::clone(&target.topics.jobs), 0);
+    ConsumedRecord {
+        partition,
+        offset: 0,
+        timestamp,
+        key: key.map(<[u8]>::to_vec),
+        value: value.map(<[u8]>::to_vec),
+        headers,
+    }
+}
+
+fn to_error(failure: ClusterFailure) -> Error {
+    let ClusterFailure::Rejected(records) = failure else { return failure.into_error() };
+    let reason = records.first().map_or("its transaction was aborted", |record| &record.reason);
+    cluster_error(format!("could not migrate a job: {reason}"), records.is_empty())
+}

@@ -1,0 +1,194 @@
+//! The partitions that the group has assigned to a member: filling their windows, and committing their progress.
+
+use std::collections::BTreeMap;
+
+use super::progress::Mark;
+use super::reader::{QueueReader, SEEK_DISTANCE, cluster_error};
+use super::state::{QueueState, StateChange};
+use super::topics::{PartitionId, Position};
+use super::transport::{FetchEvent, GroupMember};
+use super::window::{Job, Window};
+use crate::clock::{Clock, SystemClock};
+use crate::error::Result;
+use crate::sync::Arc;
+use crate::types::{ConsumedRecord, TopicPartition};
+
+#[derive(Debug, Default)]
+pub(super) struct Assignment(BTreeMap<PartitionId, AssignedPartition>);
+
+#[derive(Debug)]
+struct AssignedPartition {
+    name: TopicPartition,
+    window: Window,
+    /// Whether the fetcher continues at the window's position.
+    is_fetching: bool,
+    /// Whether the last fetch was corrupt. Only a second failure shows that the network is not the cause.
+    was_corrupt: bool,
+}
+
+/// An unfinished record that cannot be decoded, and the reason.
+pub(super) type CorruptRecord = (Position, ConsumedRecord, String);
+
+impl Assignment {
+    pub(super) fn load(
+        reader: &mut QueueReader,
+        names: &[TopicPartition],
+        is_held: impl Fn(Position) -> bool,
+    ) -> Result<Self> {
+        let commits = reader.fetcher().committed(names)?;
+        reader.catch_up()?; // the previous owner has written its reports before its last commit
+        let open = |(name, commit): (&TopicPartition, _)| {
+            let (id, progress) = (reader.id_of(name), reader.progress(name, commit)?);
+            let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant());
+            Ok((id, AssignedPartition { name: name.clone(), window, is_fetching: false, was_corrupt: false }))
+        };
+        names.iter().zip(commits).map(open).collect::<Result<_>>().map(Assignment)
+    }
+
+    pub(super) fn close(self, reader: &mut QueueReader) {
+        self.0.values().for_each(|partition| reader.fetcher().stop(&partition.name));
+    }
+
+    pub(super) fn contains(&self, id: PartitionId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    pub(super) fn window(&mut self, id: PartitionId) -> Option<&mut Window> {
+        self.0.get_mut(&id).map(|partition| &mut partition.window)
+    }
+
+    /// Reads the records that have arrived, as far as the windows have room. One partition's error does not stop the others.
+    pub(super) fn fill(
+        &mut self,
+        reader: &mut QueueReader,
+        is_held: impl Fn(Position) -> bool,
+        corrupt: &mut Vec<CorruptRecord>,
+    ) -> Result<()> {
+        let mut result = Ok(());
+        for (id, partition) in &mut self.0 {
+            let filled = partition.fill(*id, reader, &is_held, corrupt);
+            partition.is_fetching &= filled.is_ok();
+            partition.window.apply_reports(reader.state(), SystemClock.instant());
+            result = result.and(filled.map_err(|error| error.in_partition(&partition.name)));
+        }
+        result
+    }
+
+    /// Returns enough due jobs for `workers`, in the order in which they should start.
+    pub(super) fn candidates(&self, workers: usize) -> Vec<(Arc<Job>, Mark)> {
+        let (mut jobs, now) = (Vec::new(), SystemClock.now());
+        for partition in self.0.values() {
+            let mut count = 0;
+            for (job, mark) in partition.window.due_jobs(now) {
+                // A job that has crashed may have to wait, and a delay class is not sorted by due time.
+                count += usize::from(mark.crashes.all == 0 && job.content.due_at.is_none());
+                if workers < count {
+                    break;
+                }
+                jobs.push((Arc::clone(job), mark));
+            }
+        }
+        jobs.sort_by_key(|(job, _)| job.runnable_at);
+        jobs
+    }
+
+    pub(super) fn has_due_jobs(&self) -> bool {
+        let now = SystemClock.now();
+        self.0.values().any(|partition| partition.window.due_jobs(now).next().is_some())
+    }
+
+    pub(super) fn overstaying_jobs(&self) -> Vec<Arc<Job>> {
+        let now = SystemClock.now();
+        self.0.values().flat_map(|partition| partition.window.overstaying_jobs(now)).cloned().collect()
+    }
+
+    /// Commits the partitions that have changed. Returns whether there were any.
+    pub(super) fn commit(&mut self, group: &mut dyn GroupMember) -> Result<bool> {
+        let changed = self.0.iter().filter(|(_, partition)| partition.window.needs_commit());
+        let commits: Vec<_> =
+            changed.map(|(id, partition)| (partition.name.clone(), partition.window.progress().encode(*id))).collect();
+        if !commits.is_empty() {
+            group.commit(&commits)?;
+            self.0.values_mut().for_each(|partition| partition.window.on_committed());
+        }
+        Ok(!commits.is_empty())
+    }
+
+    /// Returns the changes that copy the committed progress to the state topic, and delete the reports that it covers.
+    pub(super) fn checkpoint(&self, state: &QueueState) -> Vec<StateChange> {
+        let mut changes = Vec::new();
+        for (&id, partition) in self.0.iter().filter(|(_, partition)| !partition.window.needs_commit()) {
+            let progress = partition.window.progress();
+            if *progress != state.progress(id) {
+                changes.push(StateChange::Progress(id, progress.clone()));
+            }
+            let reported = state.reports_of(id, 0..progress.untouched_from()).map(|(offset, _)| offset);
+            changes.extend(
+                reported
+                    .filter(|offset| !progress.marks().contains_key(offset))
+                    .map(|offset| StateChange::Job((id, offset), None)),
+            );
+        }
+        changes
+    }
+}
+
+impl AssignedPartition {
+    fn fill(
+        &mut self,
+        id: PartitionId,
+        reader: &mut QueueReader,
+        is_held: impl Fn(Position) -> bool,
+        corrupt: &mut Vec<CorruptRecord>,
+    ) -> Result<()> {
+        let now = SystemClock.now();
+        while !self.window.is_full() {
+            let wanted = self.window.progress().next_unfinished(self.window.position());
+            if !self.is_fetching || SEEK_DISTANCE < wanted - self.window.position() {
+                self.was_corrupt &= wanted == self.window.position();
+                self.window.skip_to(wanted);
+                reader.fetcher().start(&self.name, wanted)?;
+                self.is_fetching = true;
+            }
+            match reader.fetcher().poll(&self.name)? {
+                None => break,
+                Some(FetchEvent::End) => {}
+                Some(FetchEvent::Record(record)) => {
+                    let is_unfinished = self.window.advance(record.offset);
+                    (self.is_fetching, self.was_corrupt) = (is_unfinished.is_some(), false);
+                    if is_unfinished == Some(true) && !is_held((id, record.offset)) {
+                        self.window.add(&reader.queue().topics, record, now);
+                    }
+                }
+                Some(FetchEvent::Corrupt(reason)) => {
+                    let offset = self.window.position();
+                    if self.was_corrupt && self.window.advance(offset) == Some(true) && !is_held((id, offset)) {
+                        corrupt.push(((id, offset), ConsumedRecord::new(self.name.clone(), offset), reason));
+                    }
+                    (self.is_fetching, self.was_corrupt) = (false, true);
+                }
+                Some(FetchEvent::OutOfRange) => self.skip_deleted_records(reader)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn skip_deleted_records(&mut self, reader: &QueueReader) -> Result<()> {
+        let (extent, position) = (reader.extent(&self.name)?, self.window.position());
+        if extent.end < position {
+            // New jobs may have reused any of the lost offsets, so neither end of the log is safe. A leader may also come back.
+            let (end, group) = (extent.end, &reader.queue().topics.group);
+            let reason = format!(
+                "the log ends at offset {end}, but the workers are at {position}; if the cluster has lost records, stop the workers \
+                 and reset the offset of group {group}"
+            );
+            return Err(cluster_error(reason, true));
+        }
+        if position < extent.start {
+            tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");
+        }
+        self.window.skip_to(extent.start);
+        self.is_fetching = false;
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! Counting and reading the unfinished jobs of a queue, without joining its group.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use super::job::{PortableJob, is_probe};
+use super::progress::Progress;
+use super::reader::{QueueReader, cluster_error};
+use super::state::{Report, UpgradePhase};
+use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
+use super::upgrade::offsets_of_share_group;
+use crate::clock::{Clock, SystemClock};
+use crate::config::IsolationLevel;
+use crate::error::Result;
+use crate::sync::Mutex;
+use crate::types::{Offset, TopicPartition};
+
+/// How many bytes a count reads from each partition of the queue's own topic. Each further offset counts as a job.
+const COUNTED_BYTES_MAX: usize = 1 << 20;
+
+/// The least size that a record counts with.
+const RECORD_BYTES_MIN: usize = 1 << 10;
+
+pub(crate) struct Backlog {
+    queue: ClusterQueue,
+    isolation: IsolationLevel,
+    /// The reader of the last call, if that has succeeded.
+    reader: Mutex<Option<QueueReader>>,
+}
+
+struct PartitionBacklog {
+    name: TopicPartition,
+    progress: Progress,
+    extent: Range<Offset>,
+}
+
+impl Backlog {
+    pub(crate) fn new(queue: ClusterQueue, isolation: IsolationLevel) -> Self {
+        Backlog { queue, isolation, reader: Mutex::default() }
+    }
+
+    /// Counts the unfinished jobs, except those that are scheduled for later. It may stop once it has found `enough`.
+    pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
+        self.with_partitions(|reader, partitions| {
+            let (mut count, now) = (0, SystemClock.now());
+            for PartitionBacklog { name, progress, extent } in partitions {
+                let is_retry = self.queue.topics.is_retry(&name);
+                let mut from = progress.next_unfinished(extent.start);
+                if !is_retry {
+                    count += progress.marks().range(from..).count() as u64;
+                    from = from.max(progress.untouched_from());
+                }
+                if enough <= count {
+                    break;
+                }
+                // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
+                let mut bytes = 0;
+                reader.scan(&name, from..extent.end, |record| {
+                    let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
+                    let is_job = progress.next_unfinished(offset) == offset
+                        && !record.as_ref().is_ok_and(|record| is_probe(&self.queue.topics, record));
+                    let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
+                    count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
+                    bytes += job.map_or(COUNTED_BYTES_MAX, |job| job.size().max(RECORD_BYTES_MIN));
+                    if !is_retry && COUNTED_BYTES_MAX <= bytes {
+                        count += extent.end.abs_diff(offset + 1);
+                        return Ok(extent.end);
+                    }
+                    Ok(if enough <= count { extent.end } else { progress.next_unfinished(offset + 1) })
+                })?;
+            }
+            Ok(count)
+        })
+    }
+
+    /// Visits the unfinished jobs of each partition in order, from the offset that `resume_at` returns for it.
+    pub(crate) fn for_each(
+        &self,
+        resume_at: impl Fn(PartitionId) -> Offset,
+        mut visit: impl FnMut(PartitionId, Offset, PortableJob) -> Result<()>,
+    ) -> Result<()> {
+        self.with_partitions(|reader, partitions| {
+            partitions.into_iter().try_for_each(|PartitionBacklog { name, progress, extent }| {
+                let id = reader.id_of(&name);
+                reader.scan(&name, progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end, |record| {
+                    let record = record.map_err(|(_, error)| error)?;
+                    let offset = record.offset;
+                    if progress.next_unfinished(offset) == offset && !is_probe(&self.queue.topics, &record) {
+                        visit(id, offset, PortableJob::decode(&self.queue.topics, record))?;
+                    }
+                    Ok(progress.next_unfinished(offset + 1))
+                })
+            })
+        })
+    }
+
+    fn with_partitions<T>(&self, read: impl FnOnce(&mut QueueReader, Vec<PartitionBacklog>) -> Result<T>) -> Result<T> {
+        self.queue.transport.check_open()?;
+        let mut cached = self.reader.lock();
+        let mut reader = match cached.take() {
+            Some(reader) if !reader.is_outdated()? => reader,
+            _ => QueueReader::for_scans(&self.queue, self.isolation)?,
+        };
+        let partitions = read_partitions(&mut reader)?;
+        read(&mut reader, partitions).inspect(|_| *cached = Some(reader))
+    }
+}
+
+/// Reads what is finished before it reads the ends of the logs. A job that moves meanwhile can count twice, but is never missed.
+fn read_partitions(reader: &mut QueueReader) -> Result<Vec<PartitionBacklog>> {
+    let ClusterQueue { topics, transport } = reader.queue().clone();
+    let mut names = partitions_of(&topics.jobs, transport.describe(&topics.jobs)?.partitions);
+    names.extend(partitions_of(&topics.retry, QueueTopics::RETRY_PARTITIONS));
+    reader.catch_up()?; // before the commits, because a report is deleted once a commit covers it
+    let tag = reader.jobs_tag();
+    if reader.state().upgrade_phase(tag) == UpgradePhase::Pending
+        && (reader.state().start_offsets(tag).is_some() || !offsets_of_share_group(reader)?.is_empty())
+    {
+        let reason = format!(
+            "the backlog of queue {} is unknown until a worker has taken it over from its share group",
+            topics.jobs
+        );
+        return Err(cluster_error(reason, true));
+    }
+    let commits = reader.fetcher().committed(&names)?;
+    let extents = reader.extents(&names)?;
+    let backlog = |((name, commit), extent)| {
+        let mut progress = reader.progress(&name, commit)?;
+        let reports = reader.state().reports_of(reader.id_of(&name), 0..Offset::MAX);
+        for (offset, _) in reports.filter(|(_, report)| *report == Report::Finished) {
+            progress.finish(offset);
+        }
+        Ok(PartitionBacklog { name, progress, extent })
+    };
+    names.into_iter().zip(commits).zip(extents).map(backlog).collect()
+}
+
+impl fmt::Debug for Backlog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backlog").field("queue", &self.queue.topics.jobs).finish_non_exhaustive()
+    }
+}
+
+/// Tells the workers of one call when the queue is empty. Only one of them asks the cluster, so that the others stay free.
+pub(in crate::queue) struct EmptyCheck<'a> {
+    backlog: &'a Backlog,
+    /// The time of the next request, or `None` once the queue was empty.
+    next_request: Mutex<Option<Instant>>,
+}
+
+impl<'a> EmptyCheck<'a> {
+    pub(in crate::queue) const INTERVAL: Duration = Duration::from_millis(100);
+
+    pub(in crate::queue) fn new(backlog: &'a Backlog) -> Self {
+        EmptyCheck { backlog, next_request: Mutex::new(Some(SystemClock.instant())) }
+    }
+
+    pub(in crate::queue) fn is_empty(&self) -> Result<bool> {
+        let Some(mut next_request) = self.next_request.try_lock() else { return Ok(false) };
+        if next_request.is_some_and(|time| time <= SystemClock.instant()) {
+            *next_request = match self.backlog.count(1) {
+                Ok(0) => None,
+                Err(error) if !error.is_retriable() => return Err(error),
+                Ok(_) | Err(_) => Some(SystemClock.instant() + Self::INTERVAL),
+            };
+        }
+        Ok(next_request.is_none())
+    }
+}

@@ -1,0 +1,145 @@
+//! Listing, redriving and discarding dead letters. Kafka keeps them all, so the state topic lists those that were handled.
+
+use std::ops::ControlFlow;
+
+use super::job::PortableJob;
+use super::reader::QueueReader;
+use super::state::{StateChange, push_range};
+use super::topics::{ClusterQueue, PartitionId, partitions_of};
+use super::writer::Writer;
+use crate::client::{OwnedRecord, ProducerRecord};
+use crate::clock::{Clock, SystemClock};
+use crate::error::{Error, Result};
+use crate::queue::{DeadLetter, Redriven};
+use crate::share::DEAD_LETTER_PREFIX;
+use crate::topic::none_if_unknown;
+use crate::types::{ConsumedRecord, Offset};
+
+/// The number of letters, and their size in bytes, at which a batch is handled.
+const BATCH_LETTERS: usize = 1000;
+const BATCH_BYTES: usize = 8 << 20;
+
+pub(crate) struct DeadLetters(ClusterQueue);
+
+impl DeadLetters {
+    pub(crate) fn of(queue: ClusterQueue) -> Self {
+        DeadLetters(queue)
+    }
+
+    /// Returns up to `max` unhandled letters after a partition and offset.
+    pub(crate) fn page(&self, after: Option<(i32, Offset)>, max: usize) -> Result<Vec<DeadLetter>> {
+        let mut letters = Vec::new();
+        self.for_each(after, |_, letter| {
+            letters.extend((0 < max).then_some(letter));
+            Ok(if letters.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(letters)
+    }
+
+    pub(crate) fn redrive(&self, filter: &dyn Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
+        let ClusterQueue { topics, transport } = &self.0;
+        let target = to.unwrap_or(&topics.jobs);
+        transport.describe(target)?;
+        let max_job_bytes = (target == &*topics.jobs).then(|| transport.max_message_bytes(target)).transpose()?;
+        let (sent, missing) = self.handle(filter, |dead| {
+            let (id, has_record) = (dead.job_id(), dead.contains_original_record());
+            let mut record = ConsumedRecord { timestamp: SystemClock.now(), ..dead.letter };
+            record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
+            has_record.then(|| match id.zip(max_job_bytes) {
+                Some((id, limit)) => {
+                    PortableJob { record, id, used_attempts: None, due_at: None }.arrival(topics, limit)
+                }
+                None => OwnedRecord::from(&ProducerRecord::forward(target, &record)),
+            })
+        })?;
+        Ok(Redriven { sent, missing, conflicts: 0 })
+    }
+
+    pub(crate) fn discard(&self, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
+        self.handle(filter, |_| None).map(|(_, discarded)| discarded)
+    }
+
+    /// Handles the letters that `filter` selects. Returns the numbers of those with and without a `successor`.
+    fn handle(
+        &self,
+        filter: &dyn Fn(&DeadLetter) -> bool,
+        successor: impl Fn(DeadLetter) -> Option<OwnedRecord>,
+    ) -> Result<(usize, usize)> {
+        let (mut writer, mut batch, mut bytes) = (Writer::new(&self.0)?, Vec::new(), 0);
+        let (mut counts, mut first_error) = ((0, 0), None);
+        let scanned = self.for_each(None, |id, dead| {
+            if filter(&dead) {
+                bytes += dead.letter.value.as_ref().map_or(0, Vec::len);
+                let (offset, record) = (dead.letter.offset, successor(dead));
+                *(if record.is_some() { &mut counts.0 } else { &mut counts.1 }) += 1;
+                batch.push((id, offset, record));
+            }
+            if BATCH_LETTERS <= batch.len() || BATCH_BYTES <= bytes {
+                bytes = 0;
+                write_batch(&mut writer, &std::mem::take(&mut batch), &mut first_error)?;
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        scanned.and(write_batch(&mut writer, &batch, &mut first_error))?;
+        first_error.map_or(Ok(counts), Err)
+    }
+
+    /// Visits the unhandled letters that exist now. A corrupt one fails the call after the others were visited.
+    fn for_each(
+        &self,
+        after: Option<(i32, Offset)>,
+        mut visit: impl FnMut(PartitionId, DeadLetter) -> Result<ControlFlow<()>>,
+    ) -> Result<()> {
+        let Some(mut reader) = QueueReader::for_dead_letters(&self.0)? else { return Ok(()) };
+        let name = reader.dead_letter_topic();
+        let Some(topic) = none_if_unknown(self.0.transport.describe(&name))? else { return Ok(()) };
+        let (partitions, (first, last_seen)) = (partitions_of(&name, topic.partitions), after.unwrap_or((0, -1)));
+        let (mut flow, mut corruption) = (ControlFlow::Continue(()), None);
+        for (partition, extent) in partitions.iter().zip(reader.extents(&partitions)?) {
+            let id = PartitionId { tag: topic.tag, number: partition.partition() };
+            if id.number < first || flow.is_break() {
+                continue;
+            }
+            let handled = reader.state().handled(id);
+            let next_unhandled = |from: Offset| {
+                let range = handled.get(handled.partition_point(|range| range.end <= from));
+                range.filter(|range| range.contains(&from)).map_or(from, |range| range.end)
+            };
+            let from = if id.number == first { extent.start.max(last_seen.saturating_add(1)) } else { extent.start };
+            reader.scan(partition, next_unhandled(from)..extent.end, |record| {
+                let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
+                match record.map(DeadLetter::new) {
+                    Ok(Some(dead)) if next_unhandled(offset) == offset && dead.group == *self.0.topics.jobs => {
+                        flow = visit(id, dead)?
+                    }
+                    Ok(_) => {}
+                    Err((_, error)) => _ = corruption.get_or_insert(error.in_partition(partition)),
+                }
+                Ok(if flow.is_break() { extent.end } else { next_unhandled(offset + 1) })
+            })?;
+        }
+        corruption.map_or(Ok(()), Err)
+    }
+}
+
+/// Writes the successors of letters, and then marks the letters as handled. One whose successor has failed is kept.
+fn write_batch(
+    writer: &mut Writer,
+    batch: &[(PartitionId, Offset, Option<OwnedRecord>)],
+    first_error: &mut Option<Error>,
+) -> Result<()> {
+    let mut results =
+        writer.write(&Vec::from_iter(batch.iter().filter_map(|(.., record)| record.as_ref()))).into_iter();
+    let mut changes = Vec::new();
+    for letters in batch.chunk_by(|a, b| a.0 == b.0) {
+        let mut ranges = Vec::new();
+        for (_, offset, record) in letters {
+            match record.as_ref().and_then(|_| results.next()) {
+                Some(Err(error)) => _ = first_error.get_or_insert(error),
+                Some(Ok(())) | None => push_range(&mut ranges, *offset..offset + 1),
+            }
+        }
+        changes.extend(letters.iter().zip(ranges).map(|((id, ..), range)| StateChange::Handled(*id, range)));
+    }
+    writer.write_state(&changes)
+}

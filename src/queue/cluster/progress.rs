@@ -1,0 +1,230 @@
+//! The unfinished records of one partition, as the metadata of a commit stores them.
+//!
+//! ```text
+//! thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167
+//! ```
+//!
+//! After the version come the partition, the committed offset, and the offset from which on all records are untouched. Each further
+//! word is a run of unfinished records: the number of finished offsets before it, its [`Stage`], its length, and its [`Crashes`] if
+//! there were any. The size thus depends on the number of unfinished records, and not on how many have finished behind a slow one.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use super::topics::PartitionId;
+use super::transport::Commit;
+use crate::types::Offset;
+
+const VERSION: &str = "thalweg1";
+
+/// The largest number of marks. Their text fits Kafka's default `offset.metadata.max.bytes` of 4096.
+pub(super) const MARKS_MAX: usize = 200;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Stage {
+    #[default]
+    Waiting = b'w',
+    /// A worker may get the job at any moment.
+    Claimed = b'c',
+    Started = b's',
+    /// The job is the only one that runs in its process.
+    Alone = b'a',
+    /// The job runs in a member that has given up the partition.
+    Elsewhere = b'e',
+    /// The job is waiting, and was alone in its last crash.
+    CrashedAlone = b'x',
+}
+
+const STAGES: [Stage; 6] =
+    [Stage::Waiting, Stage::Claimed, Stage::Started, Stage::Alone, Stage::Elsewhere, Stage::CrashedAlone];
+
+/// The deliveries of a record whose member has disappeared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Crashes {
+    pub(super) all: i16,
+    /// Those in which a worker is known to have had the job. Only they use an attempt.
+    pub(super) started: i16,
+}
+
+/// The state of an unfinished record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) stage: Stage,
+    pub(super) crashes: Crashes,
+}
+
+impl Mark {
+    pub(super) fn is_waiting(self) -> bool {
+        matches!(self.stage, Stage::Waiting | Stage::CrashedAlone)
+    }
+
+    /// Returns the mark after the job's member has disappeared while the job was at `stage`.
+    pub(super) fn after_crash(self, stage: Stage) -> Self {
+        let started = self.crashes.started.saturating_add((stage != Stage::Claimed).into());
+        let stage = if stage == Stage::Alone { Stage::CrashedAlone } else { Stage::Waiting };
+        Mark { stage, crashes: Crashes { all: self.crashes.all.saturating_add(1), started } }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// All records from this offset on are unfinished.
+    untouched_from: Offset,
+    /// The unfinished records below it.
+    marks: BTreeMap<Offset, Mark>,
+}
+
+impl Progress {
+    pub(super) fn starting_at(offset: Offset) -> Self {
+        Progress { untouched_from: offset, marks: BTreeMap::new() }
+    }
+
+    pub(super) fn untouched_from(&self) -> Offset {
+        self.untouched_from
+    }
+
+    pub(super) fn marks(&self) -> &BTreeMap<Offset, Mark> {
+        &self.marks
+    }
+
+    pub(super) fn mark_mut(&mut self, offset: Offset) -> Option<&mut Mark> {
+        self.marks.get_mut(&offset)
+    }
+
+    /// Returns the first unfinished offset at or after `from`.
+    pub(super) fn next_unfinished(&self, from: Offset) -> Offset {
+        self.marks.range(from..).next().map_or(self.untouched_from.max(from), |(offset, _)| *offset)
+    }
+
+    /// Notes that the offsets `from..to` have no job, because they were deleted or aborted, or are transaction markers.
+    pub(super) fn skip(&mut self, from: Offset, to: Offset) {
+        if from < to {
+            self.marks.retain(|offset, _| !(from..to).contains(offset));
+            self.untouched_from = self.untouched_from.max(to);
+        }
+    }
+
+    /// Notes that the next record was read, and returns whether it is unfinished.
+    pub(super) fn on_read(&mut self, offset: Offset) -> bool {
+        if self.untouched_from == offset {
+            self.marks.insert(offset, Mark::default());
+            self.untouched_from = offset.saturating_add(1);
+        }
+        self.marks.contains_key(&offset)
+    }
+
+    /// Finishes a record. Returns false if it has no mark.
+    pub(super) fn finish(&mut self, offset: Offset) -> bool {
+        self.marks.remove(&offset).is_some()
+    }
+
+    pub(super) fn encode(&self, partition: PartitionId) -> Commit {
+        let first = self.next_unfinished(0);
+        let mut text = format!("{VERSION} {partition} {first} {}", self.untouched_from);
+        let (mut marks, mut end) = (self.marks.iter().peekable(), first);
+        while let Some((&start, mark)) = marks.next() {
+            let mut len = 1;
+            while marks.next_if(|(offset, other)| **offset == start + len && *other == mark).is_some() {
+                len += 1;
+            }
+            // Writing to a `String` cannot fail.
+            let _ = write!(text, " {}{}{len}", start - end, char::from(mark.stage as u8));
+            if 0 < mark.crashes.all {
+                let _ = write!(text, ":{}:{}", mark.crashes.all, mark.crashes.started);
+            }
+            end = start + len;
+        }
+        (first, text)
+    }
+
+    /// Returns `None` if the text is malformed, or has another version.
+    pub(super) fn decode(text: &str) -> Option<(PartitionId, Self)> {
+        let natural = |text: &str| text.parse::<Offset>().ok().filter(|number| 0 <= *number);
+        let mut words = text.strip_prefix(VERSION)?.strip_prefix(' ')?.split(' ');
+        let (partition, first) = (PartitionId::parse(words.next()?)?, natural(words.next()?)?);
+        let (mut progress, mut end) = (Progress::starting_at(natural(words.next()?)?), first);
+        for word in words {
+            let split_at = |stage: Stage| Some((stage, word.split_once(char::from(stage as u8))?));
+            let (stage, (gap, rest)) = STAGES.into_iter().find_map(split_at)?;
+            let numbers: Option<Vec<i16>> = rest.split(':').map(|text| natural(text)?.try_into().ok()).collect();
+            let (len, crashes) = match numbers?[..] {
+                [len] => (len, Crashes::default()),
+                [len, all, started] => (len, Crashes { all, started }),
+                _ => return None,
+            };
+            let start = end.checked_add(natural(gap)?)?;
+            end = start.checked_add(len.into())?;
+            progress.marks.extend((start..end).map(|offset| (offset, Mark { stage, crashes })));
+            if MARKS_MAX < progress.marks.len() {
+                return None;
+            }
+        }
+        (end <= progress.untouched_from && progress.next_unfinished(0) == first).then_some((partition, progress))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PARTITION: PartitionId = PartitionId { tag: u64::MAX, number: 9999 };
+
+    #[test]
+    fn stored_format_is_stable() {
+        let text = "thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167";
+        let (partition, progress) = Progress::decode(text).unwrap();
+        assert_eq!([0, 101, 5240].map(|from| progress.next_unfinished(from)), [100, 5041, 5240]);
+        assert_eq!(progress.marks[&5072], Mark { stage: Stage::Claimed, crashes: Crashes { all: 1, started: 0 } });
+        assert_eq!(progress.encode(partition), (100, text.to_owned()));
+    }
+
+    #[test]
+    fn malformed_metadata_is_refused() {
+        for rest in
+            ["0 5", "0 1 0w2", "0 999 0w201", "0 9 0q1", "0 9 0w1:1", "-1 -1", "1 9 0w1 9223372036854775807w1", "0 0 "]
+        {
+            assert_eq!(Progress::decode(&format!("thalweg1 1-0 {rest}")), None, "{rest}");
+        }
+        assert_eq!(Progress::decode("thalweg11 1-0 0 0"), None);
+    }
+
+    #[test]
+    fn scattered_marks_fit_the_default_metadata_limit() {
+        let mark = Mark { stage: Stage::Started, crashes: Crashes { all: 999, started: 999 } };
+        let marks = (0..MARKS_MAX as i64).map(|number| ((1 << 60) + number * 999_999_999, mark)).collect();
+        assert!(Progress { untouched_from: Offset::MAX, marks }.encode(PARTITION).1.len() <= 4096);
+    }
+
+    proptest! {
+        /// The steps read the next record, finish one, or restart from the commit. The model is the set of unfinished records.
+        #[test]
+        fn restart_finds_exactly_the_unfinished_records(
+            log in prop::collection::btree_set(0..80i64, 0..60),
+            steps in prop::collection::vec((0..8, 0..9usize), 0..200),
+        ) {
+            let (mut progress, mut position, mut model) = (Progress::starting_at(0), 0, log.clone());
+            for (step, pick) in steps {
+                match (step, log.range(position..).next(), progress.marks.keys().nth(pick).copied()) {
+                    (0..4, Some(&offset), _) => {
+                        progress.skip(position, offset);
+                        prop_assert_eq!(progress.on_read(offset), model.contains(&offset));
+                        position = offset + 1;
+                    }
+                    (4..7, _, Some(offset)) => prop_assert!(progress.finish(offset) && model.remove(&offset)),
+                    (7, ..) => {
+                        let (offset, text) = progress.encode(PARTITION);
+                        (position, progress) = (offset, Progress::decode(&text).unwrap().1);
+                    }
+                    _ => {}
+                }
+                let unfinished = log.iter().copied().filter(|offset| progress.next_unfinished(*offset) == *offset);
+                prop_assert_eq!(&unfinished.collect::<BTreeSet<_>>(), &model);
+            }
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Reading a queue's state topic, its commits and its records.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::progress::Progress;
+use super::state::{QueueState, StateChange};
+use super::topics::{ClusterQueue, PartitionId};
+use super::transport::{Boundary, Commit, FetchEvent, Fetcher};
+use crate::clock::{Clock, SystemClock};
+use crate::config::IsolationLevel;
+use crate::error::{Error, ErrorKind, Result};
+use crate::sync::Arc;
+use crate::topic::{check_topic_name, none_if_unknown};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
+use crate::wait::Waiter;
+
+/// How long a scan waits for its next record.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+const SCAN_WAIT: Duration = Duration::from_millis(5);
+
+/// The number of finished offsets above which a reader starts again behind them, instead of reading them.
+pub(super) const SEEK_DISTANCE: Offset = 10_000;
+
+pub(super) struct QueueReader {
+    queue: ClusterQueue,
+    fetcher: Box<dyn Fetcher>,
+    waiter: Arc<Waiter>,
+    /// The tags of the queue's topic, its retry topic and its state topic.
+    tags: [u64; 3],
+    state: QueueState,
+    state_partition: TopicPartition,
+    state_position: Offset,
+    is_following: bool,
+}
+
+/// A record, or the offset and the error of one that cannot be decoded.
+pub(super) type Scanned = std::result::Result<ConsumedRecord, (Offset, Error)>;
+
+pub(super) fn cluster_error(reason: String, is_retriable: bool) -> Error {
+    Error::new(ErrorKind::Cluster { reason, is_retriable })
+}
+
+fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 3]> {
+    let tag = |topic| transport.describe(topic).map(|topic| topic.tag);
+    let jobs = tag(&topics.jobs)?;
+    let all = || Ok([jobs, tag(&topics.retry)?, tag(&topics.state)?]);
+    all().or_else(|error: Error| match error.kind() {
+        ErrorKind::UnknownTopicOrPartition { .. } => transport.create_own_topics(topics).and_then(|()| all()),
+        _ => Err(error),
+    })
+}
+
+impl QueueReader {
+    /// Creates a reader for scans, which do not wait for new records.
+    pub(super) fn for_scans(queue: &ClusterQueue, isolation: IsolationLevel) -> Result<Self> {
+        Self::open(queue, isolation, SCAN_WAIT, &Arc::default())
+    }
+
+    /// Creates a reader that works even if the queue's own topic was deleted. Returns `None` if the queue has never existed.
+    pub(super) fn for_dead_letters(queue: &ClusterQueue) -> Result<Option<Self>> {
+        queue.transport.check_open()?;
+        check_topic_name(&queue.topics.jobs)?;
+        let exists = |topic: &str| none_if_unknown(queue.transport.describe(topic)).map(|topic| topic.is_some());
+        if exists(&queue.topics.state)? {
+            return Self::with_tags(queue, [0; 3], IsolationLevel::ReadCommitted, SCAN_WAIT, &Arc::default()).map(Some);
+        }
+        // A queue of release `58814e4d` gets its state topic now.
+        exists(&format!("dlq.{}", queue.topics.jobs))?
+            .then(|| Self::for_scans(queue, IsolationLevel::ReadCommitted))
+            .transpose()
+    }
+
+    /// Creates a reader, and reads the state topic.
+    pub(super) fn open(
+        queue: &ClusterQueue,
+        isolation: IsolationLevel,
+        max_wait: Duration,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Self> {
+        Self::with_tags(queue, read_tags(queue)?, isolation, max_wait, waiter)
+    }
+
+    fn with_tags(
+        queue: &ClusterQueue,
+        tags: [u64; 3],
+        isolation: IsolationLevel,
+        max_wait: Duration,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Self> {
+        let mut reader = QueueReader {
+            queue: queue.clone(),
+            tags,
+            fetcher: queue.transport.fetcher(&queue.topics.group, isolation, max_wait, waiter)?,
+            waiter: Arc::clone(waiter),
+            state: QueueState::default(),
+            state_partition: TopicPartition::new(Arc::clone(&queue.topics.state), 0),
+            state_position: 0,
+            is_following: false,
+        };
+        reader.catch_up().map(|()| reader)
+    }
+
+    pub(super) fn queue(&self) -> &ClusterQueue {
+        &self.queue
+    }
+
+    pub(super) fn fetcher(&mut self) -> &mut dyn Fetcher {
+        &mut *self.fetcher
+    }
+
+    pub(super) fn state(&self) -> &QueueState {
+        &self.state
+    }
+
+    /// Applies a change before it is read from the topic.
+    pub(super) fn apply(&mut self, change: StateChange) {
+        self.state.apply(change, SystemClock.instant());
+    }
+
+    pub(super) fn dead_letter_topic(&self) -> String {
+        self.state.dead_letter_topic().map_or_else(|| format!("dlq.{}", self.queue.topics.jobs), str::to_owned)
+    }
+
+    pub(super) fn jobs_tag(&self) -> u64 {
+        self.tags[0]
+    }
+
+    pub(super) fn id_of(&self, partition: &TopicPartition) -> PartitionId {
+        let tag = if self.queue.topics.is_retry(partition) { self.tags[1] } else { self.jobs_tag() };
+        PartitionId { tag, number: partition.partition() }
+    }
+
+    /// Returns whether one of the topics was created again, which makes this reader useless.
+    pub(super) fn is_outdated(&self) -> Result<bool> {
+        Ok(read_tags(&self.queue)? != self.tags)
+    }
+
+    /// Returns the start and the end of each partition.
+    pub(super) fn extents(&self, partitions: &[TopicPartition]) -> Result<Vec<Range<Offset>>> {
+        let starts = self.queue.transport.list_offsets(partitions, Boundary::Start)?;
+        let ends = self.queue.transport.list_offsets(partitions, Boundary::End)?;
+        Ok(starts.into_iter().zip(ends).map(|(start, end)| start..end).collect())
+    }
+
+    pub(super) fn extent(&self, partition: &TopicPartition) -> Result<Range<Offset>> {
+        let extent = self.extents(std::slice::from_ref(partition))?.pop();
+        extent.ok_or_else(|| cluster_error(format!("the cluster has not returned the offsets of {partition}"), true))
+    }
+
+    /// Reads the state topic up to its current end.
+    pub(super) fn catch_up(&mut self) -> Result<()> {
+        let partition = self.state_partition.clone();
+        let Range { start, end } = self.extent(&partition)?;
+        let from = if (start..=end).contains(&self.state_position) { self.state_position } else { start };
+        let mut state = std::mem::take(&mut self.state);
+        let scanned =
+            self.scan(&partition, from..end, |record| apply_record(&mut state, &record.map_err(|(_, error)| error)?));
+        (self.state, self.is_following) = (state, false);
+        scanned.map(|()| self.state_position = end)
+    }
+
+    /// Applies the records of the state topic that have arrived, without waiting.
+    pub(super) fn follow(&mut self) -> Result<()> {
+        self.fetcher.check_connection()?;
+        if !std::mem::take(&mut self.is_following) {
+            self.fetcher.start(&self.state_partition, self.state_position)?;
+        }
+        while let Some(event) = self.fetcher.poll(&self.state_partition)? {
+            match event {
+                FetchEvent::Record(record) => self.state_position = apply_record(&mut self.state, &record)?,
+                FetchEvent::End => {}
+                FetchEvent::OutOfRange | FetchEvent::Corrupt(_) => return self.catch_up(),
+            }
+        }
+        self.is_following = true;
+        Ok(())
+    }
+
+    /// Passes the records at `offsets` to `visit`, which returns the next offset that it wants.
+    pub(super) fn scan(
+        &mut self,
+        partition: &TopicPartition,
+        offsets: Range<Offset>,
+        visit: impl FnMut(Scanned) -> Result<Offset>,
+    ) -> Result<()> {
+        if offsets.is_empty() {
+            return self.fetcher.check_connection();
+        }
+        let scanned =
+            self.fetcher.start(partition, offsets.start).and_then(|()| self.visit_records(partition, offsets, visit));
+        self.fetcher.stop(partition);
+        scanned.map_err(|error| error.in_partition(partition))
+    }
+
+    fn visit_records(
+        &mut self,
+        partition: &TopicPartition,
+        Range { start: mut wanted, end }: Range<Offset>,
+        mut visit: impl FnMut(Scanned) -> Result<Offset>,
+    ) -> Result<()> {
+        let (mut position, mut deadline) = (wanted, None);
+        while wanted < end {
+            let Some(event) = self.fetcher.poll(partition)? else {
+                self.fetcher.check_connection()?;
+                let now = SystemClock.instant();
+                if *deadline.get_or_insert(now + READ_TIMEOUT) <= now {
+                    return Err(cluster_error("timed out while reading".to_owned(), true));
+                }
+                self.waiter.wait_until(Some(now + Duration::from_millis(50)));
+                continue;
+            };
+            deadline = None;
+            let must_restart = matches!(event, FetchEvent::Corrupt(_));
+            let (offset, scanned) = match event {
+                FetchEvent::Record(record) if record.offset < end => (record.offset, Ok(record)),
+                FetchEvent::Record(_) | FetchEvent::End => break,
+                FetchEvent::OutOfRange => {
+                    return Err(cluster_error("records were deleted while they were read".to_owned(), true));
+                }
+                FetchEvent::Corrupt(reason) => {
+                    (position, Err((position, Error::new(ErrorKind::CorruptRecord { offset: position, reason }))))
+                }
+            };
+            position = offset + 1;
+            if wanted <= offset {
+                wanted = visit(scanned)?.max(position);
+            }
+            if wanted < end && (must_restart || SEEK_DISTANCE < wanted - position) {
+                position = wanted;
+                self.fetcher.start(partition, wanted)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the progress of a partition, given its commit.
+    pub(super) fn progress(&self, partition: &TopicPartition, commit: Option<Commit>) -> Result<Progress> {
+        let id = self.id_of(partition);
+        let Some((offset, metadata)) = commit else { return Ok(self.state.progress(id)) };
+        match Progress::decode(&metadata) {
+            Some((other, _)) if other != id => Ok(self.state.progress(id)),
+            Some((_, progress)) if progress.next_unfinished(0) == offset => Ok(progress),
+            None if metadata.starts_with("thalweg") => {
+                let group = &self.queue.topics.group;
+                let reason = format!(
+                    "the commit of group {group} is malformed, or is from a later release: upgrade, or reset its offset"
+                );
+                Err(cluster_error(reason, false).in_partition(partition))
+            }
+            _ => Ok(Progress::starting_at(offset)), // an operator has reset the offset
+        }
+    }
+}
+
+/// Applies a record of the state topic, and returns the offset after it.
+fn apply_record(state: &mut QueueState, record: &ConsumedRecord) -> Result<Offset> {
+    let change = StateChange::decode(record).map_err(|()| {
+        let reason = "a record of the queue's state is malformed: only thalweg may write to this topic".to_owned();
+        Error::new(ErrorKind::CorruptRecord { offset: record.offset, reason }).in_partition(&record.partition)
+    })?;
+    if let Some(change) = change {
+        state.apply(change, SystemClock.instant());
+    }
+    Ok(record.offset.saturating_add(1))
+}

@@ -1,0 +1,153 @@
+//! A member's connection to the queue: its membership in the group, and the reader of its partitions.
+
+use std::time::{Duration, Instant};
+
+use super::assignment::Assignment;
+use super::held::HeldJobs;
+use super::reader::QueueReader;
+use super::settings::ClusterQueueSettings;
+use super::state::{StateChange, UpgradePhase};
+use super::topics::{ClusterQueue, QueueTopics};
+use super::transport::{GroupEvent, GroupMember};
+use super::upgrade::{Upgrade, decide_start_offsets};
+use super::writer::Writer;
+use crate::clock::{Clock, SystemClock};
+use crate::error::Result;
+use crate::sync::Arc;
+use crate::types::TopicPartition;
+use crate::wait::{OneShot, Waiter};
+
+const FETCH_WAIT: Duration = Duration::from_millis(100);
+
+/// How often the session checks that its topics were not created again.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct Session {
+    group: Box<dyn GroupMember>,
+    reader: QueueReader,
+    dead_letter_topic: Option<String>,
+    /// The partitions that are assigned, but whose progress has not been read yet.
+    unloaded: Option<Vec<TopicPartition>>,
+    has_other_members: bool,
+    upgrade: Option<Upgrade>,
+    next_topic_check: Instant,
+}
+
+/// What the member must do after it has polled its session.
+pub(super) enum SessionEvent {
+    None,
+    Revoked,
+    TopicReplaced,
+}
+
+impl Session {
+    pub(super) fn open(
+        queue: &ClusterQueue,
+        settings: &ClusterQueueSettings,
+        writer: &mut Writer,
+        waiter: &Arc<Waiter>,
+    ) -> Result<Self> {
+        let mut reader = QueueReader::open(queue, settings.isolation, FETCH_WAIT, waiter)?;
+        decide_start_offsets(&mut reader, writer)?;
+        let dead_letter_topic = settings.dead_letter_topic.clone();
+        if let Some(topic) = dead_letter_topic.clone().filter(|topic| *topic != reader.dead_letter_topic()) {
+            writer.write_state(&[StateChange::DeadLetterTopic(topic)])?;
+        }
+        let (group, next_topic_check) = (queue.transport.join(&queue.topics, waiter)?, SystemClock.instant());
+        Ok(Session {
+            group,
+            reader,
+            dead_letter_topic,
+            unloaded: None,
+            has_other_members: false,
+            upgrade: None,
+            next_topic_check,
+        })
+    }
+
+    pub(super) fn has_other_members(&self) -> bool {
+        self.has_other_members
+    }
+
+    pub(super) fn may_start_jobs(&self) -> bool {
+        self.upgrade.is_none() || UpgradePhase::Moved <= self.upgrade_phase()
+    }
+
+    fn upgrade_phase(&self) -> UpgradePhase {
+        self.reader.state().upgrade_phase(self.reader.jobs_tag())
+    }
+
+    /// Follows the group and the state topic, and fills the windows.
+    pub(super) fn poll(&mut self, assignment: &mut Assignment, held: &mut HeldJobs) -> Result<SessionEvent> {
+        while let Some(event) = self.group.poll()? {
+            match event {
+                GroupEvent::Assigned(names) => self.unloaded = Some(names),
+                GroupEvent::Revoked => return Ok(SessionEvent::Revoked),
+            }
+        }
+        if self.unloaded.is_some() || self.next_topic_check <= SystemClock.instant() {
+            let is_outdated = self.reader.is_outdated();
+            self.next_topic_check = SystemClock.instant() + TOPIC_CHECK_INTERVAL;
+            if is_outdated? {
+                return Ok(SessionEvent::TopicReplaced);
+            }
+        }
+        if let Some(names) = self.unloaded.clone() {
+            self.on_assigned(&names)?;
+            *assignment = Assignment::load(&mut self.reader, &names, |position| held.contains(position))?;
+            self.unloaded = None;
+        }
+        self.reader.follow()?;
+        let mut corrupt = Vec::new();
+        let filled = assignment.fill(&mut self.reader, |position| held.contains(position), &mut corrupt);
+        corrupt.into_iter().for_each(|record| held.end_corrupt(record));
+        filled.and(self.upgrade.as_ref().map_or(Ok(()), Upgrade::check)).map(|()| SessionEvent::None)
+    }
+
+    /// The range assignor divides the delay classes among all members. The member with the first one runs the upgrade.
+    fn on_assigned(&mut self, names: &[TopicPartition]) -> Result<()> {
+        let classes = names.iter().filter(|name| self.reader.queue().topics.is_retry(name));
+        let classes: Vec<_> = classes.map(TopicPartition::partition).collect();
+        self.has_other_members = !(0..QueueTopics::RETRY_PARTITIONS).all(|class| classes.contains(&class));
+        if !classes.contains(&0) || self.upgrade_phase() == UpgradePhase::Complete {
+            self.upgrade = None;
+        } else if self.upgrade.is_none() {
+            self.upgrade = Some(Upgrade::start(&self.reader, self.dead_letter_topic.clone())?);
+        }
+        Ok(())
+    }
+
+    /// Commits the partitions that have changed. Returns whether there were any.
+    pub(super) fn commit(&mut self, assignment: &mut Assignment) -> Result<bool> {
+        assignment.commit(&mut *self.group)
+    }
+
+    pub(super) fn checkpoint(&self, assignment: &Assignment) -> Vec<StateChange> {
+        assignment.checkpoint(self.reader.state())
+    }
+
+    pub(super) fn on_state_written(&mut self, changes: Vec<StateChange>) {
+        changes.into_iter().for_each(|change| self.reader.apply(change));
+    }
+
+    pub(super) fn confirm_revocation(&mut self, assignment: Assignment) {
+        assignment.close(&mut self.reader);
+        self.unloaded = None;
+        self.group.confirm_revocation();
+    }
+
+    /// Leaves the group on another thread, because that can take as long as a rebalance.
+    pub(super) fn leave(mut self) -> Arc<OneShot<()>> {
+        let (left, transport) = (Arc::<OneShot<()>>::default(), Arc::clone(&self.reader.queue().transport));
+        let done = Arc::clone(&left);
+        let spawned = transport.spawn(Box::new(move || {
+            self.upgrade.take().into_iter().for_each(Upgrade::stop_and_wait);
+            drop(self);
+            done.complete(());
+        }));
+        if spawned.is_err() {
+            left.complete(()); // the session was dropped with the closure
+        }
+        left
+    }
+}

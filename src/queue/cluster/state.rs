@@ -1,0 +1,249 @@
+//! The records of a queue's state topic, and the state that they add up to. Keys and values are ASCII text.
+//!
+//! | key | value | meaning |
+//! |---|---|---|
+//! | `start <tag> <random>` | an offset for each partition | Earlier jobs belong to the [share group](super::upgrade). The first record wins. |
+//! | `moved <tag>`, `upgraded <tag>` | empty | The share group has handed over its available jobs, or all of them. |
+//! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
+//! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. |
+//! | `dead-letters` | a topic | The workers write dead letters there. |
+//! | `handled <partition> <offset> <end>` | empty | These dead letters were redriven or discarded. |
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::time::Instant;
+
+use uuid::Uuid;
+
+use super::progress::Progress;
+use super::topics::{PartitionId, Position, QueueTopics};
+use crate::client::{OwnedRecord, ProducerRecord};
+use crate::types::{ConsumedRecord, Offset};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Report {
+    /// The delivery that follows this number of crashes is still running.
+    Running {
+        crashes: i16,
+        is_alone: bool,
+    },
+    Finished,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum UpgradePhase {
+    Pending,
+    Moved,
+    Complete,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum StateChange {
+    Start(u64, Vec<Offset>),
+    Moved(u64),
+    Upgraded(u64),
+    Progress(PartitionId, Progress),
+    /// `None` deletes a report.
+    Job(Position, Option<Report>),
+    DeadLetterTopic(String),
+    Handled(PartitionId, Range<Offset>),
+}
+
+impl StateChange {
+    pub(super) fn encode(&self, topics: &QueueTopics) -> OwnedRecord {
+        let (key, value) = match self {
+            StateChange::Start(tag, offsets) => {
+                let offsets: Vec<_> = offsets.iter().map(Offset::to_string).collect();
+                (format!("start {tag:x} {}", Uuid::new_v4().simple()), Some(offsets.join(" ")))
+            }
+            StateChange::Moved(tag) => (format!("moved {tag:x}"), Some(String::new())),
+            StateChange::Upgraded(tag) => (format!("upgraded {tag:x}"), Some(String::new())),
+            StateChange::Progress(id, progress) => (format!("progress {id}"), Some(progress.encode(*id).1)),
+            StateChange::Job((id, offset), report) => {
+                let value = report.map(|report| match report {
+                    Report::Running { crashes, is_alone: true } => format!("alone {crashes}"),
+                    Report::Running { crashes, is_alone: false } => format!("running {crashes}"),
+                    Report::Finished => "finished".to_owned(),
+                });
+                (format!("job {id} {offset}"), value)
+            }
+            StateChange::DeadLetterTopic(topic) => ("dead-letters".to_owned(), Some(topic.clone())),
+            StateChange::Handled(id, Range { start, end }) => {
+                (format!("handled {id} {start} {end}"), Some(String::new()))
+            }
+        };
+        let record = OwnedRecord::from(&ProducerRecord::new(&topics.state, "").key(&key).partition(0));
+        OwnedRecord { value: value.map(String::into_bytes), ..record }
+    }
+
+    /// Returns `Ok(None)` for a kind of record that a later release may add, and `Err` if a known kind is malformed.
+    pub(super) fn decode(record: &ConsumedRecord) -> Result<Option<Self>, ()> {
+        let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+        let value = record.value.as_deref().map(String::from_utf8_lossy);
+        let tag = |text: &str| u64::from_str_radix(text, 16).map_err(drop);
+        let id = |text: &str| PartitionId::parse(text).ok_or(());
+        let offset = |text: &str| text.parse::<Offset>().ok().filter(|offset| 0 <= *offset).ok_or(());
+        let report = |text: &str| match text.split_once(' ') {
+            Some((word @ ("running" | "alone"), crashes)) => {
+                Ok(Report::Running { crashes: crashes.parse().map_err(drop)?, is_alone: word == "alone" })
+            }
+            _ => (text == "finished").then_some(Report::Finished).ok_or(()),
+        };
+        Ok(Some(match (&key.split(' ').collect::<Vec<_>>()[..], value.as_deref()) {
+            (["start", topic, _], Some(offsets)) => {
+                StateChange::Start(tag(topic)?, offsets.split_whitespace().map(offset).collect::<Result<_, _>>()?)
+            }
+            (["moved", topic], Some(_)) => StateChange::Moved(tag(topic)?),
+            (["upgraded", topic], Some(_)) => StateChange::Upgraded(tag(topic)?),
+            (["progress", _], Some(text)) => {
+                Progress::decode(text).map(|(id, progress)| StateChange::Progress(id, progress)).ok_or(())?
+            }
+            (["job", partition, at], text) => {
+                StateChange::Job((id(partition)?, offset(at)?), text.map(report).transpose()?)
+            }
+            (["dead-letters"], Some(topic)) => StateChange::DeadLetterTopic(topic.to_owned()),
+            (["handled", partition, start, end], Some(_)) => {
+                StateChange::Handled(id(partition)?, offset(start)?..offset(end)?)
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct QueueState {
+    starts: HashMap<u64, Vec<Offset>>,
+    phases: HashMap<u64, UpgradePhase>,
+    progress: HashMap<PartitionId, Progress>,
+    /// Each report has the time at which it was read, because the clocks of two members may differ.
+    reports: BTreeMap<Position, (Report, Instant)>,
+    dead_letter_topic: Option<String>,
+    handled: BTreeSet<(PartitionId, Offset, Offset)>,
+}
+
+impl QueueState {
+    pub(super) fn apply(&mut self, change: StateChange, now: Instant) {
+        match change {
+            StateChange::Start(tag, offsets) => _ = self.starts.entry(tag).or_insert(offsets),
+            StateChange::Moved(tag) => _ = self.phases.entry(tag).or_insert(UpgradePhase::Moved),
+            StateChange::Upgraded(tag) => _ = self.phases.insert(tag, UpgradePhase::Complete),
+            StateChange::Progress(id, progress) => _ = self.progress.insert(id, progress),
+            StateChange::Job(position, None) => _ = self.reports.remove(&position),
+            StateChange::Job(position, Some(_)) if self.is_finished(position) => {}
+            StateChange::Job(position, Some(report)) => _ = self.reports.insert(position, (report, now)),
+            StateChange::DeadLetterTopic(topic) => self.dead_letter_topic = Some(topic),
+            StateChange::Handled(id, offsets) => _ = self.handled.insert((id, offsets.start, offsets.end)),
+        }
+    }
+
+    /// Returns the first offsets of the consumer group in a topic, once they are decided. Further partitions start at 0.
+    pub(super) fn start_offsets(&self, tag: u64) -> Option<&[Offset]> {
+        self.starts.get(&tag).map(Vec::as_slice)
+    }
+
+    pub(super) fn upgrade_phase(&self, tag: u64) -> UpgradePhase {
+        let has_share_group = self.start_offsets(tag).is_none_or(|offsets| offsets.iter().any(|offset| 0 < *offset));
+        self.phases.get(&tag).copied().unwrap_or(if has_share_group {
+            UpgradePhase::Pending
+        } else {
+            UpgradePhase::Complete
+        })
+    }
+
+    /// Returns the progress of a partition that has no commit.
+    pub(super) fn progress(&self, id: PartitionId) -> Progress {
+        let start = || start_of(self.start_offsets(id.tag).unwrap_or_default(), id.number);
+        self.progress.get(&id).cloned().unwrap_or_else(|| Progress::starting_at(start()))
+    }
+
+    pub(super) fn report(&self, position: Position) -> Option<(Report, Instant)> {
+        self.reports.get(&position).copied()
+    }
+
+    pub(super) fn is_finished(&self, position: Position) -> bool {
+        matches!(self.report(position), Some((Report::Finished, _)))
+    }
+
+    pub(super) fn reports_of(&self, id: PartitionId, offsets: Range<Offset>) -> impl Iterator<Item = (Offset, Report)> {
+        let reports = self.reports.range((id, offsets.start)..(id, offsets.end.max(offsets.start)));
+        reports.map(|((_, offset), (report, _))| (*offset, *report))
+    }
+
+    pub(super) fn dead_letter_topic(&self) -> Option<&str> {
+        self.dead_letter_topic.as_deref()
+    }
+
+    /// Returns the offsets of the handled dead letters, as sorted ranges with gaps between them.
+    pub(super) fn handled(&self, id: PartitionId) -> Vec<Range<Offset>> {
+        let mut ranges = Vec::new();
+        for (_, start, end) in self.handled.iter().filter(|range| range.0 == id) {
+            push_range(&mut ranges, *start..*end);
+        }
+        ranges
+    }
+}
+
+pub(super) fn start_of(start_offsets: &[Offset], partition: i32) -> Offset {
+    usize::try_from(partition).ok().and_then(|index| start_offsets.get(index)).copied().unwrap_or(0)
+}
+
+/// Appends a range that starts no earlier than the others, and merges it with the last one if they touch.
+pub(super) fn push_range(ranges: &mut Vec<Range<Offset>>, range: Range<Offset>) {
+    match ranges.last_mut().filter(|last| range.start <= last.end) {
+        Some(last) => last.end = last.end.max(range.end),
+        None => ranges.push(range),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::{Clock, SystemClock};
+    use crate::types::TopicPartition;
+
+    const ID: PartitionId = PartitionId { tag: 0xab, number: 1 };
+
+    fn record(key: &str, value: Option<&str>) -> ConsumedRecord {
+        ConsumedRecord {
+            key: Some(key.into()),
+            value: value.map(Into::into),
+            ..ConsumedRecord::new(TopicPartition::new("s", 0), 0)
+        }
+    }
+
+    #[test]
+    fn stored_format_is_stable() {
+        let running = |is_alone| Some(Report::Running { crashes: 2, is_alone });
+        for (key, value, change) in [
+            ("start ab ", Some("3 0"), StateChange::Start(0xab, vec![3, 0])),
+            ("moved ab", Some(""), StateChange::Moved(0xab)),
+            ("upgraded ab", Some(""), StateChange::Upgraded(0xab)),
+            ("progress ab-1", Some("thalweg1 ab-1 7 7"), StateChange::Progress(ID, Progress::starting_at(7))),
+            ("job ab-1 7", Some("running 2"), StateChange::Job((ID, 7), running(false))),
+            ("job ab-1 7", Some("alone 2"), StateChange::Job((ID, 7), running(true))),
+            ("job ab-1 7", Some("finished"), StateChange::Job((ID, 7), Some(Report::Finished))),
+            ("job ab-1 7", None, StateChange::Job((ID, 7), None)),
+            ("dead-letters", Some("dlq"), StateChange::DeadLetterTopic("dlq".into())),
+            ("handled ab-1 2 5", Some(""), StateChange::Handled(ID, 2..5)),
+        ] {
+            let encoded = change.encode(&QueueTopics::of("q"));
+            assert!(
+                encoded.key.unwrap().starts_with(key.as_bytes()) && encoded.value == value.map(Into::into),
+                "{key}"
+            );
+            assert_eq!(StateChange::decode(&record(key, value)), Ok(Some(change)));
+        }
+        assert_eq!(StateChange::decode(&record("later kind", Some("x"))), Ok(None));
+        assert_eq!(StateChange::decode(&record("progress ab-1", Some("x"))), Err(()));
+    }
+
+    #[test]
+    fn first_start_wins_and_overlapping_redrives_merge() {
+        let mut state = QueueState::default();
+        let starts = [StateChange::Start(0xab, vec![0, 4]), StateChange::Start(0xab, vec![9, 9])];
+        for change in starts.into_iter().chain([2..3, 0..5, 5..6, 8..9].map(|range| StateChange::Handled(ID, range))) {
+            state.apply(change, SystemClock.instant());
+        }
+        assert_eq!((state.progress(ID), state.handled(ID)), (Progress::starting_at(4), vec![0..6, 8..9]));
+    }
+}

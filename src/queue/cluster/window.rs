@@ -1,0 +1,284 @@
+//! The first unfinished jobs of an assigned partition. This module does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::delay::stay_of;
+use super::job::{PortableJob, is_probe};
+use super::progress::{MARKS_MAX, Mark, Progress, Stage};
+use super::state::{QueueState, Report};
+use super::topics::{PartitionId, Position, QueueTopics};
+use crate::sync::Arc;
+use crate::types::{ConsumedRecord, Offset, Timestamp};
+
+/// The size of the waiting jobs at which a window reads no more of them.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+
+/// How long a job that runs elsewhere can go without a report before it counts as crashed.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A job that was read from a partition.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) position: Position,
+    pub(super) content: PortableJob,
+    /// Jobs start in the order of this time, and not before it if they have a due time.
+    pub(super) runnable_at: Timestamp,
+    stored_at: Timestamp,
+}
+
+impl Job {
+    pub(super) fn failures(&self) -> i16 {
+        self.content.used_attempts.unwrap_or(0)
+    }
+
+    fn is_due(&self, now: Timestamp) -> bool {
+        self.content.due_at <= Some(now)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Window {
+    id: PartitionId,
+    progress: Progress,
+    /// The unfinished jobs that were read, and that the member has not taken out.
+    jobs: BTreeMap<Offset, Arc<Job>>,
+    bytes: usize,
+    /// The offset at which reading continues.
+    position: Offset,
+    last_stored_at: Timestamp,
+    /// The records at [`Stage::Elsewhere`].
+    elsewhere: Vec<Offset>,
+    opened_at: Instant,
+    needs_commit: bool,
+}
+
+impl Window {
+    /// Takes a partition over. A job that was in flight has crashed, unless this member holds it or another one reports on it.
+    pub(super) fn open(
+        id: PartitionId,
+        mut progress: Progress,
+        state: &QueueState,
+        is_held: impl Fn(Position) -> bool,
+        now: Instant,
+    ) -> Self {
+        let mut elsewhere = Vec::new();
+        for offset in Vec::from_iter(progress.marks().keys().copied()) {
+            let Some(mark) = progress.mark_mut(offset).filter(|mark| !mark.is_waiting()) else { continue };
+            if is_held((id, offset)) {
+                mark.stage = Stage::Waiting;
+            } else if mark.stage == Stage::Elsewhere || running_report(state, (id, offset), *mark).is_some() {
+                mark.stage = Stage::Elsewhere;
+                elsewhere.push(offset);
+            } else {
+                *mark = mark.after_crash(mark.stage);
+            }
+        }
+        let position = progress.next_unfinished(0);
+        Window {
+            id,
+            progress,
+            jobs: BTreeMap::new(),
+            bytes: 0,
+            position,
+            last_stored_at: 0,
+            elsewhere,
+            opened_at: now,
+            needs_commit: true,
+        }
+    }
+
+    pub(super) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub(super) fn position(&self) -> Offset {
+        self.position
+    }
+
+    pub(super) fn needs_commit(&self) -> bool {
+        self.needs_commit
+    }
+
+    pub(super) fn on_committed(&mut self) {
+        self.needs_commit = false;
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        WAITING_BYTES_MAX <= self.bytes
+            || MARKS_MAX <= self.progress.marks().len() && self.progress.untouched_from() <= self.position
+    }
+
+    /// Continues reading at `offset`, because the records up to there are finished or deleted.
+    pub(super) fn skip_to(&mut self, offset: Offset) {
+        self.progress.skip(self.position, offset);
+        self.position = self.position.max(offset);
+    }
+
+    /// Passes the record at `offset`, and returns whether it is unfinished. Returns `None` if the window has no room for it.
+    pub(super) fn advance(&mut self, offset: Offset) -> Option<bool> {
+        self.skip_to(offset);
+        if offset < self.position {
+            return Some(false);
+        }
+        let is_unfinished = (!self.is_full()).then(|| self.progress.on_read(offset))?;
+        self.position = offset.saturating_add(1);
+        Some(is_unfinished)
+    }
+
+    /// Adds the job of an unfinished record that [`advance`](Window::advance) has passed.
+    pub(super) fn add(&mut self, topics: &QueueTopics, record: ConsumedRecord, now: Timestamp) {
+        if is_probe(topics, &record) {
+            self.finish(record.offset);
+            return;
+        }
+        // Producers choose the timestamps, which must neither reorder a partition nor delay it.
+        self.last_stored_at = self.last_stored_at.max(record.timestamp).min(now);
+        let (position, stored_at) = ((self.id, record.offset), self.last_stored_at);
+        let content = PortableJob::decode(topics, record);
+        self.insert(Arc::new(Job { position, runnable_at: content.due_at.unwrap_or(stored_at), content, stored_at }));
+    }
+
+    fn insert(&mut self, job: Arc<Job>) {
+        self.bytes += job.content.size();
+        self.jobs.insert(job.position.1, job);
+    }
+
+    /// Takes a job out of the window. It stays unfinished.
+    pub(super) fn take(&mut self, offset: Offset) {
+        self.bytes -= self.jobs.remove(&offset).map_or(0, |job| job.content.size());
+    }
+
+    pub(super) fn put_back(&mut self, job: Arc<Job>) {
+        let offset = job.position.1;
+        self.set_stage(offset, Stage::Waiting, true);
+        if offset < self.position && self.progress.marks().contains_key(&offset) {
+            self.insert(job);
+        }
+    }
+
+    /// Changes the stage of a record. If that is not `is_urgent`, the change waits for a later commit.
+    pub(super) fn set_stage(&mut self, offset: Offset, stage: Stage, is_urgent: bool) {
+        if let Some(mark) =
+            self.progress.mark_mut(offset).filter(|mark| mark.stage != stage && (is_urgent || self.needs_commit))
+        {
+            (mark.stage, self.needs_commit) = (stage, true);
+        }
+    }
+
+    /// Finishes a record. Returns false if the window has not reached it yet.
+    pub(super) fn finish(&mut self, offset: Offset) -> bool {
+        self.take(offset);
+        self.needs_commit |= self.progress.finish(offset);
+        offset < self.progress.untouched_from()
+    }
+
+    /// Applies what other members have reported, or have failed to report.
+    pub(super) fn apply_reports(&mut self, state: &QueueState, now: Instant) {
+        let marked = self.progress.next_unfinished(0)..self.progress.untouched_from();
+        for (offset, _) in state.reports_of(self.id, marked).filter(|(_, report)| *report == Report::Finished) {
+            self.finish(offset);
+        }
+        self.elsewhere.retain(|&offset| {
+            let Some(mark) = self.progress.mark_mut(offset) else { return false };
+            let (stage, read_at) =
+                running_report(state, (self.id, offset), *mark).unwrap_or((Stage::Started, self.opened_at));
+            let is_alive = now < read_at + REPORT_TIMEOUT;
+            if !is_alive {
+                (*mark, self.needs_commit) = (mark.after_crash(stage), true);
+            }
+            is_alive
+        });
+    }
+
+    /// Returns the jobs that a worker could get now.
+    pub(super) fn due_jobs(&self, now: Timestamp) -> impl Iterator<Item = (&Arc<Job>, Mark)> {
+        self.waiting(move |job| job.is_due(now))
+    }
+
+    /// Returns the delayed jobs that must move to their next [class](super::delay).
+    pub(super) fn overstaying_jobs(&self, now: Timestamp) -> impl Iterator<Item = &Arc<Job>> {
+        let has_overstayed = move |job: &Job| !job.is_due(now) && job.stored_at + stay_of(self.id.number) <= now;
+        self.is_full().then(|| self.waiting(has_overstayed)).into_iter().flatten().map(|(job, _)| job)
+    }
+
+    fn waiting(&self, filter: impl Fn(&Job) -> bool) -> impl Iterator<Item = (&Arc<Job>, Mark)> {
+        let jobs = self.jobs.iter().filter(move |(_, job)| filter(job));
+        jobs.filter_map(|(offset, job)| Some((job, *self.progress.marks().get(offset)?)))
+            .filter(|(_, mark)| mark.is_waiting())
+    }
+}
+
+/// Returns the reported stage of the delivery that `mark` describes, and when the report was read.
+fn running_report(state: &QueueState, position: Position, mark: Mark) -> Option<(Stage, Instant)> {
+    let (Report::Running { crashes, is_alone }, read_at) = state.report(position)? else { return None };
+    (crashes == mark.crashes.all).then_some((if is_alone { Stage::Alone } else { Stage::Started }, read_at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::StateChange;
+    use super::*;
+    use crate::clock::{Clock, SystemClock};
+    use crate::types::TopicPartition;
+
+    const ID: PartitionId = PartitionId { tag: 1, number: 2 };
+
+    fn open(progress: &str, state: &QueueState, now: Instant) -> Window {
+        Window::open(
+            ID,
+            Progress::decode(&format!("thalweg1 1-2 {progress}")).unwrap().1,
+            state,
+            |(_, offset)| offset == 9,
+            now,
+        )
+    }
+
+    fn text(window: &Window) -> String {
+        window.progress.encode(ID).1.replace("thalweg1 1-2 ", "")
+    }
+
+    #[test]
+    fn takeover_charges_only_the_jobs_that_had_started() {
+        let window = open("0 10 0w1 0c1 0s1 0a1 0e1 4s1", &QueueState::default(), SystemClock.instant());
+        assert_eq!(text(&window), "0 10 0w1 0w1:1:0 0w1:1:1 0x1:1:1 0e1 4w1");
+    }
+
+    #[test]
+    fn job_runs_elsewhere_for_as_long_as_it_is_reported() {
+        let (mut state, start) = (QueueState::default(), SystemClock.instant());
+        let (mut window, hour) = (open("0 2 0e2", &state, start), Duration::from_secs(3600));
+        for now in (0..=1800).map(|step| start + hour / 1800 * step) {
+            window.apply_reports(&state, now);
+            for offset in 0..2 {
+                state.apply(StateChange::Job((ID, offset), Some(Report::Running { crashes: 0, is_alone: true })), now);
+            }
+        }
+        assert_eq!(text(&window), "0 2 0e2");
+        state.apply(StateChange::Job((ID, 0), Some(Report::Finished)), start + hour);
+        window.apply_reports(&state, start + hour + REPORT_TIMEOUT);
+        assert_eq!(text(&window), "1 2 0x1:1:1");
+        assert_eq!(
+            text(&open("1 2 0s1:1:1", &state, start + hour)),
+            "1 2 0w1:2:2",
+            "the report is of an earlier delivery"
+        );
+    }
+
+    #[test]
+    fn delayed_jobs_move_on_only_if_they_may_hide_others() {
+        let (topics, mut window) = (QueueTopics::of("q"), open("0 0", &QueueState::default(), SystemClock.instant()));
+        for offset in 0..MARKS_MAX as Offset {
+            assert_eq!((window.overstaying_jobs(9000).count(), window.advance(offset)), (0, Some(true)));
+            let record = ConsumedRecord::new(TopicPartition::new(&*topics.retry, 2), offset);
+            window.add(
+                &topics,
+                ConsumedRecord { headers: vec![("__retry.due".into(), Some("15000".into()))], ..record },
+                0,
+            );
+        }
+        assert_eq!(window.advance(MARKS_MAX as Offset), None);
+        assert_eq!([3999, 4000, 15_000].map(|now| window.overstaying_jobs(now).count()), [0, MARKS_MAX, 0]);
+        assert_eq!([14_999, 15_000].map(|now| window.due_jobs(now).count()), [0, MARKS_MAX]);
+    }
+}
