@@ -4,7 +4,9 @@ use std::path::Path;
 
 use super::ReadOnlyBroker;
 use super::directory::data_directory::check_is_data_directory;
+use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
+use crate::jobs::keep_losses_for_jobs;
 use crate::log::PossibleLoss;
 use crate::sys::RealDisk;
 
@@ -43,6 +45,7 @@ pub fn possible_losses(directory: impl AsRef<Path>) -> Result<Vec<PossibleLoss>>
 pub fn clear_possible_losses(directory: impl AsRef<Path>) -> Result<Vec<PossibleLoss>> {
     let (disk, path) = (RealDisk::default(), directory.as_ref());
     check_is_data_directory(path, &disk)?;
+    keep_losses_for_jobs(&disk, path, SystemClock.now())?;
     PossibleLoss::clear_all(&disk, path)
 }
 

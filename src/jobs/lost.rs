@@ -21,7 +21,18 @@ pub(crate) fn record_dropped_jobs(
     end: Offset,
     now: Timestamp,
 ) -> Result<()> {
-    append_loss_line(disk, dir, DROPPED_JOBS_FILE, &format!("{now}\t{partition}\t{end}\n"))
+    append(disk, dir, &format!("{now}\t{partition}\t{end}\n"))
+}
+
+/// Durably copies the possible losses that an operator is about to clear, because no queue may have stored them yet.
+pub(crate) fn keep_losses_for_jobs(disk: &dyn Disk, dir: &Path, now: Timestamp) -> Result<()> {
+    let line = |loss: PossibleLoss| format!("{}\t{}\t0\n", loss.found_at.unwrap_or(now), loss.file.display());
+    let lines: String = PossibleLoss::read_all(disk, dir).into_iter().map(line).collect();
+    if lines.is_empty() { Ok(()) } else { append(disk, dir, &lines) }
+}
+
+fn append(disk: &dyn Disk, dir: &Path, lines: &str) -> Result<()> {
+    append_loss_line(disk, dir, DROPPED_JOBS_FILE, lines)
         .map_err(|error| Error::io("write", &dir.join(DROPPED_JOBS_FILE), error))
 }
 

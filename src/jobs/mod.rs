@@ -48,7 +48,7 @@ pub use completion::JobCompletion;
 pub(crate) use headers::{KeyMode, application_headers};
 pub use id::JobId;
 pub(crate) use id::QueueTag;
-pub(crate) use lost::record_dropped_jobs;
+pub(crate) use lost::{keep_losses_for_jobs, record_dropped_jobs};
 pub use push_ack::{PushAck, Pushed};
 #[cfg(feature = "cron")]
 pub(crate) use recurring::Payload;

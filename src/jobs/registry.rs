@@ -93,7 +93,7 @@ impl Jobs {
         schedule.set_observer(weak);
         for topic in topics.all() {
             jobs.stop_deliveries_if_not_loaded(&topic);
-            // Each queue stores that it has lost outcomes, because an operator can clear the record of losses.
+            // Each queue stores that it has lost outcomes, so that it no longer depends on the record of losses.
             let is_affected = jobs.check_loaded().is_ok()
                 && 0 < jobs.context.lost.lost_before(topic.name())
                 && shares.is_share_group(topic.name());

@@ -137,7 +137,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
         match none_if_unknown(layout.describe(&name)).transpose() {
             Some(Ok(topic)) if !topic.config().get_retention_share_hold() => {}
             Some(topic) => _ = queues.insert(name.clone(), topic.and_then(|topic| read_queue(&name, &topic))),
-            None => {}
+            None => queues.extend(groups.check_topic_not_missing(&name, &name).err().map(|error| (name, Err(error)))),
         }
     }
     Ok(queues)

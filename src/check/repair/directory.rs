@@ -15,8 +15,8 @@ use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
 use crate::topic::{
-    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, JOBS_TOPIC, RESTORES_FILE, SCHEDULE_TOPIC, TOPIC_FILE_EXTENSION,
-    TopicFile, is_restores_file_valid, parse_partition_dir, read_text, topic_name_from_file_name,
+    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, RESTORES_FILE, TOPIC_FILE_EXTENSION, TopicFile, is_restores_file_valid,
+    parse_partition_dir, read_text, topic_name_from_file_name,
 };
 use crate::types::{Offset, TopicPartition};
 
@@ -278,13 +278,10 @@ impl RepairContext<'_> {
         self.report.lost.extend(lost);
     }
 
-    /// Prepares a step that gives up records of `partition` below the offset `end`. If they can be jobs or their outcomes, it records
-    /// that, because the jobs would otherwise count as done.
+    /// Prepares a step that gives up records of `partition` below the offset `end`. They may be jobs or their outcomes, so it records
+    /// that. The jobs would otherwise count as done.
     pub(super) fn before_dropping_records(&self, partition: &TopicPartition, end: Offset) -> Result<()> {
-        let (LockedDirectory { path, disk, .. }, topic) = (self.directory, partition.topic());
-        let may_hold_jobs = [JOBS_TOPIC, SCHEDULE_TOPIC].contains(&topic)
-            || self.read_topic_file(topic).is_none_or(|file| file.config.get_retention_share_hold());
-        if may_hold_jobs { record_dropped_jobs(&**disk, path, partition, end, SystemClock.now()) } else { Ok(()) }
+        record_dropped_jobs(&*self.directory.disk, &self.directory.path, partition, end, SystemClock.now())
     }
 
     pub(super) fn read_topic_file(&self, topic: &str) -> Option<TopicFile> {

@@ -591,7 +591,7 @@ impl<'r, 'a> PartitionRepair<'r, 'a> {
         if !self.begin_step(&path, what)? {
             return Ok(());
         }
-        if lost_end || self.checkpoint.is_some_and(|old| old.log_start < corrected.log_start) {
+        if lost_end || self.checkpoint.is_none_or(|old| old.log_start < corrected.log_start) {
             self.context.before_dropping_records(&self.name, end)?;
         }
         let log_dir = self.log_dir();

@@ -219,6 +219,13 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn report_possible_losses(&mut self) {
+        if PossibleLoss::read_file(&**self.disk, &self.path.join(DROPPED_JOBS_FILE))
+            .iter()
+            .any(|loss| loss.found_at.is_none())
+        {
+            let what = "the file is damaged, so each open makes finished jobs unknown: delete it after the next open and close";
+            self.report(Severity::Warning, DROPPED_JOBS_FILE, what);
+        }
         for loss in PossibleLoss::read_all(&**self.disk, self.path) {
             self.report(
                 Severity::Warning,

@@ -18,8 +18,8 @@ use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResu
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
 use crate::log::{
-    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, LeaderEpochs, SwapRecoveryPlan, declared_batch_size,
-    is_explained_by_power_cut, parse_snapshot,
+    CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, DamageLocation, EMPTIED_LOG_MESSAGE, LeaderEpochs,
+    SwapRecoveryPlan, declared_batch_size, is_explained_by_power_cut, parse_snapshot,
 };
 use crate::segment::{
     Damage, ExpectedOffsets, ScanResult, SegmentEnd, SegmentFile, find_valid_batch_after_damage, scan_until,
@@ -176,6 +176,12 @@ impl PartitionCheck<'_> {
             None if segments.is_empty() && self.context.is_listed_in_topic_file => {
                 let what = "all segments and the checkpoint are missing, so the records are lost";
                 self.report(Finding::new(Severity::Error, &self.context.dir, what));
+            }
+            None if self.context.was_closed_cleanly
+                && entries.iter().any(|entry| entry.name == CHECKPOINT_FILE)
+                && segments.iter().all(|(_, len)| *len == 0) =>
+            {
+                self.report(Finding::new(Severity::Error, &self.context.dir, EMPTIED_LOG_MESSAGE));
             }
             None => {}
         }
@@ -433,7 +439,7 @@ impl PartitionCheck<'_> {
     }
 
     /// Reports any corruption or offset gap that follows the valid batches of a segment. It is a warning if the next open
-    /// truncates the log there, unless that removes intact batches for a reason that no crash explains.
+    /// truncates the log there, unless no crash explains it.
     fn check_end_of_segment(&mut self, segment: &OpenSegment<'_>, scan: &ScanResult) -> io::Result<SegmentTail> {
         let OpenSegment { file, base, len, next, is_scanned_by_recovery, .. } = *segment;
         let (end, classifier) = (scan.next_offset, self.damage_classifier());
@@ -477,11 +483,9 @@ impl PartitionCheck<'_> {
                         what.push_str(", and the removed bytes are kept in a .corrupt file");
                     }
                 }
-                let is_error = if may_be_power_cut {
-                    is_corrupt && next_intact.is_some()
-                } else {
-                    is_corrupt || next.is_some_and(|next| end < next)
-                };
+                // Without a checkpoint, only the clean close shows that the end was complete.
+                let was_complete = self.context.was_closed_cleanly && location == DamageLocation::ImportedEnd;
+                let is_error = is_corrupt || was_complete || !may_be_power_cut && next.is_some_and(|next| end < next);
                 if is_error && next_intact.is_some() {
                     let path = segment.path.display();
                     self.verification

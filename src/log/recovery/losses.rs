@@ -14,6 +14,9 @@ use crate::types::Timestamp;
 /// Name of the file in the data directory.
 pub(crate) const LOSSES_FILE: &str = "thalweg.losses";
 
+pub(crate) const EMPTIED_LOG_MESSAGE: &str =
+    "the log is empty and both of its checkpoints are unusable, so any records that it had are lost";
+
 /// Only this much of the file is read, which is enough for thousands of losses.
 const READ_BYTES_MAX: u64 = 1 << 20;
 

@@ -47,7 +47,7 @@ use std::path::{Path, PathBuf};
 
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
 use super::device_cache::open_with_cache_matching_device;
-use super::losses::LossRecorder;
+use super::losses::{EMPTIED_LOG_MESSAGE, LossRecorder};
 use super::missing_segments::{MissingSegment, apply_policy_to_missing_segments};
 use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
@@ -176,6 +176,9 @@ impl Log {
             was_closed_cleanly: true,
             is_checkpoint_stale: own.is_none(),
         };
+        if was_closed && checkpoint.is_none() && damage.is_some() && found.iter().all(|(_, len)| *len == 0) {
+            log_recovery.record_loss(&context.dir, EMPTIED_LOG_MESSAGE)?;
+        }
         for segment in &missing {
             let end = segment.end.unwrap_or(segment.base);
             log_recovery.record_damage(segment.base, end, &segment.path, 0, &segment.describe());
@@ -573,6 +576,7 @@ impl LogRecovery<'_> {
             RecoveryAction::Truncate => QuarantineScope::Nothing,
         };
         let is_crash = DamageClassifier::is_truncated_on_open(found, location)
+            && (location, self.last_shutdown) != (DamageLocation::ImportedEnd, LastShutdown::Close)
             && (found != DamageKind::Damaged || self.may_end_in_torn_write(scanned)?);
         if !is_crash {
             let what =

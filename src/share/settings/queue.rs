@@ -73,13 +73,16 @@ impl ShareGroups {
         config: &ShareConsumerConfig,
         stored: Result<SettingsMap>,
     ) -> Result<()> {
+        let is_readable = stored.is_ok();
         let mut settings = match stored {
-            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => SettingsMap::new(),
+            Err(error) if matches!(error.kind(), ErrorKind::CorruptRecord { .. }) => {
+                self.context.settings.read(&self.context)?.last_readable(name)
+            }
             stored => stored?,
         };
         let new = encode(config);
         let is_unchanged = settings.iter().filter(|(key, _)| key.starts_with(QUEUE_SETTING_KEY_PREFIX)).eq(&new);
-        if is_unchanged && !self.context.settings.has_unsynced_change(name) {
+        if is_readable && is_unchanged && !self.context.settings.has_unsynced_change(name) {
             return Ok(());
         }
         settings.retain(|key, _| {

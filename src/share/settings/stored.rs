@@ -31,6 +31,8 @@ pub(in crate::share) struct StoredSettings {
 pub(in crate::share) struct SettingsCache {
     next_offset: Offset,
     by_group: BTreeMap<String, String>,
+    /// The groups whose settings a later, corrupt batch may have replaced.
+    doubtful: BTreeSet<String>,
     /// The error for the first corrupt batch in the settings topic. Any group without readable settings may have had
     /// them in that batch.
     corruption: Option<Error>,
@@ -85,6 +87,7 @@ fn settings_topic(context: &ShareContext) -> InternalTopic {
 impl Replay for SettingsCache {
     fn apply(&mut self, record: &Record<'_>) -> std::result::Result<(), String> {
         let name = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
+        self.doubtful.remove(&name);
         match record.value() {
             Some(text) => self.by_group.insert(name, String::from_utf8_lossy(text).into_owned()),
             None => self.by_group.remove(&name),
@@ -100,7 +103,7 @@ impl Replay for SettingsCache {
     /// Logs and skips a corrupt batch of the settings topic, so that queues whose settings are in later batches keep
     /// working.
     fn on_corruption(&mut self, error: Error) -> Result<()> {
-        self.by_group.clear(); // the batch may have replaced any earlier settings
+        self.doubtful.extend(self.by_group.keys().cloned());
         if self.corruption.is_none() {
             tracing::error!("stored settings of a queue or share group are lost; set them again: {error}");
             self.corruption = Some(error);
@@ -123,13 +126,16 @@ impl SettingsCache {
     ///
     /// # Errors
     ///
-    /// `CorruptRecord` if the group has no readable record and a batch is corrupt.
+    /// `CorruptRecord` if a corrupt batch may hold the group's latest settings.
     pub(in crate::share) fn for_group(&self, name: &str) -> Result<SettingsMap> {
-        let Some(text) = self.by_group.get(name) else {
-            return self.corruption.clone().map_or(Ok(SettingsMap::new()), Err);
-        };
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        Ok(pairs.map(|(key, value)| (key.into(), value.into())).collect())
+        let is_known = self.by_group.contains_key(name) && !self.doubtful.contains(name);
+        self.corruption.clone().filter(|_| !is_known).map_or_else(|| Ok(self.last_readable(name)), Err)
+    }
+
+    pub(in crate::share) fn last_readable(&self, name: &str) -> SettingsMap {
+        let pairs =
+            self.by_group.get(name).into_iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once('='));
+        pairs.map(|(key, value)| (key.into(), value.into())).collect()
     }
 
     /// Returns each group with the text of its settings.

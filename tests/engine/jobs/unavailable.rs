@@ -437,3 +437,38 @@ fn job_that_is_deleted_while_the_store_is_away_is_not_done() {
         dir.with_queue(2 * HOUR, |q| assert_eq!(q.status(deleted).unwrap(), JobStatus::Unknown));
     }
 }
+
+#[test]
+fn store_that_is_cut_together_with_its_checkpoints_is_a_loss_that_outlasts_clearing() {
+    for len in [0, 50] {
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        w.advance(SECOND);
+        let dir = Directory::of(w);
+        for (name, len) in [(SEGMENT, len), ("thalweg-checkpoint", 0), ("thalweg-checkpoint.copy", 0)] {
+            fs::File::options().write(true).open(dir.data().join(STORE).join(name)).unwrap().set_len(len).unwrap();
+        }
+        assert_eq!(thalweg::verify(dir.data()).unwrap().worst(), Some(thalweg::Severity::Error), "{len}");
+        // Without its group, the queue cannot store the loss itself.
+        dir.without("__consumer_offsets-0", || dir.with_broker(MINUTE, |_, _| ()));
+        assert_eq!(admin::clear_possible_losses(dir.data()).unwrap().len(), 1, "{len}");
+        dir.with_queue(HOUR, |q| assert_eq!(q.status(dead).unwrap(), JobStatus::Unknown, "{len}"));
+    }
+}
+
+#[test]
+fn corrupt_last_job_fails_verify_even_after_a_power_cut() {
+    let (w, dir) = (
+        World::with_broker(broker_config().journal_max_bytes(0), Default::default()),
+        Directory(tempfile::tempdir().unwrap()),
+    );
+    w.push("acknowledged");
+    w.disk
+        .cut(&Cut { at: w.disk.operations(), survival: Survival::Nothing, seed: 0 })
+        .write(w.data(), dir.data())
+        .unwrap();
+    assert!(thalweg::verify(dir.data()).unwrap().worst() < Some(thalweg::Severity::Error));
+    overwrite(&dir.data().join("q-0").join(SEGMENT), 70, b"?");
+    assert_eq!(thalweg::verify(dir.data()).unwrap().worst(), Some(thalweg::Severity::Error));
+}
