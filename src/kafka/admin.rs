@@ -1,10 +1,10 @@
 //! The admin client, which reads a cluster's metadata and creates and deletes topics, and shared client settings.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
-use rdkafka::client::{ClientContext, DefaultClientContext};
+use rdkafka::client::{Client, ClientContext, DefaultClientContext};
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
@@ -15,7 +15,7 @@ use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::error_mapping::is_leader_change;
 use super::failure::{ClusterFailure, ClusterResult, classify, cluster_error, config_failure, is_transient};
-use super::native::{NativeError, describe_group_settings, describe_topic};
+use super::native::{NativeError, describe_group_settings, describe_topic, list_offsets};
 use super::threads::retry_until;
 use crate::clock::{Clock, SystemClock};
 use crate::config::TopicConfig;
@@ -149,10 +149,24 @@ pub(super) fn partition_count_in(metadata: &Metadata, name: &str) -> ClusterResu
     }
 }
 
+/// librdkafka rejects a partition that is newer than its cached metadata, so that is refreshed once.
+fn list_offsets_with_refresh<C: ClientContext>(
+    client: &Client<C>,
+    times: &TopicPartitionList,
+    timeout: Duration,
+) -> KafkaResult<TopicPartitionList> {
+    let found = list_offsets(client, times.clone(), timeout)?;
+    let failed: HashSet<_> =
+        found.elements().iter().filter(|entry| entry.error().is_err()).map(|entry| entry.topic().to_owned()).collect();
+    failed.iter().try_for_each(|topic| client.fetch_metadata(Some(topic), timeout).map(drop))?;
+    if failed.is_empty() { Ok(found) } else { list_offsets(client, times.clone(), timeout) }
+}
+
 impl ClusterAdmin {
     pub(super) fn connect(properties: &[(String, String)]) -> ClusterResult<Self> {
-        let client = consumer_config(properties);
+        let mut client = consumer_config(properties);
         let consumer = client.create_with_context(ErrorCollector::default()).map_err(config_failure)?;
+        client.set("isolation.level", "read_uncommitted"); // for `list_offsets`
         Ok(ClusterAdmin { consumer, admin: client.create().map_err(config_failure)? })
     }
 
@@ -395,6 +409,20 @@ impl ClusterAdmin {
     /// Returns the settings of a share group, which need not exist. The rdkafka crate cannot parse them.
     pub(super) fn group_config(&self, name: &str) -> std::result::Result<HashMap<String, String>, NativeError> {
         describe_group_settings(self.admin.inner(), name)
+    }
+
+    /// Looks up offsets by their timestamps. If `is_stable`, a partition ends at its first open transaction.
+    pub(super) fn list_offsets(
+        &self,
+        times: &TopicPartitionList,
+        is_stable: bool,
+        timeout: Duration,
+    ) -> KafkaResult<TopicPartitionList> {
+        if is_stable {
+            list_offsets_with_refresh(self.consumer.client(), times, timeout)
+        } else {
+            list_offsets_with_refresh(self.admin.inner(), times, timeout)
+        }
     }
 
     pub(super) fn topic_id_and_partitions(&self, name: &str) -> std::result::Result<(u64, i32), NativeError> {

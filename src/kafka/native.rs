@@ -135,6 +135,17 @@ pub(super) fn describe_topic<C: ClientContext>(
     }
 }
 
+/// Looks up offsets by their timestamps, which the rdkafka crate offers only for consumers.
+pub(super) fn list_offsets<C: ClientContext>(
+    client: &Client<C>,
+    times: TopicPartitionList,
+    timeout: Duration,
+) -> Result<TopicPartitionList, KafkaError> {
+    // SAFETY: both handles are alive, and nothing else uses the list that librdkafka fills in.
+    let code = unsafe { ffi::rd_kafka_offsets_for_times(client.native_ptr(), times.ptr(), millis(timeout)) };
+    check_code(code).map(|()| times).map_err(|error| KafkaError::MetadataFetch(error.code))
+}
+
 /// Reads the settings of a group. The client's `socket.timeout.ms` bounds the wait.
 pub(super) fn describe_group_settings<C: ClientContext>(
     client: &Client<C>,

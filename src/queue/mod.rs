@@ -48,8 +48,8 @@ pub use builder::JobBuilder;
 #[cfg(feature = "kafka")]
 pub(crate) use cluster::{
     Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, DeadLetters, FetchEvent, Fetcher, GroupEvent,
-    GroupMember, PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, TopicInfo, delayed_record,
-    start_record_of_empty_queue,
+    GroupMember, PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, SharedRecord, TopicInfo,
+    delayed_record, start_record_of_empty_queue,
 };
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};

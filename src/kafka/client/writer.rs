@@ -180,6 +180,10 @@ impl KafkaWriter {
         if matches!(role, ProducerRole::Copies) {
             // The original is given up once its copy is acknowledged, whatever the cluster's properties say.
             client.remove("request.required.acks").remove("transactional.id").set("acks", "all");
+            client.set("topic.metadata.propagation.max.ms", "2000"); // or a deleted topic would only cause timeouts
+            if config.get_batch_size() == 1 {
+                client.set("compression.type", "gzip"); // this producer repeats refused copies, whose originals may be compressed
+            }
         }
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
         // librdkafka's byte limit counts only values, so limit the number of records too.

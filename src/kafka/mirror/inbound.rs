@@ -120,7 +120,14 @@ impl<'a> InboundSession<'a> {
             if is_internal || !pattern.matches(name) || (0..count).all(is_known) {
                 continue;
             }
-            if self.config.moves_queues && found.contains_key(&*QueueTopics::of(name).retry) {
+            // A queue of release `58814e4d` has no retry topic. Its migration fails until it is upgraded.
+            let has_share_group = || {
+                let starts_early = |settings: HashMap<String, String>| {
+                    settings.get("share.auto.offset.reset").is_some_and(|reset| reset == "earliest")
+                };
+                found.contains_key(&format!("dlq.{name}")) && self.cluster.group_config(name).is_ok_and(starts_early)
+            };
+            if self.config.moves_queues && (found.contains_key(&*QueueTopics::of(name).retry) || has_share_group()) {
                 self.queues.push(name.to_owned());
                 continue;
             }

@@ -4,13 +4,15 @@
 
 use std::collections::HashMap;
 
+use uuid::Uuid;
+
 use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use crate::broker::Engine;
 use crate::client::ProducerRecord;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::{NewJob, PushAck};
+use crate::jobs::{NewJob, PushAck, QueueView};
 use crate::kafka::{Cluster, ClusterConfig};
 use crate::queue::{Backlog, PartitionId, QueueConfig};
 use crate::share::Priority;
@@ -34,12 +36,7 @@ pub(super) fn move_queues_from_cluster(
     }
     let (cluster, group) =
         (Cluster::connect(ClusterConfig(config.properties.clone()))?, format!("{MIRROR_PREFIX}{id}"));
-    let offsets = match engine.coordinator.describe(&group) {
-        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
-        described => described?.offsets,
-    };
-    let stored: HashMap<_, _> =
-        offsets.into_iter().filter_map(|at| Some((at.partition, at.committed?.offset()))).collect();
+    let stored = read_checkpoints(engine, id)?;
     for source in queues {
         let name = config.target_topic(source);
         if engine.topics.find(&name)?.is_some() && engine.jobs.tracker_of_topic(&name)?.is_none() {
@@ -54,6 +51,15 @@ pub(super) fn move_queues_from_cluster(
             engine.open_queue(&name, None, QueueConfig::new().topic_settings().clone().max_message_bytes(limit))?;
         let (queue, topic_id) = (engine.jobs.tracker(&name)?, engine.topics.get(&name)?.id());
         let key = |source: PartitionId| TopicPartition::new(format!("__mirror_jobs.{source}.{}", topic_id.simple()), 0);
+        // A migration to the cluster leaves its jobs in the directory, where they look unfinished.
+        let begun = begun_key(topic_id);
+        if !stored.contains_key(&begun) && has_unfinished_jobs(&*queue)? {
+            return Err(Error::illegal_state(format!(
+                "cannot migrate queue {source}: the local queue {name} has jobs that may have run on the cluster; use a new \
+                 directory, or delete that queue"
+            )));
+        }
+        engine.coordinator.commit_mirror_offsets(&group, &[(&begun, None, 0, "")])?;
         let checkpoint = |pushes: &mut Vec<(PartitionId, Offset, PushAck)>| {
             let count = pushes.len() as u64;
             let durable = pushes.drain(..).map(|(source, offset, push)| push.wait().map(|_| (key(source), offset + 1)));
@@ -79,4 +85,25 @@ pub(super) fn move_queues_from_cluster(
         read.and(if pushes.is_empty() { Ok(()) } else { checkpoint(&mut pushes) })?;
     }
     Ok(())
+}
+
+pub(super) fn read_checkpoints(engine: &Engine, id: &str) -> Result<HashMap<TopicPartition, Offset>> {
+    let offsets = match engine.coordinator.describe(&format!("{MIRROR_PREFIX}{id}")) {
+        Err(error) if matches!(error.kind(), ErrorKind::GroupIdNotFound { .. }) => Vec::new(),
+        described => described?.offsets,
+    };
+    Ok(offsets.into_iter().filter_map(|at| Some((at.partition, at.committed?.offset()))).collect())
+}
+
+/// Returns the key of the checkpoint which says that a local queue has received jobs from a cluster.
+pub(super) fn begun_key(topic_id: Uuid) -> TopicPartition {
+    TopicPartition::new(format!("__mirror_jobs.{}", topic_id.simple()), 0)
+}
+
+fn has_unfinished_jobs(queue: &dyn QueueView) -> Result<bool> {
+    let mut has_jobs = !queue.scheduled_ids(None, 1)?.is_empty();
+    for (_, partition) in queue.partitions()? {
+        has_jobs |= queue.unfinished(&partition)?.first().is_some();
+    }
+    Ok(has_jobs)
 }

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use super::config::MirrorConfig;
+use super::queues_from_cluster::{begun_key, read_checkpoints};
 use super::session::OutboundSession;
 use super::source::checkpoint_key;
 use crate::broker::Engine;
@@ -58,8 +59,9 @@ pub(super) fn move_queues_to_cluster(
     let batch_bytes = ClusterQueueSettings::producer_config(smallest_limit).get_batch_size() as i64;
     let (session, stored) = OutboundSession::open(config, id, batch_bytes, |_| on_moved(0)).map_err(to_error)?;
     let mut mover = JobMover { session, stored, pending: HashMap::new(), count: 0, bytes: 0, on_moved };
+    let inbound = read_checkpoints(engine, id)?;
     for (queue, target) in queues.iter().zip(&targets) {
-        mover.check_not_mirrored(queue, target)?;
+        mover.check_not_mirrored(queue, target, inbound.contains_key(&begun_key(QueueView::topic_id(&**queue))))?;
         // The schedule comes first, so that a job which becomes due meanwhile is not missed.
         mover.move_scheduled(queue, target)?;
         mover.move_queued(queue, target)?;
@@ -79,16 +81,16 @@ struct JobMover<'a> {
 }
 
 impl JobMover<'_> {
-    /// Fails if the target has finished jobs from an ordinary run of this mirror. Workers on the cluster would run them again.
-    fn check_not_mirrored(&mut self, queue: &Tracker, target: &Target) -> Result<()> {
+    /// Fails if the target has the same jobs from an earlier run of this mirror. Workers on the cluster would run them again.
+    fn check_not_mirrored(&mut self, queue: &Tracker, target: &Target, is_from_cluster: bool) -> Result<()> {
         let (mirrored, name) = (checkpoint_key(QueueView::topic_id(queue).into_bytes(), 0), &target.topics.jobs);
         let checked = format!("checked-{name}-{mirrored}");
-        if !self.stored.contains_key(&mirrored) || self.stored.contains_key(&checked) {
+        if !(is_from_cluster || self.stored.contains_key(&mirrored)) || self.stored.contains_key(&checked) {
             return Ok(());
         }
         if 0 < self.session.cluster().watermarks(name, 0).map_err(to_error)?.1 {
             return Err(Error::illegal_state(format!(
-                "cannot migrate queue {}: an earlier run of the mirror has copied its records, including finished jobs; delete \
+                "cannot migrate queue {}: the cluster has its records from before, including finished jobs; delete \
                  topic {name} on the cluster, or exclude the queue",
                 queue.name()
             )));

@@ -68,7 +68,7 @@ impl Assignment {
         for (id, partition) in &mut self.0 {
             let filled = partition.fill(*id, reader, &is_held, corrupt);
             partition.is_fetching &= filled.is_ok();
-            partition.window.apply_reports(reader.state(), SystemClock.instant());
+            partition.window.apply_reports(reader.state(), reader.readable_period());
             result = result.and(filled.map_err(|error| error.in_partition(&partition.name)));
         }
         result
@@ -90,6 +90,11 @@ impl Assignment {
         }
         jobs.sort_by_key(|(job, _)| job.runnable_at);
         jobs
+    }
+
+    /// Returns whether any job runs elsewhere, or `None` while there are no partitions.
+    pub(super) fn awaits_reports(&self) -> Option<bool> {
+        self.0.values().map(|partition| partition.window.awaits_reports()).max()
     }
 
     pub(super) fn has_due_jobs(&self) -> bool {
@@ -167,22 +172,20 @@ impl AssignedPartition {
                     }
                     (self.is_fetching, self.was_corrupt) = (false, true);
                 }
-                Some(FetchEvent::OutOfRange) => self.skip_deleted_records(reader)?,
+                Some(FetchEvent::OutOfRange) => self.return_into_log(reader)?,
             }
         }
         Ok(())
     }
 
-    fn skip_deleted_records(&mut self, reader: &QueueReader) -> Result<()> {
+    fn return_into_log(&mut self, reader: &QueueReader) -> Result<()> {
         let (extent, position) = (reader.extent(&self.name)?, self.window.position());
+        if reader.is_outdated()? {
+            return Err(cluster_error("a topic of the queue was created again".to_owned(), true));
+        }
         if extent.end < position {
-            // New jobs may have reused any of the lost offsets, so neither end of the log is safe. A leader may also come back.
-            let (end, group) = (extent.end, &reader.queue().topics.group);
-            let reason = format!(
-                "the log ends at offset {end}, but the workers are at {position}; if the cluster has lost records, stop the workers \
-                 and reset the offset of group {group}"
-            );
-            return Err(cluster_error(reason, true));
+            tracing::error!(partition = %self.name, end = extent.end, position, "the cluster has lost records that it had acknowledged");
+            self.window.truncate(extent.end); // new jobs reuse the offsets
         }
         if position < extent.start {
             tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");

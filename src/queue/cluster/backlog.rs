@@ -9,6 +9,7 @@ use super::progress::Progress;
 use super::reader::{QueueReader, cluster_error};
 use super::state::{Report, UpgradePhase};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
+use super::transport::Boundary;
 use super::upgrade::offsets_of_share_group;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
@@ -32,7 +33,10 @@ pub(crate) struct Backlog {
 struct PartitionBacklog {
     name: TopicPartition,
     progress: Progress,
+    /// The offsets that can be read.
     extent: Range<Offset>,
+    /// The number of further offsets that an open transaction hides.
+    hidden: u64,
 }
 
 impl Backlog {
@@ -44,7 +48,8 @@ impl Backlog {
     pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
         self.with_partitions(|reader, partitions| {
             let (mut count, now) = (0, SystemClock.now());
-            for PartitionBacklog { name, progress, extent } in partitions {
+            for PartitionBacklog { name, progress, extent, hidden } in partitions {
+                count += hidden;
                 let is_retry = self.queue.topics.is_retry(&name);
                 let mut from = progress.next_unfinished(extent.start);
                 if !is_retry {
@@ -70,7 +75,7 @@ impl Backlog {
                     Ok(if enough <= count { extent.end } else { progress.next_unfinished(offset + 1) })
                 })?;
             }
-            Ok(count)
+            if count == 0 { check_upgrade(reader, UpgradePhase::Settled).map(|()| 0) } else { Ok(count) }
         })
     }
 
@@ -81,7 +86,11 @@ impl Backlog {
         mut visit: impl FnMut(PartitionId, Offset, PortableJob) -> Result<()>,
     ) -> Result<()> {
         self.with_partitions(|reader, partitions| {
-            partitions.into_iter().try_for_each(|PartitionBacklog { name, progress, extent }| {
+            check_upgrade(reader, UpgradePhase::Settled)?;
+            partitions.into_iter().try_for_each(|PartitionBacklog { name, progress, extent, hidden }| {
+                if 0 < hidden {
+                    return Err(cluster_error(format!("an open transaction hides jobs in {name}"), true));
+                }
                 let id = reader.id_of(&name);
                 reader.scan(&name, progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end, |record| {
                     let record = record.map_err(|(_, error)| error)?;
@@ -102,38 +111,48 @@ impl Backlog {
             Some(reader) if !reader.is_outdated()? => reader,
             _ => QueueReader::for_scans(&self.queue, self.isolation)?,
         };
-        let partitions = read_partitions(&mut reader)?;
+        let partitions = read_partitions(&mut reader, self.isolation)?;
         read(&mut reader, partitions).inspect(|_| *cached = Some(reader))
     }
 }
 
 /// Reads what is finished before it reads the ends of the logs. A job that moves meanwhile can count twice, but is never missed.
-fn read_partitions(reader: &mut QueueReader) -> Result<Vec<PartitionBacklog>> {
+fn read_partitions(reader: &mut QueueReader, isolation: IsolationLevel) -> Result<Vec<PartitionBacklog>> {
     let ClusterQueue { topics, transport } = reader.queue().clone();
     let mut names = partitions_of(&topics.jobs, transport.describe(&topics.jobs)?.partitions);
     names.extend(partitions_of(&topics.retry, QueueTopics::RETRY_PARTITIONS));
     reader.catch_up()?; // before the commits, because a report is deleted once a commit covers it
-    let tag = reader.jobs_tag();
-    if reader.state().upgrade_phase(tag) == UpgradePhase::Pending
-        && (reader.state().start_offsets(tag).is_some() || !offsets_of_share_group(reader)?.is_empty())
-    {
-        let reason = format!(
-            "the backlog of queue {} is unknown until a worker has taken it over from its share group",
-            topics.jobs
-        );
-        return Err(cluster_error(reason, true));
-    }
+    check_upgrade(reader, UpgradePhase::Moved)?;
     let commits = reader.fetcher().committed(&names)?;
     let extents = reader.extents(&names)?;
-    let backlog = |((name, commit), extent)| {
+    let limits = match isolation {
+        IsolationLevel::ReadCommitted => transport.list_offsets(&names, Boundary::LastStable)?,
+        _ => vec![Offset::MAX; names.len()],
+    };
+    let backlog = |((name, commit), (Range { start, end }, limit)): (_, (Range<Offset>, Offset))| {
         let mut progress = reader.progress(&name, commit)?;
         let reports = reader.state().reports_of(reader.id_of(&name), 0..Offset::MAX);
         for (offset, _) in reports.filter(|(_, report)| *report == Report::Finished) {
             progress.finish(offset);
         }
-        Ok(PartitionBacklog { name, progress, extent })
+        Ok(PartitionBacklog { name, progress, extent: start..end.min(limit), hidden: end.abs_diff(end.min(limit)) })
     };
-    names.into_iter().zip(commits).zip(extents).map(backlog).collect()
+    names.into_iter().zip(commits).zip(extents.into_iter().zip(limits)).map(backlog).collect()
+}
+
+/// Fails if the queue has a share group whose upgrade has not reached `phase`.
+fn check_upgrade(reader: &mut QueueReader, phase: UpgradePhase) -> Result<()> {
+    let tag = reader.jobs_tag();
+    if phase <= reader.state().upgrade_phase(tag)
+        || reader.state().start_offsets(tag).is_none() && offsets_of_share_group(reader)?.is_empty()
+    {
+        return Ok(());
+    }
+    let queue = &reader.queue().topics.jobs;
+    Err(cluster_error(
+        format!("the backlog of queue {queue} is unknown until a worker has taken it over from its share group"),
+        true,
+    ))
 }
 
 impl fmt::Debug for Backlog {

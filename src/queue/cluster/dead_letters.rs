@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::job::PortableJob;
 use super::reader::QueueReader;
 use super::state::{StateChange, push_range};
-use super::topics::{ClusterQueue, PartitionId, partitions_of};
+use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
 use super::writer::Writer;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
@@ -39,6 +39,11 @@ impl DeadLetters {
     pub(crate) fn redrive(&self, filter: &dyn Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         let ClusterQueue { topics, transport } = &self.0;
         let target = to.unwrap_or(&topics.jobs);
+        if QueueTopics::is_reserved(target) {
+            return Err(Error::illegal_argument(format!(
+                "cannot redrive to {target}, which is an internal topic of a queue"
+            )));
+        }
         transport.describe(target)?;
         let max_job_bytes = (target == &*topics.jobs).then(|| transport.max_message_bytes(target)).transpose()?;
         let (sent, missing) = self.handle(filter, |dead| {

@@ -10,8 +10,9 @@ use super::assignment::{Assignment, CorruptRecord};
 use super::isolation::{Caution, Permit};
 use super::job::dead_letter_of_corrupt;
 use super::progress::Stage;
+use super::reporter::Reporter;
 use super::settings::ClusterQueueSettings;
-use super::state::{Report, StateChange};
+use super::state::Report;
 use super::topics::{Position, QueueTopics};
 use super::window::Job;
 use super::writer::Writer;
@@ -67,17 +68,26 @@ pub(super) struct Ending {
 struct RunningJob {
     attempt: Arc<Attempt>,
     permit: Permit,
+    stage: Stage,
+    /// Whether a crash alone would make the job dead. It is reset once another job has had to start beside it.
+    may_be_alone: bool,
+    /// Whether the cluster may have the stage `Alone`.
+    was_alone: bool,
 }
 
 impl RunningJob {
-    fn stage(&self) -> Stage {
+    fn update_stage(&mut self) {
         let is_started = self.attempt.is_started.load(Ordering::Relaxed);
         // A suspect may end its process before the next commit, so its claim must count.
-        match (is_started || self.permit.is_for_suspect()) && self.permit.is_alone() {
+        let is_alone =
+            self.may_be_alone && (is_started || self.permit.is_for_suspect()) && self.permit.claim_to_be_alone();
+        self.may_be_alone &= is_alone || !self.was_alone;
+        self.was_alone |= is_alone;
+        self.stage = match is_alone {
             true => Stage::Alone,
             false if is_started => Stage::Started,
             false => Stage::Claimed,
-        }
+        };
     }
 }
 
@@ -113,11 +123,13 @@ pub(super) struct HeldJobs {
     settings: ClusterQueueSettings,
     running: HashMap<Position, RunningJob, foldhash::fast::RandomState>,
     ended: BTreeMap<Position, EndedJob>,
+    /// The permits of jobs that have ended, but are still on record as alone.
+    lingering: Vec<Permit>,
 }
 
 impl HeldJobs {
     pub(super) fn new(topics: QueueTopics, settings: ClusterQueueSettings) -> Self {
-        HeldJobs { topics, settings, running: HashMap::default(), ended: BTreeMap::new() }
+        HeldJobs { topics, settings, running: HashMap::default(), ended: BTreeMap::new(), lingering: Vec::new() }
     }
 
     pub(super) fn contains(&self, position: Position) -> bool {
@@ -160,7 +172,15 @@ impl HeldJobs {
                 crashes: mark.crashes.all,
                 is_started: AtomicBool::new(false),
             });
-            self.running.insert(position, RunningJob { attempt: Arc::clone(&attempt), permit });
+            let may_be_alone = max_attempts - 1 <= failures.saturating_add(mark.crashes.all);
+            let job = RunningJob {
+                attempt: Arc::clone(&attempt),
+                permit,
+                stage: Stage::Claimed,
+                may_be_alone,
+                was_alone: false,
+            };
+            self.running.insert(position, job);
             claimed.push(attempt);
         }
         claimed
@@ -168,7 +188,7 @@ impl HeldJobs {
 
     pub(super) fn end(&mut self, assignment: &mut Assignment, Ending { attempt, outcome, reply }: Ending) {
         let (job, number, position) = (&attempt.job, attempt.number, attempt.job.position);
-        self.running.remove(&position);
+        self.lingering.extend(self.running.remove(&position).filter(|job| job.was_alone).map(|job| job.permit));
         if let Some(window) = assignment.window(position.0) {
             if let Outcome::Returned = outcome {
                 return window.put_back(Arc::clone(job));
@@ -253,13 +273,22 @@ impl HeldJobs {
     }
 
     /// Copies the stages of the running jobs into their windows. Unless `is_urgent`, that causes no commit by itself.
-    pub(super) fn update_stages(&self, assignment: &mut Assignment, is_urgent: bool) {
-        for (&(id, offset), job) in &self.running {
+    pub(super) fn update_stages(&mut self, assignment: &mut Assignment, is_urgent: bool) {
+        for (&(id, offset), job) in &mut self.running {
+            job.update_stage();
             let Some(window) = assignment.window(id) else { continue };
-            // A job must stop being alone before another one starts.
-            let was_alone = window.progress().marks().get(&offset).is_some_and(|mark| mark.stage == Stage::Alone);
-            window.set_stage(offset, job.stage(), is_urgent || was_alone);
+            window.set_stage(offset, job.stage, is_urgent || job.was_alone);
         }
+    }
+
+    /// Lets other jobs start, after the cluster has stored that a job is no longer alone. Returns whether there was such a job.
+    pub(super) fn on_stages_stored(&mut self) -> bool {
+        let mut has_retracted = !std::mem::take(&mut self.lingering).is_empty();
+        for job in self.running.values_mut().filter(|job| job.was_alone && job.stage != Stage::Alone) {
+            job.permit.on_retracted();
+            (job.was_alone, has_retracted) = (false, true);
+        }
+        has_retracted
     }
 
     /// Tells the next owners of the partitions to wait for the running jobs.
@@ -270,11 +299,13 @@ impl HeldJobs {
         }
     }
 
-    /// Returns the reports on the running jobs outside `assignment`.
-    pub(super) fn running_reports(&self, assignment: &Assignment) -> Vec<StateChange> {
+    /// Reports on the running jobs outside `assignment`.
+    pub(super) fn report(&self, assignment: &Assignment, reporter: &mut Reporter) -> Result<()> {
         let report =
-            |job: &RunningJob| Report::Running { crashes: job.attempt.crashes, is_alone: job.stage() == Stage::Alone };
+            |job: &RunningJob| Report::Running { crashes: job.attempt.crashes, is_alone: job.stage == Stage::Alone };
         let outside = self.running.iter().filter(|((id, _), _)| !assignment.contains(*id));
-        outside.map(|(position, job)| StateChange::Job(*position, Some(report(job)))).collect()
+        reporter.set(outside.map(|(position, job)| (*position, report(job))).collect(), |position| {
+            self.running.contains_key(&position)
+        })
     }
 }

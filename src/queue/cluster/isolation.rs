@@ -15,7 +15,10 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// How long a pause outlasts the last request of a job that has not started.
 const REQUEST_LIFETIME: Duration = Duration::from_secs(1);
 
-static PROCESS: Mutex<RunningJobs> = Mutex::new(RunningJobs { count: 0, has_suspect: false, pause: None });
+/// How long other jobs wait until a job is no longer on record as alone. Its cluster may be unreachable.
+const RETRACTION_TIME: Duration = Duration::from_secs(5);
+
+static PROCESS: Mutex<RunningJobs> = Mutex::new(RunningJobs { count: 0, has_suspect: false, pause: None, alone: None });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Caution {
@@ -44,6 +47,15 @@ struct RunningJobs {
     count: usize,
     has_suspect: bool,
     pause: Option<Pause>,
+    /// Set while the cluster may have it on record that a job is alone.
+    alone: Option<Alone>,
+}
+
+#[derive(Debug)]
+struct Alone {
+    job: Position,
+    /// When another job first asked to start.
+    contested_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -59,6 +71,9 @@ impl RunningJobs {
         if self.pause.as_ref().is_some_and(|pause| pause.job != job) || caution != Caution::None && self.has_suspect {
             return false;
         }
+        if self.alone.as_mut().is_some_and(|alone| now < *alone.contested_at.get_or_insert(now) + RETRACTION_TIME) {
+            return false;
+        }
         if let Caution::LastAttempt(limit) = caution {
             let pause = self.pause.get_or_insert(Pause { job, since: now, until: now });
             let must_wait = 0 < self.count && now < pause.since + limit;
@@ -72,6 +87,15 @@ impl RunningJobs {
         true
     }
 
+    /// Returns whether `job` may be, or stay, on record as alone.
+    fn claim_to_be_alone(&mut self, job: Position) -> bool {
+        self.count == 1 && self.alone.get_or_insert(Alone { job, contested_at: None }).contested_at.is_none()
+    }
+
+    fn retract(&mut self, job: Position) {
+        self.alone.take_if(|alone| alone.job == job);
+    }
+
     fn release(&mut self, caution: Caution) {
         self.count -= 1;
         if caution != Caution::None {
@@ -82,25 +106,35 @@ impl RunningJobs {
 
 /// The permission to run one job.
 #[derive(Debug)]
-pub(super) struct Permit(Caution);
+pub(super) struct Permit {
+    job: Position,
+    caution: Caution,
+}
 
 impl Permit {
     pub(super) fn request(job: Position, caution: Caution, now: Instant) -> Option<Self> {
-        PROCESS.lock().admit(job, caution, now).then(|| Permit(caution))
+        PROCESS.lock().admit(job, caution, now).then(|| Permit { job, caution })
     }
 
-    pub(super) fn is_alone(&self) -> bool {
-        PROCESS.lock().count == 1
+    /// Returns whether the job may be stored as alone. No other job then starts until that is [retracted](Permit::on_retracted).
+    pub(super) fn claim_to_be_alone(&self) -> bool {
+        PROCESS.lock().claim_to_be_alone(self.job)
+    }
+
+    pub(super) fn on_retracted(&self) {
+        PROCESS.lock().retract(self.job);
     }
 
     pub(super) fn is_for_suspect(&self) -> bool {
-        self.0 != Caution::None
+        self.caution != Caution::None
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        PROCESS.lock().release(self.0);
+        let mut process = PROCESS.lock();
+        process.retract(self.job);
+        process.release(self.caution);
     }
 }
 
@@ -130,6 +164,15 @@ mod tests {
         );
         jobs.release(Caution::Suspect);
         assert!(jobs.admit((ID, 1), Caution::Suspect, now));
+    }
+
+    #[test]
+    fn no_job_starts_beside_one_that_is_on_record_as_alone() {
+        let (mut jobs, now) = (RunningJobs::default(), SystemClock.instant());
+        assert!(jobs.admit((ID, 0), Caution::None, now) && jobs.claim_to_be_alone((ID, 0)));
+        assert!(!jobs.admit((ID, 1), Caution::None, now) && !jobs.claim_to_be_alone((ID, 0)));
+        jobs.retract((ID, 0));
+        assert!(jobs.admit((ID, 1), Caution::None, now) && !jobs.claim_to_be_alone((ID, 0)));
     }
 
     #[test]

@@ -5,20 +5,24 @@ use std::time::{Duration, Instant};
 use super::assignment::Assignment;
 use super::held::{Ending, HeldJobs, Outcome};
 use super::pool::{Demand, PoolCore};
+use super::reporter::Reporter;
 use super::session::{Session, SessionEvent};
 use super::state::{Report, StateChange};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::wait::{Completion, OneShot, Waiter};
 
 /// The longest time between two turns. It bounds how late due times, timeouts and the starts of handlers are noticed.
 pub(super) const TICK: Duration = Duration::from_millis(50);
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(200);
+const PERMANENT_ERROR_BACKOFF: Duration = Duration::from_secs(1);
+
+/// How long the member must work without an error before the workers are spared the last one.
+const RECOVERY_TIME: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a member without a free worker keeps due jobs from the other members.
@@ -30,6 +34,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(12);
 struct Member<'a> {
     pool: &'a PoolCore,
     writer: Writer,
+    reporter: Reporter,
     held: HeldJobs,
     /// It is empty while there is no session.
     assignment: Assignment,
@@ -37,7 +42,7 @@ struct Member<'a> {
     /// Completes when the previous session has left the group.
     leaving: Option<Arc<OneShot<()>>>,
     last_commit: Instant,
-    next_report: Instant,
+    last_error: Instant,
     next_checkpoint: Instant,
     next_warning: Instant,
 }
@@ -45,15 +50,17 @@ struct Member<'a> {
 /// Runs a member until its pool is released. Fails if an outcome could not be stored by then.
 pub(super) fn run(pool: &PoolCore) -> Result<()> {
     let now = SystemClock.instant();
+    let writer = Writer::new(pool.queue())?;
     let mut member = Member {
         pool,
-        writer: Writer::new(pool.queue())?,
+        reporter: Reporter::start(pool.queue(), writer.clone())?,
+        writer,
         held: HeldJobs::new(pool.queue().topics.clone(), pool.settings().clone()),
         assignment: Assignment::default(),
         session: None,
         leaving: None,
         last_commit: now,
-        next_report: now,
+        last_error: now,
         next_checkpoint: now + CHECKPOINT_INTERVAL,
         next_warning: now,
     };
@@ -64,13 +71,16 @@ pub(super) fn run(pool: &PoolCore) -> Result<()> {
         }
         let polled = member.poll_session(demand);
         let workers = member.collect_endings(false).workers;
-        match [member.exchange(workers), member.write_periodic_state(), polled] {
-            [Ok(()), Ok(()), Ok(())] => drop(pool.member_waiter().wait_until(Some(SystemClock.instant() + TICK))),
-            results => {
-                results.into_iter().filter_map(Result::err).for_each(|error| member.on_error(error));
-                sleep(ERROR_BACKOFF);
-            }
+        let results = [member.exchange(workers), member.write_checkpoint_if_due(), polled];
+        let now = SystemClock.instant();
+        if let Some(backoff) = results.into_iter().filter_map(Result::err).map(|error| member.on_error(error)).max() {
+            sleep(backoff);
+            continue;
         }
+        if member.session.is_some() && member.last_error + RECOVERY_TIME <= now {
+            pool.clear_error();
+        }
+        pool.member_waiter().wait_until(Some(now + TICK));
     }
 }
 
@@ -85,15 +95,19 @@ impl Member<'_> {
         demand
     }
 
-    fn on_error(&mut self, error: Error) {
+    /// Reports an error, and returns how long to wait.
+    fn on_error(&mut self, error: Error) -> Duration {
         let now = SystemClock.instant();
+        self.last_error = now;
         if self.next_warning <= now {
             tracing::warn!(queue = &*self.pool.queue().topics.jobs, "the workers cannot continue for now: {error}");
             self.next_warning = now + WARNING_INTERVAL;
         }
-        if !error.is_retriable() {
-            self.pool.fail(error);
+        if error.is_retriable() {
+            return ERROR_BACKOFF;
         }
+        self.pool.fail(error);
+        PERMANENT_ERROR_BACKOFF
     }
 
     /// Joins and leaves the group as the workers need it, and follows its rebalances.
@@ -110,8 +124,9 @@ impl Member<'_> {
             }
             return Ok(());
         };
-        match session.poll(&mut self.assignment, &mut self.held)? {
-            SessionEvent::Revoked => {
+        match session.poll(&mut self.assignment, &mut self.held) {
+            Err(error) if error.is_retriable() => Err(error),
+            Ok(SessionEvent::Revoked) => {
                 let handed_over = self.hand_over();
                 let assignment = std::mem::take(&mut self.assignment);
                 if let Some(session) = &mut self.session {
@@ -119,11 +134,14 @@ impl Member<'_> {
                 }
                 handed_over
             }
-            SessionEvent::None if !(is_busy && session.has_other_members() && self.assignment.has_due_jobs()) => Ok(()),
-            SessionEvent::None | SessionEvent::TopicReplaced => {
+            Ok(SessionEvent::None) if !(is_busy && session.has_other_members() && self.assignment.has_due_jobs()) => {
+                Ok(())
+            }
+            // librdkafka reports some errors only once, and does not recover from others, so they need a new session.
+            polled => {
                 let handed_over = self.hand_over().and_then(|()| self.write_checkpoint());
                 self.leave();
-                handed_over
+                polled.and(handed_over)
             }
         }
     }
@@ -137,14 +155,17 @@ impl Member<'_> {
     fn exchange(&mut self, workers: usize) -> Result<()> {
         self.held.move_overstaying_jobs(&mut self.assignment);
         // No job starts while outcomes cannot be written, because they would pile up.
-        let written = self.held.write_successors(&mut self.writer);
+        let written = self.write_successors();
         let may_start = written.is_ok() && self.session.as_ref().is_some_and(Session::may_start_jobs);
         let mut claimed = self.held.claim(&mut self.assignment, if may_start { workers } else { 0 });
         self.held.update_stages(&mut self.assignment, self.last_commit + TICK <= SystemClock.instant());
         if self.held.has_unstored_outcomes() {
             self.pool.member_waiter().wake(); // their windows get room, which the fetcher does not announce
         }
-        let stored = self.store();
+        let stored = self.held.report(&self.assignment, &mut self.reporter).and(self.store());
+        if stored.is_ok() && self.held.on_stages_stored() {
+            self.pool.member_waiter().wake();
+        }
         if stored.is_err() {
             for attempt in claimed.drain(..) {
                 self.held.end(&mut self.assignment, Ending { attempt, outcome: Outcome::Returned, reply: None });
@@ -152,6 +173,16 @@ impl Member<'_> {
         }
         self.pool.offer(claimed, may_start && stored.is_ok() && self.assignment.has_due_jobs());
         written.and(stored)
+    }
+
+    fn write_successors(&mut self) -> Result<()> {
+        let (written, queue) = (self.held.write_successors(&mut self.writer), self.pool.queue());
+        if let Err(ErrorKind::UnknownTopicOrPartition { topic, .. }) = written.as_ref().map_err(Error::kind)
+            && self.pool.settings().dead_letter_topic.as_ref() == Some(topic)
+        {
+            queue.transport.create_dead_letter_topic(&queue.topics.jobs, topic)?;
+        }
+        written
     }
 
     /// Commits the windows, and reports the finished records of other members' partitions.
@@ -172,19 +203,14 @@ impl Member<'_> {
     /// Stores everything that the next owners of the partitions need.
     fn hand_over(&mut self) -> Result<()> {
         self.collect_endings(true);
-        let written = self.held.write_successors(&mut self.writer);
-        let reported = self.write_state(self.held.running_reports(&Assignment::default()));
+        let written = self.write_successors();
+        let reported = self.held.report(&Assignment::default(), &mut self.reporter);
         self.held.mark_as_elsewhere(&mut self.assignment);
         written.and(reported).and(self.store())
     }
 
-    fn write_periodic_state(&mut self) -> Result<()> {
-        let now = SystemClock.instant();
-        if self.next_report <= now {
-            self.write_state(self.held.running_reports(&self.assignment))?;
-            self.next_report = now + REPORT_INTERVAL;
-        }
-        if self.next_checkpoint <= now { self.write_checkpoint() } else { Ok(()) }
+    fn write_checkpoint_if_due(&mut self) -> Result<()> {
+        if self.next_checkpoint <= SystemClock.instant() { self.write_checkpoint() } else { Ok(()) }
     }
 
     fn write_checkpoint(&mut self) -> Result<()> {
@@ -209,11 +235,11 @@ impl Member<'_> {
             sleep(ERROR_BACKOFF);
             // The commit may have failed because of a rebalance, after which the outcomes become reports.
             let demand = self.collect_endings(true);
-            self.poll_session(demand).unwrap_or_else(|error| self.on_error(error));
+            self.poll_session(demand).unwrap_or_else(|error| _ = self.on_error(error));
             stored = self.hand_over();
         }
         if stored.is_ok() && self.pool.queue().transport.check_open().is_ok() {
-            self.write_checkpoint().unwrap_or_else(|error| self.on_error(error)); // it matters only if the commits expire
+            self.write_checkpoint().unwrap_or_else(|error| _ = self.on_error(error)); // it matters only if the commits expire
         }
         self.leave();
         self.leaving.inspect(|left| _ = left.wait_timeout(CLOSE_TIMEOUT));

@@ -10,7 +10,7 @@
 //! | [`progress`], [`state`] | what is stored in the metadata of commits, and in the state topic |
 //! | [`reader`], [`writer`] | blocking reads and writes of those topics |
 //! | [`window`], [`assignment`], [`isolation`] | the jobs of the assigned partitions, and which of them may start |
-//! | [`held`] | the jobs from their claim until their outcome is stored |
+//! | [`held`], [`reporter`] | the jobs from their claim until their outcome is stored |
 //! | [`session`], [`member`] | the membership in the group, and the thread that drives all of the above |
 //! | [`pool`], [`delivery`] | the exchange between that thread and the workers |
 //! | [`backlog`], [`dead_letters`] | counting, listing and redriving, without joining the group |
@@ -38,6 +38,7 @@ mod member;
 mod pool;
 mod progress;
 mod reader;
+mod reporter;
 mod session;
 mod settings;
 mod state;
@@ -59,7 +60,8 @@ pub(crate) use {
     settings::ClusterQueueSettings,
     topics::{ClusterQueue, PartitionId, QueueTopics},
     transport::{
-        Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, TopicInfo,
+        Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, SharedRecord,
+        TopicInfo,
     },
     upgrade::start_record_of_empty_queue,
 };

@@ -345,6 +345,10 @@ impl PoolCore {
         self.wake_takers();
     }
 
+    pub(super) fn clear_error(&self) {
+        self.state.lock().error = None;
+    }
+
     fn wake_takers(&self) {
         let takers = std::mem::take(&mut self.state.lock().takers);
         wake(takers.into_values());

@@ -114,6 +114,11 @@ impl Progress {
         self.marks.contains_key(&offset)
     }
 
+    pub(super) fn truncate(&mut self, end: Offset) {
+        self.marks.split_off(&end);
+        self.untouched_from = self.untouched_from.min(end);
+    }
+
     /// Finishes a record. Returns false if it has no mark.
     pub(super) fn finish(&mut self, offset: Offset) -> bool {
         self.marks.remove(&offset).is_some()

@@ -1,7 +1,7 @@
 //! Reading a queue's state topic, its commits and its records.
 
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::progress::Progress;
 use super::state::{QueueState, StateChange};
@@ -18,6 +18,13 @@ use crate::wait::Waiter;
 /// How long a scan waits for its next record.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The age at which a report is outdated even if the clocks differ. A short-lived process would never see it expire.
+const CLOCK_SKEW_MAX_MS: i64 = 15 * 60_000;
+
+/// How often a reader that waits for reports checks that it would get them, and the longest gap that is not an outage.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_GAP_MAX: Duration = Duration::from_secs(4);
+
 const SCAN_WAIT: Duration = Duration::from_millis(5);
 
 /// The number of finished offsets above which a reader starts again behind them, instead of reading them.
@@ -33,6 +40,8 @@ pub(super) struct QueueReader {
     state_partition: TopicPartition,
     state_position: Offset,
     is_following: bool,
+    /// The latest period in which the state topic is known to have been readable.
+    readable: Range<Instant>,
 }
 
 /// A record, or the offset and the error of one that cannot be decoded.
@@ -98,6 +107,7 @@ impl QueueReader {
             state_partition: TopicPartition::new(Arc::clone(&queue.topics.state), 0),
             state_position: 0,
             is_following: false,
+            readable: SystemClock.instant()..SystemClock.instant(),
         };
         reader.catch_up().map(|()| reader)
     }
@@ -116,7 +126,7 @@ impl QueueReader {
 
     /// Applies a change before it is read from the topic.
     pub(super) fn apply(&mut self, change: StateChange) {
-        self.state.apply(change, SystemClock.instant());
+        self.state.apply(change, Some(SystemClock.instant()));
     }
 
     pub(super) fn dead_letter_topic(&self) -> String {
@@ -157,8 +167,21 @@ impl QueueReader {
         let mut state = std::mem::take(&mut self.state);
         let scanned =
             self.scan(&partition, from..end, |record| apply_record(&mut state, &record.map_err(|(_, error)| error)?));
-        (self.state, self.is_following) = (state, false);
-        scanned.map(|()| self.state_position = end)
+        (self.state, self.is_following) = (state, self.is_following && self.state_position == end);
+        scanned?;
+        let now = SystemClock.instant();
+        let since = if now < self.readable.end + PROBE_GAP_MAX { self.readable.start } else { now };
+        (self.state_position, self.readable) = (end, since..now);
+        Ok(())
+    }
+
+    /// Checks now and then that the state topic is readable. Otherwise the absence of a report would mean nothing.
+    pub(super) fn probe(&mut self) -> Result<()> {
+        if self.readable.end + PROBE_INTERVAL <= SystemClock.instant() { self.catch_up() } else { Ok(()) }
+    }
+
+    pub(super) fn readable_period(&self) -> &Range<Instant> {
+        &self.readable
     }
 
     /// Applies the records of the state topic that have arrived, without waiting.
@@ -261,7 +284,8 @@ fn apply_record(state: &mut QueueState, record: &ConsumedRecord) -> Result<Offse
         Error::new(ErrorKind::CorruptRecord { offset: record.offset, reason }).in_partition(&record.partition)
     })?;
     if let Some(change) = change {
-        state.apply(change, SystemClock.instant());
+        let is_recent = SystemClock.now() < record.timestamp.saturating_add(CLOCK_SKEW_MAX_MS);
+        state.apply(change, is_recent.then(|| SystemClock.instant()));
     }
     Ok(record.offset.saturating_add(1))
 }

@@ -29,6 +29,8 @@ pub(super) struct Session {
     /// The partitions that are assigned, but whose progress has not been read yet.
     unloaded: Option<Vec<TopicPartition>>,
     has_other_members: bool,
+    /// Whether jobs of the latest assignment run elsewhere.
+    awaits_reports: bool,
     upgrade: Option<Upgrade>,
     next_topic_check: Instant,
 }
@@ -60,6 +62,7 @@ impl Session {
             dead_letter_topic,
             unloaded: None,
             has_other_members: false,
+            awaits_reports: false,
             upgrade: None,
             next_topic_check,
         })
@@ -96,6 +99,10 @@ impl Session {
             self.on_assigned(&names)?;
             *assignment = Assignment::load(&mut self.reader, &names, |position| held.contains(position))?;
             self.unloaded = None;
+        }
+        self.awaits_reports = assignment.awaits_reports().unwrap_or(self.awaits_reports);
+        if self.awaits_reports {
+            self.reader.probe()?;
         }
         self.reader.follow()?;
         let mut corrupt = Vec::new();

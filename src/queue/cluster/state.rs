@@ -3,7 +3,7 @@
 //! | key | value | meaning |
 //! |---|---|---|
 //! | `start <tag> <random>` | an offset for each partition | Earlier jobs belong to the [share group](super::upgrade). The first record wins. |
-//! | `moved <tag>`, `upgraded <tag>` | empty | The share group has handed over its available jobs, or all of them. |
+//! | `moved <tag>`, `settled <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
 //! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
 //! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. |
 //! | `dead-letters` | a topic | The workers write dead letters there. |
@@ -33,15 +33,18 @@ pub(super) enum Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum UpgradePhase {
     Pending,
+    /// The share group has handed over its available jobs, so handlers may start.
     Moved,
+    /// It has been silent for longer than its locks last, so the backlog is known.
+    Settled,
+    /// Each partition has proved that it has no earlier job.
     Complete,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StateChange {
     Start(u64, Vec<Offset>),
-    Moved(u64),
-    Upgraded(u64),
+    Phase(u64, UpgradePhase),
     Progress(PartitionId, Progress),
     /// `None` deletes a report.
     Job(Position, Option<Report>),
@@ -56,8 +59,15 @@ impl StateChange {
                 let offsets: Vec<_> = offsets.iter().map(Offset::to_string).collect();
                 (format!("start {tag:x} {}", Uuid::new_v4().simple()), Some(offsets.join(" ")))
             }
-            StateChange::Moved(tag) => (format!("moved {tag:x}"), Some(String::new())),
-            StateChange::Upgraded(tag) => (format!("upgraded {tag:x}"), Some(String::new())),
+            StateChange::Phase(tag, phase) => {
+                let word = match phase {
+                    UpgradePhase::Pending => "pending",
+                    UpgradePhase::Moved => "moved",
+                    UpgradePhase::Settled => "settled",
+                    UpgradePhase::Complete => "upgraded",
+                };
+                (format!("{word} {tag:x}"), Some(String::new()))
+            }
             StateChange::Progress(id, progress) => (format!("progress {id}"), Some(progress.encode(*id).1)),
             StateChange::Job((id, offset), report) => {
                 let value = report.map(|report| match report {
@@ -93,8 +103,9 @@ impl StateChange {
             (["start", topic, _], Some(offsets)) => {
                 StateChange::Start(tag(topic)?, offsets.split_whitespace().map(offset).collect::<Result<_, _>>()?)
             }
-            (["moved", topic], Some(_)) => StateChange::Moved(tag(topic)?),
-            (["upgraded", topic], Some(_)) => StateChange::Upgraded(tag(topic)?),
+            (["moved", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Moved),
+            (["settled", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Settled),
+            (["upgraded", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Complete),
             (["progress", _], Some(text)) => {
                 Progress::decode(text).map(|(id, progress)| StateChange::Progress(id, progress)).ok_or(())?
             }
@@ -115,22 +126,22 @@ pub(super) struct QueueState {
     starts: HashMap<u64, Vec<Offset>>,
     phases: HashMap<u64, UpgradePhase>,
     progress: HashMap<PartitionId, Progress>,
-    /// Each report has the time at which it was read, because the clocks of two members may differ.
-    reports: BTreeMap<Position, (Report, Instant)>,
+    /// Each report has the time at which it was read, because the clocks of two members may differ. One that was
+    /// obviously outdated by then has none.
+    reports: BTreeMap<Position, (Report, Option<Instant>)>,
     dead_letter_topic: Option<String>,
     handled: BTreeSet<(PartitionId, Offset, Offset)>,
 }
 
 impl QueueState {
-    pub(super) fn apply(&mut self, change: StateChange, now: Instant) {
+    pub(super) fn apply(&mut self, change: StateChange, read_at: Option<Instant>) {
         match change {
             StateChange::Start(tag, offsets) => _ = self.starts.entry(tag).or_insert(offsets),
-            StateChange::Moved(tag) => _ = self.phases.entry(tag).or_insert(UpgradePhase::Moved),
-            StateChange::Upgraded(tag) => _ = self.phases.insert(tag, UpgradePhase::Complete),
+            StateChange::Phase(tag, phase) => _ = self.phases.insert(tag, phase.max(self.upgrade_phase(tag))),
             StateChange::Progress(id, progress) => _ = self.progress.insert(id, progress),
             StateChange::Job(position, None) => _ = self.reports.remove(&position),
             StateChange::Job(position, Some(_)) if self.is_finished(position) => {}
-            StateChange::Job(position, Some(report)) => _ = self.reports.insert(position, (report, now)),
+            StateChange::Job(position, Some(report)) => _ = self.reports.insert(position, (report, read_at)),
             StateChange::DeadLetterTopic(topic) => self.dead_letter_topic = Some(topic),
             StateChange::Handled(id, offsets) => _ = self.handled.insert((id, offsets.start, offsets.end)),
         }
@@ -156,7 +167,7 @@ impl QueueState {
         self.progress.get(&id).cloned().unwrap_or_else(|| Progress::starting_at(start()))
     }
 
-    pub(super) fn report(&self, position: Position) -> Option<(Report, Instant)> {
+    pub(super) fn report(&self, position: Position) -> Option<(Report, Option<Instant>)> {
         self.reports.get(&position).copied()
     }
 
@@ -198,7 +209,7 @@ pub(super) fn push_range(ranges: &mut Vec<Range<Offset>>, range: Range<Offset>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::{Clock, SystemClock};
+
     use crate::types::TopicPartition;
 
     const ID: PartitionId = PartitionId { tag: 0xab, number: 1 };
@@ -216,8 +227,9 @@ mod tests {
         let running = |is_alone| Some(Report::Running { crashes: 2, is_alone });
         for (key, value, change) in [
             ("start ab ", Some("3 0"), StateChange::Start(0xab, vec![3, 0])),
-            ("moved ab", Some(""), StateChange::Moved(0xab)),
-            ("upgraded ab", Some(""), StateChange::Upgraded(0xab)),
+            ("moved ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Moved)),
+            ("settled ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Settled)),
+            ("upgraded ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Complete)),
             ("progress ab-1", Some("thalweg1 ab-1 7 7"), StateChange::Progress(ID, Progress::starting_at(7))),
             ("job ab-1 7", Some("running 2"), StateChange::Job((ID, 7), running(false))),
             ("job ab-1 7", Some("alone 2"), StateChange::Job((ID, 7), running(true))),
@@ -242,7 +254,7 @@ mod tests {
         let mut state = QueueState::default();
         let starts = [StateChange::Start(0xab, vec![0, 4]), StateChange::Start(0xab, vec![9, 9])];
         for change in starts.into_iter().chain([2..3, 0..5, 5..6, 8..9].map(|range| StateChange::Handled(ID, range))) {
-            state.apply(change, SystemClock.instant());
+            state.apply(change, None);
         }
         assert_eq!((state.progress(ID), state.handled(ID)), (Progress::starting_at(4), vec![0..6, 8..9]));
     }

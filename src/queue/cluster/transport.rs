@@ -24,6 +24,9 @@ pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
     /// Creates the retry topic and the state topic, unless they exist.
     fn create_own_topics(&self, topics: &QueueTopics) -> Result<()>;
 
+    /// Creates the dead-letter topic of `queue`, unless it exists.
+    fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()>;
+
     fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>>;
 
     /// Joins the group of the workers, with a subscription to the jobs and the retries. Its events wake `waiter`.
@@ -64,7 +67,9 @@ pub(crate) struct TopicInfo {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Boundary {
     Start,
-    /// The last stable offset.
+    /// The start of the first open transaction, or else the end.
+    LastStable,
+    /// The high watermark.
     End,
 }
 
@@ -118,10 +123,13 @@ pub(crate) enum FetchEvent {
     Corrupt(String),
 }
 
+/// A record, or only its position and the reason why it cannot be decoded.
+pub(crate) type SharedRecord = (ConsumedRecord, Option<String>);
+
 /// A share consumer. Dropping it leaves the group, and releases the records that it has not accepted.
 pub(crate) trait ShareClient {
-    /// Waits up to `timeout` for records. One that cannot be decoded has only its position, and comes with the reason.
-    fn poll(&mut self, timeout: Duration) -> Result<Vec<(ConsumedRecord, Option<String>)>>;
+    /// Waits up to `timeout` for records. Returns `None` after an error that passes by itself.
+    fn poll(&mut self, timeout: Duration) -> Result<Option<Vec<SharedRecord>>>;
 
     /// Accepts all records of the last poll, and waits for the response.
     fn accept_all(&mut self) -> Result<()>;

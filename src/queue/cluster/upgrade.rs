@@ -12,13 +12,13 @@ use std::time::Duration;
 use super::job::{PortableJob, dead_letter_of_corrupt, probe_record};
 use super::member::sleep;
 use super::reader::{QueueReader, cluster_error};
-use super::state::{StateChange, start_of};
+use super::state::{StateChange, UpgradePhase, start_of};
 use super::topics::{ClusterQueue, partitions_of};
 use super::transport::Boundary;
 use super::writer::Writer;
 use crate::client::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{ConsumedRecord, Offset};
 use crate::wait::{Completion, OneShot};
@@ -148,7 +148,10 @@ impl Mover {
         let mut awaited: Option<BTreeMap<i32, Offset>> = None;
         // A process that always stopped during its first fetch would use up the deliveries of the same records.
         while !(self.is_stopped() && (has_fetched || is_moved)) {
-            let records = client.poll(POLL_TIMEOUT)?;
+            let Some(records) = client.poll(POLL_TIMEOUT)? else {
+                silent_since = SystemClock.instant();
+                continue;
+            };
             if !records.is_empty() {
                 let is_earlier = |(record, _): &(ConsumedRecord, _)| {
                     record.offset < start_of(&self.start_offsets, record.partition.partition())
@@ -167,16 +170,17 @@ impl Mover {
             }
             let silence = SystemClock.instant() - silent_since;
             if !is_moved && silence >= if has_fetched { SILENCE_AFTER_RECORD } else { SILENCE_AFTER_JOIN } {
-                writer.write_state(&[StateChange::Moved(self.tag)])?;
+                writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Moved)])?;
                 is_moved = true;
             }
             match &awaited {
                 None if lock_duration.saturating_add(SILENCE_AFTER_JOIN) <= silence => {
                     let ends = (0..).zip(end_offsets(&self.queue)?);
+                    writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Settled)])?;
                     awaited = Some(ends.filter(|(number, _)| 0 < start_of(&self.start_offsets, *number)).collect());
                 }
                 Some(awaited) if awaited.is_empty() && !self.is_stopped() => {
-                    writer.write_state(&[StateChange::Upgraded(self.tag)])?;
+                    writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Complete)])?;
                     tracing::info!(queue = &*topics.jobs, "the queue no longer needs its share group");
                     break;
                 }
@@ -189,21 +193,30 @@ impl Mover {
     /// Copies jobs. A failed write is repeated even beyond the record's lock, because Kafka may have discarded it by then.
     fn copy(&self, writer: &mut Writer, records: Vec<(ConsumedRecord, Option<String>)>) -> Result<()> {
         let (topics, now) = (&self.queue.topics, SystemClock.now());
-        let successor = |(record, corruption): (ConsumedRecord, Option<String>)| match corruption {
-            Some(reason) => {
-                Some(dead_letter_of_corrupt(&record, &topics.jobs, self.dead_letter_topic.as_ref()?, &reason))
-            }
-            None => {
-                let job = PortableJob::decode(topics, record);
-                Some(job.copy(topics, job.used_attempts, job.record.timestamp.min(now)))
-            }
+        // The record stays in the topic, so a dead letter with its position is better than a copy that can never be written.
+        let pointer = |at: &ConsumedRecord, reason: &str| {
+            Some(dead_letter_of_corrupt(at, &topics.jobs, self.dead_letter_topic.as_ref()?, reason))
+        };
+        let successor = |(record, corruption): (ConsumedRecord, Option<String>)| {
+            let position = ConsumedRecord::new(record.partition.clone(), record.offset);
+            let job = PortableJob::decode(topics, record);
+            let copy = || Some(job.copy(topics, job.used_attempts, job.record.timestamp.min(now)));
+            Some((corruption.map_or_else(copy, |reason| pointer(&position, &reason))?, position))
         };
         let mut unwritten: Vec<_> = records.into_iter().filter_map(successor).collect();
         self.retry(|| {
-            let results = writer.write(&Vec::from_iter(&unwritten));
-            let mut has_failed = results.iter().map(Result::is_err);
-            unwritten.retain(|_| has_failed.next() != Some(false));
-            results.into_iter().collect()
+            let (results, mut outcome) =
+                (writer.write(&Vec::from_iter(unwritten.iter().map(|(record, _)| record))), Ok(()));
+            for ((record, position), result) in std::mem::take(&mut unwritten).into_iter().zip(results) {
+                let Err(error) = result else { continue };
+                let is_too_large = matches!(error.kind(), ErrorKind::RecordTooLarge { .. });
+                let letter =
+                    pointer(&position, "it exceeds the max.message.bytes of the retry topic").filter(|_| is_too_large);
+                unwritten.push((letter.unwrap_or(record), position));
+                // The error must not end the workers, because each restart would use one of the record's deliveries.
+                outcome = Err(cluster_error(format!("could not copy a job from the share group: {error}"), true));
+            }
+            outcome
         })
     }
 }

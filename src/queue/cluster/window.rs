@@ -1,6 +1,7 @@
 //! The first unfinished jobs of an assigned partition. This module does no I/O.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::delay::stay_of;
@@ -105,7 +106,9 @@ impl Window {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        WAITING_BYTES_MAX <= self.bytes
+        // Jobs that run elsewhere must not keep the others out.
+        let elsewhere = self.elsewhere.iter().filter_map(|offset| self.jobs.get(offset)).map(|job| job.content.size());
+        WAITING_BYTES_MAX <= self.bytes && WAITING_BYTES_MAX + elsewhere.sum::<usize>() <= self.bytes
             || MARKS_MAX <= self.progress.marks().len() && self.progress.untouched_from() <= self.position
     }
 
@@ -173,8 +176,20 @@ impl Window {
         offset < self.progress.untouched_from()
     }
 
-    /// Applies what other members have reported, or have failed to report.
-    pub(super) fn apply_reports(&mut self, state: &QueueState, now: Instant) {
+    pub(super) fn awaits_reports(&self) -> bool {
+        !self.elsewhere.is_empty()
+    }
+
+    /// Continues at `end`, because the log has lost the records from there on.
+    pub(super) fn truncate(&mut self, end: Offset) {
+        self.bytes -= self.jobs.split_off(&end).values().map(|job| job.content.size()).sum::<usize>();
+        self.elsewhere.retain(|offset| *offset < end);
+        self.progress.truncate(end);
+        (self.position, self.needs_commit) = (self.position.min(end), true);
+    }
+
+    /// Applies what other members have reported, or have failed to report while the state was `readable`.
+    pub(super) fn apply_reports(&mut self, state: &QueueState, readable: &Range<Instant>) {
         let marked = self.progress.next_unfinished(0)..self.progress.untouched_from();
         for (offset, _) in state.reports_of(self.id, marked).filter(|(_, report)| *report == Report::Finished) {
             self.finish(offset);
@@ -182,8 +197,8 @@ impl Window {
         self.elsewhere.retain(|&offset| {
             let Some(mark) = self.progress.mark_mut(offset) else { return false };
             let (stage, read_at) =
-                running_report(state, (self.id, offset), *mark).unwrap_or((Stage::Started, self.opened_at));
-            let is_alive = now < read_at + REPORT_TIMEOUT;
+                running_report(state, (self.id, offset), *mark).unwrap_or((Stage::Started, Some(self.opened_at)));
+            let is_alive = read_at.is_some_and(|read_at| readable.end < read_at.max(readable.start) + REPORT_TIMEOUT);
             if !is_alive {
                 (*mark, self.needs_commit) = (mark.after_crash(stage), true);
             }
@@ -210,7 +225,7 @@ impl Window {
 }
 
 /// Returns the reported stage of the delivery that `mark` describes, and when the report was read.
-fn running_report(state: &QueueState, position: Position, mark: Mark) -> Option<(Stage, Instant)> {
+fn running_report(state: &QueueState, position: Position, mark: Mark) -> Option<(Stage, Option<Instant>)> {
     let (Report::Running { crashes, is_alone }, read_at) = state.report(position)? else { return None };
     (crashes == mark.crashes.all).then_some((if is_alone { Stage::Alone } else { Stage::Started }, read_at))
 }
@@ -249,20 +264,35 @@ mod tests {
         let (mut state, start) = (QueueState::default(), SystemClock.instant());
         let (mut window, hour) = (open("0 2 0e2", &state, start), Duration::from_secs(3600));
         for now in (0..=1800).map(|step| start + hour / 1800 * step) {
-            window.apply_reports(&state, now);
+            window.apply_reports(&state, &(start..now));
             for offset in 0..2 {
-                state.apply(StateChange::Job((ID, offset), Some(Report::Running { crashes: 0, is_alone: true })), now);
+                state.apply(
+                    StateChange::Job((ID, offset), Some(Report::Running { crashes: 0, is_alone: true })),
+                    Some(now),
+                );
             }
         }
+        window.apply_reports(&state, &(start + 2 * hour..start + 2 * hour)); // after an outage
         assert_eq!(text(&window), "0 2 0e2");
-        state.apply(StateChange::Job((ID, 0), Some(Report::Finished)), start + hour);
-        window.apply_reports(&state, start + hour + REPORT_TIMEOUT);
+        state.apply(StateChange::Job((ID, 0), Some(Report::Finished)), None);
+        window.apply_reports(&state, &(start..start + hour + REPORT_TIMEOUT));
         assert_eq!(text(&window), "1 2 0x1:1:1");
         assert_eq!(
             text(&open("1 2 0s1:1:1", &state, start + hour)),
             "1 2 0w1:2:2",
             "the report is of an earlier delivery"
         );
+    }
+
+    #[test]
+    fn large_job_that_runs_elsewhere_leaves_room_and_lost_offsets_are_read_again() {
+        let mut window = open("0 5 0e1", &QueueState::default(), SystemClock.instant());
+        let record = ConsumedRecord::new(TopicPartition::new("q", 2), 0);
+        assert_eq!(window.advance(0), Some(true));
+        window.add(&QueueTopics::of("q"), ConsumedRecord { value: Some(vec![0; WAITING_BYTES_MAX]), ..record }, 0);
+        assert_eq!([3, 5].map(|offset| window.advance(offset)), [Some(false), Some(true)]);
+        window.truncate(3);
+        assert_eq!((window.advance(3), text(&window)), (Some(true), "0 4 0e1 2w1".to_owned()));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use super::topics::ClusterQueue;
 use crate::client::OwnedRecord;
 use crate::error::{Error, Result};
 use crate::producer::{Ack, Producer};
+use crate::sync::Arc;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -15,15 +16,16 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RECORD_BYTES_MAX: usize = 512 << 20;
 
 /// A producer that the application can neither close nor fill.
+#[derive(Clone)]
 pub(super) struct Writer {
     queue: ClusterQueue,
-    producer: Producer,
+    producer: Arc<Producer>,
 }
 
-fn create_producer(queue: &ClusterQueue, is_batching: bool) -> Result<Producer> {
+fn create_producer(queue: &ClusterQueue, is_batching: bool) -> Result<Arc<Producer>> {
     let config = ClusterQueueSettings::producer_config(RECORD_BYTES_MAX);
     let config = config.max_block(WRITE_TIMEOUT).request_timeout(WRITE_TIMEOUT).delivery_timeout(WRITE_TIMEOUT);
-    queue.transport.producer(if is_batching { config } else { config.batch_size(1) })
+    queue.transport.producer(if is_batching { config } else { config.batch_size(1) }).map(Arc::new)
 }
 
 impl Writer {
@@ -37,12 +39,14 @@ impl Writer {
         // The cause may be the record's batch, or a producer that has lost its sequence numbers.
         let is_permanent = |result: &Result<()>| result.as_ref().is_err_and(|error| !error.is_retriable());
         if results.iter().any(is_permanent)
-            && let Ok(producer) = create_producer(&self.queue, false)
+            && let [Ok(single), Ok(batching)] =
+                [false, true].map(|is_batching| create_producer(&self.queue, is_batching))
         {
-            self.producer = producer;
+            self.producer = single;
             let failed = records.iter().zip(&results).filter(|(_, result)| is_permanent(result));
             let repeated = self.send_and_wait(failed.map(|(record, _)| *record));
             results.iter_mut().filter(|result| is_permanent(result)).zip(repeated).for_each(|(old, new)| *old = new);
+            self.producer = batching;
         }
         results
     }

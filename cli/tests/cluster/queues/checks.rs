@@ -270,6 +270,7 @@ fn aborted_jobs_do_not_run_with_read_committed(store: &dyn Store, name: &str) {
     for job in ["aborted", "committed", "aborted"] {
         producer.begin_transaction().unwrap();
         producer.send(ProducerRecord::new(name, job)).unwrap().wait().unwrap();
+        assert!(!queue.is_empty().unwrap(), "an open transaction may hide jobs");
         if job == "aborted" { producer.abort_transaction() } else { producer.commit_transaction() }.unwrap();
     }
     queue.work_until_empty(2, |job| ran.lock().unwrap().push(job.text().into_owned())).unwrap();

@@ -65,6 +65,8 @@ fn migration_moves_each_unfinished_job_once(address: &str, name: &str) {
         job.postpone(Duration::ZERO).wait().unwrap();
     }
     assert_eq!(run_all(&queue), ["added 1", "interrupted 1", "retrying 2", "soon 1", "urgent 1", "waiting 1"]);
+    let error = migrate(&broker, MirrorConfig::from_cluster(address), name).unwrap_err();
+    assert!(error.to_string().contains("may have run on the cluster"), "{error}");
 }
 
 fn migration_from_a_cluster_moves_each_unfinished_job_once(address: &str, name: &str) {
@@ -80,6 +82,9 @@ fn migration_from_a_cluster_moves_each_unfinished_job_once(address: &str, name: 
     let queue = broker.queue(name).unwrap();
     assert_eq!(run_all(&queue), ["interrupted 1", "retrying 1", "waiting 1"]);
     assert_eq!(Vec::from_iter(queue.scheduled_jobs(9).unwrap().into_iter().map(|job| job.value)), [b"later"]);
+    assert!(
+        migrate(&broker, MirrorConfig::new(address), name).unwrap_err().to_string().contains("including finished jobs")
+    );
 }
 
 fn migration_refuses_a_queue_whose_history_was_mirrored(address: &str, name: &str) {

@@ -109,6 +109,7 @@ fn dead_letters_are_listed_in_pages(cluster: &Cluster, name: &str) {
     let queue = cluster.queue(name).unwrap();
     queue.push_all(["job"; 7]).unwrap().wait().unwrap();
     queue.work_until_empty(7, |_| thalweg::queue::End::Reject(String::new())).unwrap();
+    assert!(cluster.redrive(name, |_| true, Some(&format!("{name}.thalweg-state"))).is_err());
     let first = cluster.dead_letters_page(name, None, 5).unwrap();
     let second = cluster.dead_letters_page(name, first.last(), 5).unwrap();
     assert_eq!((second.len(), [first, second].concat()), (2, cluster.dead_letters(name).unwrap()));

@@ -221,3 +221,34 @@ fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
     let letters = cluster.dead_letters("jobs").unwrap();
     assert_eq!(Vec::from_iter(letters.into_iter().map(|dead| (dead.offset, dead.letter.value))), [(2, None)]);
 }
+
+#[test]
+fn new_jobs_run_although_the_commit_was_beyond_the_end_of_the_log() {
+    let server = thalweg::testing::server().unwrap();
+    let (broker, group) = (server.broker(), "jobs.thalweg-workers");
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let (queue, partition) = (cluster.queue("jobs").unwrap(), thalweg::TopicPartition::new("jobs", 0));
+    let mut operator = cluster.consumer(thalweg::ConsumerConfig::new().group_id(group)).unwrap();
+    operator.commit_sync_offsets(&[(partition.clone(), 10.into())]).unwrap();
+    wait_until("the workers to go back", || {
+        assert_drained(&queue);
+        let offsets = broker.group(group).unwrap().offsets;
+        offsets.into_iter().any(|at| at.partition == partition && at.committed.unwrap().offset() == 0)
+    });
+    queue.push("new").unwrap().wait().unwrap();
+    assert_eq!(take(&queue).text(), "new");
+}
+
+#[test]
+fn queue_follows_added_partitions_and_a_deleted_dead_letter_topic() {
+    let server = thalweg::testing::server().unwrap();
+    let queue = Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap();
+    queue.push_all(["first", "second"]).unwrap().wait().unwrap();
+    take(&queue).reject("no").wait().unwrap();
+    assert_eq!(queue.len().unwrap(), 1);
+    server.broker().create_partitions("jobs", 3).unwrap();
+    server.broker().delete_topic("dlq.jobs").unwrap();
+    take(&queue).reject("no").detach();
+    assert_eq!(dead_letter(server.broker(), "jobs").value.unwrap(), b"second");
+    wait_until("the commit", || queue.is_empty().unwrap());
+}

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use thalweg::kafka::Cluster;
+use thalweg::queue::QueueConfig;
 use thalweg::{Broker, Store};
 
 use super::{Check, config, wait_until};
@@ -17,6 +18,7 @@ pub(super) const CLUSTER_CHECKS: &[Check<str>] = &[
         killed_worker_loses_no_job(&Cluster::connect(address).unwrap(), &WorkerTarget::Cluster(address))
     }),
     ("poison", |address, name| job_that_crashes_its_process_dies_alone(&WorkerTarget::Cluster(address), name)),
+    ("one-attempt", single_attempt_is_not_used_by_the_crash_of_another_job),
     ("crash-loop", crash_loop_loses_no_job_and_charges_none_that_never_started),
 ];
 
@@ -126,6 +128,20 @@ pub(super) fn job_that_crashes_its_process_dies_alone(target: &WorkerTarget<'_>,
     assert_eq!(Vec::from_iter(dead.iter().map(|letter| (letter.offset, letter.delivery_count))), [(1, 5)]);
 }
 
+fn single_attempt_is_not_used_by_the_crash_of_another_job(address: &str, name: &str) {
+    let (target, logs) = (WorkerTarget::Cluster(address), tempfile::tempdir().unwrap());
+    let (queue, start) = (target.open().queue(name).unwrap(), |behaviour| {
+        Worker::start(&target, name, logs.path().join("log"), 2, behaviour)
+    });
+    queue.push(JOBS_BEFORE_HANG.to_string()).unwrap().wait().unwrap();
+    let mut first = start("hangs");
+    wait_until("the healthy job to run alone", || !first.jobs("hangs ").is_empty());
+    queue.push(POISON.to_string()).unwrap().wait().unwrap();
+    assert!(first.has_crashed() && start("quick").has_crashed() && !start("quick").has_crashed());
+    assert_eq!(first.jobs("done "), [(JOBS_BEFORE_HANG, 1)]);
+    assert_eq!(Vec::from_iter(target.open().dead_letters(name).unwrap().iter().map(|letter| letter.offset)), [1]);
+}
+
 fn crash_loop_loses_no_job_and_charges_none_that_never_started(address: &str, name: &str) {
     let (target, logs) = (WorkerTarget::Cluster(address), tempfile::tempdir().unwrap());
     target.open().queue(name).unwrap().push_all((0..JOBS).map(|number| number.to_string())).unwrap().wait().unwrap();
@@ -137,7 +153,9 @@ fn crash_loop_loses_no_job_and_charges_none_that_never_started(address: &str, na
     let dead = Vec::from_iter(target.open().dead_letters(name).unwrap().iter().map(|letter| letter.offset as usize));
     for job in 0..JOBS {
         assert!(done.contains_key(&job) != dead.contains(&job), "job {job}");
-        assert!(started.contains_key(&job) || done[&job] == 1, "job {job}");
+        assert!(started.contains_key(&job) || done.contains_key(&job), "job {job}");
+        // Each process has fetched all jobs. A handler can be ended before its first line, so the log cannot tell which have started.
+        assert!(job < 6 * 8 || done[&job] == 1, "job {job}");
     }
 }
 
@@ -150,9 +168,10 @@ fn worker_process() {
         std::thread::sleep(Duration::from_secs(900)); // in case the test itself is killed
         std::process::exit(1);
     });
+    let config = QueueConfig::new().max_attempts(if name == "one-attempt" { 1 } else { 5 });
     let owner = std::env::var_os("WORKER_OWNS").map(|path| Broker::open(path).unwrap());
     let queue = match (std::env::var("WORKER_CLUSTER"), &owner) {
-        (Ok(address), _) => Cluster::connect(address).and_then(|cluster| cluster.queue(name)),
+        (Ok(address), _) => Cluster::connect(address).and_then(|cluster| cluster.queue_with(name, config)),
         (_, Some(broker)) => broker.queue(name),
         _ => Broker::connect(std::env::var_os("WORKER_DIRECTORY").unwrap()).unwrap().queue(name),
     };

@@ -14,7 +14,8 @@ fn queue_continues_with_the_jobs_that_its_share_group_has_not_finished() {
     let broker = server.broker();
     broker.create_topic("jobs", 1, TopicConfig::new()).unwrap();
     let id = "1x3k9ab-lp0ql8w0-0-2";
-    let copy = ProducerRecord::new("jobs", "retry").header("__retry.id", Some(id)).header("__retry.attempts", Some("2"));
+    let copy =
+        ProducerRecord::new("jobs", "retry").header("__retry.id", Some(id)).header("__retry.attempts", Some("2"));
     let jobs = ["done", "interrupted", "done", "waiting"].map(|job| ProducerRecord::new("jobs", job));
     broker.producer(ProducerConfig::new()).unwrap().send_all(jobs.into_iter().chain([copy])).unwrap().wait().unwrap();
     let mut consumer = broker.share_consumer(ShareConsumerConfig::new().group_id("jobs")).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rdkafka::client::ClientContext;
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
-use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionList;
 use rdkafka::types::RDKafkaRespErr;
 
@@ -30,8 +30,7 @@ pub(super) struct Events {
     pub(super) is_revoking: bool,
     /// Whether revocations are confirmed at once.
     pub(super) is_leaving: bool,
-    /// The error of one partition in the last commit. The call itself fails only if all of them do.
-    pub(super) commit_error: Option<KafkaError>,
+
     /// A poll returns `None` after a callback, even if more events are queued.
     has_called_back: bool,
     error_text: String,
@@ -65,12 +64,6 @@ impl ConsumerContext for EventCollector {
             events.is_revoking = true;
             events.rebalances.push_back(GroupEvent::Revoked);
         }
-    }
-
-    fn commit_callback(&self, _: KafkaResult<()>, offsets: &TopicPartitionList) {
-        let mut events = self.0.lock();
-        (events.has_called_back, events.commit_error) =
-            (true, offsets.elements().iter().find_map(|part| part.error().err()));
     }
 }
 

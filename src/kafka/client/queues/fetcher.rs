@@ -28,13 +28,14 @@ use crate::types::{ConsumedRecord, NO_TIMESTAMP, Offset, TopicPartition};
 use crate::wait::Waiter;
 
 /// The limits apply to each partition. Its buffer must last while a request for idle partitions waits.
-const DEFAULTS: [(&str, &str); 6] = [
+const DEFAULTS: [(&str, &str); 7] = [
     ("check.crcs", "true"),
     ("fetch.error.backoff.ms", "100"),
     ("fetch.queue.backoff.ms", "10"),
     ("max.partition.fetch.bytes", "262144"),
     ("queued.max.messages.kbytes", "4096"),
     ("queued.min.messages", "10000"),
+    ("topic.metadata.refresh.interval.ms", "30000"),
 ];
 
 pub(super) struct KafkaFetcher {

@@ -4,7 +4,7 @@ use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::topic_partition_list::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::events::{QueueConsumer, consumer_config, create_consumer, request_error, serve_events};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::kafka::client::cluster::{ClusterConnection, numeric_setting};
 use crate::queue::{Commit, GroupEvent, GroupMember, QueueTopics};
 use crate::sync::Arc;
@@ -21,8 +21,6 @@ const POLL_INTERVAL_MS: u64 = 120_000;
 pub(super) struct KafkaGroupMember {
     consumer: QueueConsumer,
     group: Arc<str>,
-    /// An error that a commit has found among the events.
-    error: Option<Error>,
 }
 
 impl KafkaGroupMember {
@@ -30,11 +28,7 @@ impl KafkaGroupMember {
         let mut config = consumer_config(connection, &topics.group, &DEFAULTS);
         let session = numeric_setting(&config, "session.timeout.ms").unwrap_or(0);
         config.set("max.poll.interval.ms", session.max(POLL_INTERVAL_MS).to_string());
-        let member = KafkaGroupMember {
-            consumer: create_consumer(&config, waiter)?,
-            group: Arc::clone(&topics.group),
-            error: None,
-        };
+        let member = KafkaGroupMember { consumer: create_consumer(&config, waiter)?, group: Arc::clone(&topics.group) };
         member
             .consumer
             .subscribe(&[&topics.jobs, &topics.retry])
@@ -45,7 +39,7 @@ impl KafkaGroupMember {
 
 impl GroupMember for KafkaGroupMember {
     fn poll(&mut self) -> Result<Option<GroupEvent>> {
-        self.error.take().map_or_else(|| serve_events(&self.consumer, &self.group), Err)?;
+        serve_events(&self.consumer, &self.group)?;
         Ok(self.consumer.context().0.lock().rebalances.pop_front())
     }
 
@@ -63,11 +57,7 @@ impl GroupMember for KafkaGroupMember {
             entry.set_metadata(metadata);
             entry.set_offset(KafkaOffset::Offset(*offset)).map_err(failed)?;
         }
-        let committed = self.consumer.commit(&list, CommitMode::Sync);
-        while let Err(error) = serve_events(&self.consumer, &self.group) {
-            self.error = self.error.take().filter(|earlier| !earlier.is_retriable()).or(Some(error));
-        }
-        committed.and(self.consumer.context().0.lock().commit_error.take().map_or(Ok(()), Err)).map_err(failed)
+        self.consumer.commit(&list, CommitMode::Sync).map_err(failed)
     }
 }
 

@@ -49,16 +49,15 @@ impl Cluster {
         let topic = admin.topic_config(name).map_err(ClusterFailure::into_error)?;
         check_not_compacted(name, &topic)?;
         warn_of_retention(name, &topic);
-        let max_job_bytes = topic.get_max_message_bytes();
+        let (queue, max_job_bytes) = (self.queue_named(name), topic.get_max_message_bytes());
         if let Some(dead_letters) = &settings.dead_letter_topic {
-            let config = ClusterQueueSettings::config_of_copies(max_job_bytes);
-            admin.ensure_topic(dead_letters, 1, &config).map_err(ClusterFailure::into_error)?;
+            queue.transport.create_dead_letter_topic(name, dead_letters)?;
             // Without the permission to read its settings, the topic is trusted.
             if let Ok(Some(config)) = admin.topic_config_or_default(dead_letters) {
                 check_not_compacted(dead_letters, &config)?;
             }
         }
-        let queue = self.queue_named(name);
+
         let role = ProducerRole::Jobs { topics: queue.topics.clone(), max_job_bytes };
         let producer = self.producer_for(ClusterQueueSettings::producer_config(max_job_bytes), role)?;
         producer.partitions_for(name)?; // so that the first push does not block a task

@@ -10,8 +10,8 @@ use crate::kafka::admin::REQUEST_TIMEOUT;
 use crate::kafka::client::cluster::ClusterConnection;
 use crate::kafka::failure::{cluster_error, config_failure, is_transient};
 use crate::kafka::native::{NativeError, NativeShareConsumer};
-use crate::queue::ShareClient;
-use crate::types::{ConsumedRecord, Offset, TopicPartition};
+use crate::queue::{ShareClient, SharedRecord};
+use crate::types::{Offset, TopicPartition};
 
 /// The properties that librdkafka rejects for a share consumer. A cluster may have them for its other consumers.
 const NOT_FOR_SHARE_CONSUMERS: [&str; 20] = [
@@ -85,13 +85,13 @@ impl ShareGroupMember {
 }
 
 impl ShareClient for ShareGroupMember {
-    fn poll(&mut self, timeout: Duration) -> Result<Vec<(ConsumedRecord, Option<String>)>> {
+    fn poll(&mut self, timeout: Duration) -> Result<Option<Vec<SharedRecord>>> {
         let records = match self.consumer.poll(timeout) {
-            Err(error) if is_transient(error.code) => Vec::new(),
+            Err(error) if is_transient(error.code) => return Ok(None),
             polled => polled.map_err(|error| share_error(&self.queue, &error))?,
         };
         self.acquired = records.iter().map(|(record, _)| (record.partition.clone(), record.offset)).collect();
-        Ok(records)
+        Ok(Some(records))
     }
 
     fn accept_all(&mut self) -> Result<()> {

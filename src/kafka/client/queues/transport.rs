@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::events::{queue_error, request_error};
@@ -73,17 +72,22 @@ impl QueueTransport for KafkaQueueTransport {
         Ok(())
     }
 
+    fn create_dead_letter_topic(&self, queue: &str, topic: &str) -> Result<()> {
+        let config = ClusterQueueSettings::config_of_copies(self.max_message_bytes(queue)?);
+        self.0.connection().admin.ensure_topic(topic, 1, &config).map(drop).map_err(ClusterFailure::into_error)
+    }
+
     fn list_offsets(&self, partitions: &[TopicPartition], boundary: Boundary) -> Result<Vec<Offset>> {
         // These are the timestamps that Kafka's `ListOffsets` reserves.
         let time = match boundary {
             Boundary::Start => -2,
-            Boundary::End => -1,
+            Boundary::LastStable | Boundary::End => -1,
         };
         let request = partition_offset_list(&Vec::from_iter(partitions.iter().map(|name| (name.clone(), time))))?;
-        let consumer = &self.0.connection().admin.consumer;
+        let (admin, is_stable) = (&self.0.connection().admin, matches!(boundary, Boundary::LastStable));
         let found = retry_until(
             REQUEST_TIMEOUT,
-            |left| consumer.offsets_for_times(request.clone(), left),
+            |left| admin.list_offsets(&request, is_stable, left),
             is_free_of_leader_change_errors,
         );
         let found = found.map_err(|error| request_error("list offsets", &error))?;
