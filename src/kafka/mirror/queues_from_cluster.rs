@@ -53,7 +53,7 @@ pub(super) fn move_queues_from_cluster(
         let key = |source: PartitionId| TopicPartition::new(format!("__mirror_jobs.{source}.{}", topic_id.simple()), 0);
         // A migration to the cluster leaves its jobs in the directory, where they look unfinished.
         let begun = begun_key(topic_id);
-        if !stored.contains_key(&begun) && has_unfinished_jobs(&*queue)? {
+        if stored.get(&begun) != Some(&0) && has_unfinished_jobs(&*queue)? {
             return Err(Error::illegal_state(format!(
                 "cannot migrate queue {source}: the local queue {name} has jobs that may have run on the cluster; use a new \
                  directory, or delete that queue"
@@ -95,7 +95,8 @@ pub(super) fn read_checkpoints(engine: &Engine, id: &str) -> Result<HashMap<Topi
     Ok(offsets.into_iter().filter_map(|at| Some((at.partition, at.committed?.offset()))).collect())
 }
 
-/// Returns the key of the checkpoint which says that a local queue has received jobs from a cluster.
+/// Returns the key of the checkpoint which says that a local queue has received jobs from a cluster. Its offset is 0, or 1 once the
+/// queue has been migrated back.
 pub(super) fn begun_key(topic_id: Uuid) -> TopicPartition {
     TopicPartition::new(format!("__mirror_jobs.{}", topic_id.simple()), 0)
 }

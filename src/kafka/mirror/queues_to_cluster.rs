@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use super::backlog::MIRROR_PREFIX;
 use super::config::MirrorConfig;
 use super::queues_from_cluster::{begun_key, read_checkpoints};
 use super::session::OutboundSession;
@@ -61,7 +62,11 @@ pub(super) fn move_queues_to_cluster(
     let mut mover = JobMover { session, stored, pending: HashMap::new(), count: 0, bytes: 0, on_moved };
     let inbound = read_checkpoints(engine, id)?;
     for (queue, target) in queues.iter().zip(&targets) {
-        mover.check_not_mirrored(queue, target, inbound.contains_key(&begun_key(QueueView::topic_id(&**queue))))?;
+        let begun = begun_key(QueueView::topic_id(&**queue));
+        mover.check_not_mirrored(queue, target, inbound.contains_key(&begun))?;
+        if inbound.contains_key(&begun) {
+            engine.coordinator.commit_mirror_offsets(&format!("{MIRROR_PREFIX}{id}"), &[(&begun, None, 1, "")])?;
+        }
         // The schedule comes first, so that a job which becomes due meanwhile is not missed.
         mover.move_scheduled(queue, target)?;
         mover.move_queued(queue, target)?;
@@ -88,10 +93,16 @@ impl JobMover<'_> {
         if !(is_from_cluster || self.stored.contains_key(&mirrored)) || self.stored.contains_key(&checked) {
             return Ok(());
         }
-        if 0 < self.session.cluster().watermarks(name, 0).map_err(to_error)?.1 {
+        let (retry, mut has_records) = (&target.topics.retry, false);
+        for (topic, partitions) in [(name, target.partitions as i32), (retry, QueueTopics::RETRY_PARTITIONS)] {
+            for number in 0..partitions {
+                has_records |= 0 < self.session.cluster().watermarks(topic, number).map_err(to_error)?.1;
+            }
+        }
+        if has_records {
             return Err(Error::illegal_state(format!(
                 "cannot migrate queue {}: the cluster has its records from before, including finished jobs; delete \
-                 topic {name} on the cluster, or exclude the queue",
+                 the topics {name} and {retry} on the cluster, or exclude the queue",
                 queue.name()
             )));
         }

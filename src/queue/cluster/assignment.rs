@@ -11,7 +11,7 @@ use super::window::{Job, Window};
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
 use crate::sync::Arc;
-use crate::types::{ConsumedRecord, TopicPartition};
+use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
 #[derive(Debug, Default)]
 pub(super) struct Assignment(BTreeMap<PartitionId, AssignedPartition>);
@@ -127,7 +127,7 @@ impl Assignment {
             if *progress != state.progress(id) {
                 changes.push(StateChange::Progress(id, progress.clone()));
             }
-            let reported = state.reports_of(id, 0..progress.untouched_from()).map(|(offset, _)| offset);
+            let reported = state.reports_of(id, 0..Offset::MAX).map(|(offset, _)| offset);
             changes.extend(
                 reported
                     .filter(|offset| !progress.marks().contains_key(offset))
@@ -157,7 +157,18 @@ impl AssignedPartition {
             }
             match reader.fetcher().poll(&self.name)? {
                 None => break,
+                Some(FetchEvent::End) if self.window.position() < self.window.progress().untouched_from() => {
+                    self.return_into_log(reader)?
+                }
                 Some(FetchEvent::End) => {}
+                // After a truncation or a reset, the outcome of the earlier job at this offset must not finish the new one.
+                Some(FetchEvent::Record(ConsumedRecord { offset, .. }))
+                    if self.window.progress().untouched_from() <= offset
+                        && (is_held((id, offset)) || reader.state().report((id, offset)).is_some()) =>
+                {
+                    self.is_fetching = false;
+                    return Err(cluster_error(format!("offset {offset} is still in use by an earlier job"), true));
+                }
                 Some(FetchEvent::Record(record)) => {
                     let is_unfinished = self.window.advance(record.offset);
                     (self.is_fetching, self.was_corrupt) = (is_unfinished.is_some(), false);
@@ -172,18 +183,22 @@ impl AssignedPartition {
                     }
                     (self.is_fetching, self.was_corrupt) = (false, true);
                 }
-                Some(FetchEvent::OutOfRange) => self.return_into_log(reader)?,
+                Some(FetchEvent::OutOfRange) => {
+                    self.is_fetching = false;
+                    self.return_into_log(reader)?;
+                }
             }
         }
         Ok(())
     }
 
+    /// Adapts the window to records that are missing at either end of the log.
     fn return_into_log(&mut self, reader: &QueueReader) -> Result<()> {
         let (extent, position) = (reader.extent(&self.name)?, self.window.position());
         if reader.is_outdated()? {
             return Err(cluster_error("a topic of the queue was created again".to_owned(), true));
         }
-        if extent.end < position {
+        if extent.end < self.window.progress().untouched_from() {
             tracing::error!(partition = %self.name, end = extent.end, position, "the cluster has lost records that it had acknowledged");
             self.window.truncate(extent.end); // new jobs reuse the offsets
         }
@@ -191,7 +206,7 @@ impl AssignedPartition {
             tracing::warn!(partition = %self.name, from = position, to = extent.start, "records were deleted before the workers read them");
         }
         self.window.skip_to(extent.start);
-        self.is_fetching = false;
+        self.is_fetching &= position == self.window.position();
         Ok(())
     }
 }

@@ -96,6 +96,8 @@ struct EndedJob {
     successor: Option<OwnedRecord>,
     reply: Option<EndReply>,
     ended_at: Instant,
+    /// The number of crashes before its delivery, if a worker has had the job.
+    crashes: Option<i16>,
 }
 
 impl EndedJob {
@@ -148,11 +150,7 @@ impl HeldJobs {
             let Some(window) = assignment.window(position.0) else { continue };
             if mark.stage == Stage::CrashedAlone && max_attempts <= failures.saturating_add(mark.crashes.all) {
                 window.take(position.1);
-                self.push(
-                    position,
-                    self.dead_letter(&job, max_attempts, "the worker stopped, or lost its connection"),
-                    None,
-                );
+                self.push(position, self.dead_letter(&job, max_attempts, "the worker stopped, or lost its connection"));
                 break; // a further crash before the dead letter is committed would repeat it
             }
             if claimed.len() == workers {
@@ -188,9 +186,12 @@ impl HeldJobs {
 
     pub(super) fn end(&mut self, assignment: &mut Assignment, Ending { attempt, outcome, reply }: Ending) {
         let (job, number, position) = (&attempt.job, attempt.number, attempt.job.position);
-        self.lingering.extend(self.running.remove(&position).filter(|job| job.was_alone).map(|job| job.permit));
+        let permit = self.running.remove(&position).filter(|job| job.was_alone).map(|job| job.permit);
+        // A record that may be committed as alone must be finished, or a failed commit would bury its job.
+        let is_put_back = matches!(outcome, Outcome::Returned) && permit.is_none();
+        self.lingering.extend(permit);
         if let Some(window) = assignment.window(position.0) {
-            if let Outcome::Returned = outcome {
+            if is_put_back {
                 return window.put_back(Arc::clone(job));
             }
             window.set_stage(position.1, Stage::Waiting, true); // a crash can no longer be its fault
@@ -209,17 +210,14 @@ impl HeldJobs {
             }
             Outcome::Failed(reason) | Outcome::Rejected(reason) => self.dead_letter(job, number, &reason),
         };
-        self.push(position, successor, reply);
+        let crashes = Some(attempt.crashes);
+        self.ended.insert(position, EndedJob { successor, reply, ended_at: SystemClock.instant(), crashes });
     }
 
     pub(super) fn end_corrupt(&mut self, (position, record, reason): CorruptRecord) {
         tracing::error!(partition = %record.partition, offset = record.offset, reason, "a job cannot be read");
         let topic = self.settings.dead_letter_topic.as_ref();
-        self.push(
-            position,
-            topic.map(|topic| dead_letter_of_corrupt(&record, &self.topics.jobs, topic, &reason)),
-            None,
-        );
+        self.push(position, topic.map(|topic| dead_letter_of_corrupt(&record, &self.topics.jobs, topic, &reason)));
     }
 
     /// Moves the delayed jobs whose stay is over to their next class.
@@ -227,16 +225,13 @@ impl HeldJobs {
         for job in assignment.overstaying_jobs() {
             let Some(window) = assignment.window(job.position.0) else { continue };
             window.take(job.position.1);
-            self.push(
-                job.position,
-                Some(job.content.copy(&self.topics, job.content.used_attempts, job.runnable_at)),
-                None,
-            );
+            self.push(job.position, Some(job.content.copy(&self.topics, job.content.used_attempts, job.runnable_at)));
         }
     }
 
-    fn push(&mut self, position: Position, successor: Option<OwnedRecord>, reply: Option<EndReply>) {
-        self.ended.insert(position, EndedJob { successor, reply, ended_at: SystemClock.instant() });
+    fn push(&mut self, position: Position, successor: Option<OwnedRecord>) {
+        self.ended
+            .insert(position, EndedJob { successor, reply: None, ended_at: SystemClock.instant(), crashes: None });
     }
 
     fn dead_letter(&self, job: &Job, used_attempts: i16, reason: &str) -> Option<OwnedRecord> {
@@ -293,7 +288,7 @@ impl HeldJobs {
 
     /// Tells the next owners of the partitions to wait for the running jobs.
     pub(super) fn mark_as_elsewhere(&self, assignment: &mut Assignment) {
-        for &(id, offset) in self.running.keys() {
+        for ((id, offset), _) in self.reports() {
             let Some(window) = assignment.window(id) else { continue };
             window.set_stage(offset, Stage::Elsewhere, true);
         }
@@ -301,11 +296,16 @@ impl HeldJobs {
 
     /// Reports on the running jobs outside `assignment`.
     pub(super) fn report(&self, assignment: &Assignment, reporter: &mut Reporter) -> Result<()> {
-        let report =
-            |job: &RunningJob| Report::Running { crashes: job.attempt.crashes, is_alone: job.stage == Stage::Alone };
-        let outside = self.running.iter().filter(|((id, _), _)| !assignment.contains(*id));
-        reporter.set(outside.map(|(position, job)| (*position, report(job))).collect(), |position| {
-            self.running.contains_key(&position)
-        })
+        let outside = self.reports().filter(|((id, _), _)| !assignment.contains(*id));
+        reporter.set(outside.collect(), |(id, _)| assignment.contains(id))
+    }
+
+    /// A job whose successor is not written yet counts as running, because another member would repeat it.
+    fn reports(&self) -> impl Iterator<Item = (Position, Report)> {
+        let running =
+            self.running.iter().map(|(position, job)| (*position, job.attempt.crashes, job.stage == Stage::Alone));
+        let ending = self.ended.iter().filter(|(_, job)| job.successor.is_some());
+        let ending = ending.filter_map(|(position, job)| Some((*position, job.crashes?, false)));
+        running.chain(ending).map(|(position, crashes, is_alone)| (position, Report::Running { crashes, is_alone }))
     }
 }

@@ -124,7 +124,7 @@ impl Member<'_> {
             }
             return Ok(());
         };
-        match session.poll(&mut self.assignment, &mut self.held) {
+        match session.poll(&mut self.assignment, &mut self.held, &mut self.writer) {
             Err(error) if error.is_retriable() => Err(error),
             Ok(SessionEvent::Revoked) => {
                 let handed_over = self.hand_over();

@@ -7,6 +7,7 @@ use super::progress::Progress;
 use super::state::{QueueState, StateChange};
 use super::topics::{ClusterQueue, PartitionId};
 use super::transport::{Boundary, Commit, FetchEvent, Fetcher};
+use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
@@ -39,8 +40,10 @@ pub(super) struct QueueReader {
     state: QueueState,
     state_partition: TopicPartition,
     state_position: Offset,
+    /// The end of the state topic at the last probe.
+    probed_end: Offset,
     is_following: bool,
-    /// The latest period in which the state topic is known to have been readable.
+    /// The latest period in which the state topic is known to have worked.
     readable: Range<Instant>,
 }
 
@@ -106,6 +109,7 @@ impl QueueReader {
             state: QueueState::default(),
             state_partition: TopicPartition::new(Arc::clone(&queue.topics.state), 0),
             state_position: 0,
+            probed_end: 0,
             is_following: false,
             readable: SystemClock.instant()..SystemClock.instant(),
         };
@@ -168,16 +172,23 @@ impl QueueReader {
         let scanned =
             self.scan(&partition, from..end, |record| apply_record(&mut state, &record.map_err(|(_, error)| error)?));
         (self.state, self.is_following) = (state, self.is_following && self.state_position == end);
-        scanned?;
-        let now = SystemClock.instant();
-        let since = if now < self.readable.end + PROBE_GAP_MAX { self.readable.start } else { now };
-        (self.state_position, self.readable) = (end, since..now);
-        Ok(())
+        scanned.map(|()| self.state_position = end)
     }
 
-    /// Checks now and then that the state topic is readable. Otherwise the absence of a report would mean nothing.
-    pub(super) fn probe(&mut self) -> Result<()> {
-        if self.readable.end + PROBE_INTERVAL <= SystemClock.instant() { self.catch_up() } else { Ok(()) }
+    /// Checks now and then that the state topic can be written and read. Otherwise the absence of a report would mean nothing.
+    pub(super) fn probe(&mut self, writer: &mut Writer) -> Result<()> {
+        if self.readable.end + PROBE_INTERVAL <= SystemClock.instant() {
+            writer.write_state(&[StateChange::Probe])?;
+            // Waiting for this record would delay the workers, so the previous one must have arrived instead.
+            let end = self.extent(&self.state_partition)?.end;
+            if self.state_position < std::mem::replace(&mut self.probed_end, end) {
+                self.catch_up()?;
+            }
+            let now = SystemClock.instant();
+            let since = if now < self.readable.end + PROBE_GAP_MAX { self.readable.start } else { now };
+            self.readable = since..now;
+        }
+        Ok(())
     }
 
     pub(super) fn readable_period(&self) -> &Range<Instant> {

@@ -46,8 +46,8 @@ impl Reporter {
         Ok(Reporter { stored: Reports::new(), repeated, is_in_doubt: false })
     }
 
-    /// Replaces the reports, and stores what has changed. A job that `is_running` without a report has its partition back.
-    pub(super) fn set(&mut self, reports: Reports, is_running: impl Fn(Position) -> bool) -> Result<()> {
+    /// Replaces the reports, and stores what has changed. It deletes the reports whose partition `is_assigned` again.
+    pub(super) fn set(&mut self, reports: Reports, is_assigned: impl Fn(Position) -> bool) -> Result<()> {
         if reports == self.stored && !self.is_in_doubt {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl Reporter {
         let is_new =
             |(position, report): &(Position, Report)| self.is_in_doubt || self.stored.get(position) != Some(report);
         let new: Reports = reports.clone().into_iter().filter(is_new).collect();
-        let regained = self.stored.keys().filter(|position| !reports.contains_key(position) && is_running(**position));
+        let regained = self.stored.keys().filter(|position| is_assigned(**position));
         let changes =
             Vec::from_iter(changes_of(&new).chain(regained.map(|position| StateChange::Job(*position, None))));
         repeated.clone_from(&reports);

@@ -81,7 +81,12 @@ impl Session {
     }
 
     /// Follows the group and the state topic, and fills the windows.
-    pub(super) fn poll(&mut self, assignment: &mut Assignment, held: &mut HeldJobs) -> Result<SessionEvent> {
+    pub(super) fn poll(
+        &mut self,
+        assignment: &mut Assignment,
+        held: &mut HeldJobs,
+        writer: &mut Writer,
+    ) -> Result<SessionEvent> {
         while let Some(event) = self.group.poll()? {
             match event {
                 GroupEvent::Assigned(names) => self.unloaded = Some(names),
@@ -100,11 +105,12 @@ impl Session {
             *assignment = Assignment::load(&mut self.reader, &names, |position| held.contains(position))?;
             self.unloaded = None;
         }
+        self.reader.follow()?;
         self.awaits_reports = assignment.awaits_reports().unwrap_or(self.awaits_reports);
         if self.awaits_reports {
-            self.reader.probe()?;
+            self.reader.probe(writer)?;
         }
-        self.reader.follow()?;
+
         let mut corrupt = Vec::new();
         let filled = assignment.fill(&mut self.reader, |position| held.contains(position), &mut corrupt);
         corrupt.into_iter().for_each(|record| held.end_corrupt(record));

@@ -6,6 +6,7 @@
 //! | `moved <tag>`, `settled <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
 //! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
 //! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. |
+//! | `probe` | empty | A member that waits for reports checks that the topic works. |
 //! | `dead-letters` | a topic | The workers write dead letters there. |
 //! | `handled <partition> <offset> <end>` | empty | These dead letters were redriven or discarded. |
 
@@ -48,6 +49,7 @@ pub(super) enum StateChange {
     Progress(PartitionId, Progress),
     /// `None` deletes a report.
     Job(Position, Option<Report>),
+    Probe,
     DeadLetterTopic(String),
     Handled(PartitionId, Range<Offset>),
 }
@@ -77,6 +79,7 @@ impl StateChange {
                 });
                 (format!("job {id} {offset}"), value)
             }
+            StateChange::Probe => ("probe".to_owned(), Some(String::new())),
             StateChange::DeadLetterTopic(topic) => ("dead-letters".to_owned(), Some(topic.clone())),
             StateChange::Handled(id, Range { start, end }) => {
                 (format!("handled {id} {start} {end}"), Some(String::new()))
@@ -140,7 +143,8 @@ impl QueueState {
             StateChange::Phase(tag, phase) => _ = self.phases.insert(tag, phase.max(self.upgrade_phase(tag))),
             StateChange::Progress(id, progress) => _ = self.progress.insert(id, progress),
             StateChange::Job(position, None) => _ = self.reports.remove(&position),
-            StateChange::Job(position, Some(_)) if self.is_finished(position) => {}
+            StateChange::Job(position, Some(report)) if self.is_superseded(position, report) => {}
+            StateChange::Probe => {}
             StateChange::Job(position, Some(report)) => _ = self.reports.insert(position, (report, read_at)),
             StateChange::DeadLetterTopic(topic) => self.dead_letter_topic = Some(topic),
             StateChange::Handled(id, offsets) => _ = self.handled.insert((id, offsets.start, offsets.end)),
@@ -171,8 +175,12 @@ impl QueueState {
         self.reports.get(&position).copied()
     }
 
-    pub(super) fn is_finished(&self, position: Position) -> bool {
-        matches!(self.report(position), Some((Report::Finished, _)))
+    /// A member that has missed its session keeps reporting on a job that has been delivered again.
+    fn is_superseded(&self, position: Position, report: Report) -> bool {
+        match (self.report(position), report) {
+            (Some((Report::Running { crashes: known, .. }, _)), Report::Running { crashes, .. }) => crashes < known,
+            (known, _) => matches!(known, Some((Report::Finished, _))),
+        }
     }
 
     pub(super) fn reports_of(&self, id: PartitionId, offsets: Range<Offset>) -> impl Iterator<Item = (Offset, Report)> {
@@ -247,6 +255,16 @@ mod tests {
         }
         assert_eq!(StateChange::decode(&record("later kind", Some("x"))), Ok(None));
         assert_eq!(StateChange::decode(&record("progress ab-1", Some("x"))), Err(()));
+    }
+
+    #[test]
+    fn report_of_an_earlier_delivery_replaces_no_later_one() {
+        let (mut state, running) = (QueueState::default(), |crashes| Report::Running { crashes, is_alone: false });
+        for later in [running(1), Report::Finished] {
+            state.apply(StateChange::Job((ID, 0), Some(later)), None);
+            state.apply(StateChange::Job((ID, 0), Some(running(0))), None);
+            assert_eq!(state.report((ID, 0)), Some((later, None)));
+        }
     }
 
     #[test]

@@ -149,6 +149,10 @@ impl Mover {
         // A process that always stopped during its first fetch would use up the deliveries of the same records.
         while !(self.is_stopped() && (has_fetched || is_moved)) {
             let Some(records) = client.poll(POLL_TIMEOUT)? else {
+                if self.is_stopped() {
+                    break;
+                }
+                sleep(POLL_TIMEOUT);
                 silent_since = SystemClock.instant();
                 continue;
             };

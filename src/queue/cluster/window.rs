@@ -198,7 +198,8 @@ impl Window {
             let Some(mark) = self.progress.mark_mut(offset) else { return false };
             let (stage, read_at) =
                 running_report(state, (self.id, offset), *mark).unwrap_or((Stage::Started, Some(self.opened_at)));
-            let is_alive = read_at.is_some_and(|read_at| readable.end < read_at.max(readable.start) + REPORT_TIMEOUT);
+            let is_alive = readable.end
+                < read_at.map_or(readable.start + REPORT_TIMEOUT / 3, |at| at.max(readable.start) + REPORT_TIMEOUT);
             if !is_alive {
                 (*mark, self.needs_commit) = (mark.after_crash(stage), true);
             }

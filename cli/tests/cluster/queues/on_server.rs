@@ -224,19 +224,42 @@ fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
 
 #[test]
 fn new_jobs_run_although_the_commit_was_beyond_the_end_of_the_log() {
-    let server = thalweg::testing::server().unwrap();
-    let (broker, group) = (server.broker(), "jobs.thalweg-workers");
-    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
-    let (queue, partition) = (cluster.queue("jobs").unwrap(), thalweg::TopicPartition::new("jobs", 0));
-    let mut operator = cluster.consumer(thalweg::ConsumerConfig::new().group_id(group)).unwrap();
-    operator.commit_sync_offsets(&[(partition.clone(), 10.into())]).unwrap();
-    wait_until("the workers to go back", || {
-        assert_drained(&queue);
-        let offsets = broker.group(group).unwrap().offsets;
-        offsets.into_iter().any(|at| at.partition == partition && at.committed.unwrap().offset() == 0)
-    });
-    queue.push("new").unwrap().wait().unwrap();
-    assert_eq!(take(&queue).text(), "new");
+    for (offset, progress) in [(10, "10 10"), (0, "0 10 0w1")] {
+        let server = thalweg::testing::server().unwrap();
+        let (broker, group) = (server.broker(), "jobs.thalweg-workers");
+        let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+        let (queue, partition) = (cluster.queue("jobs").unwrap(), thalweg::TopicPartition::new("jobs", 0));
+        let metadata = |word| {
+            let commit = broker
+                .group(group)
+                .unwrap()
+                .offsets
+                .into_iter()
+                .find(|at| at.partition == partition)
+                .unwrap()
+                .committed;
+            commit.unwrap().metadata().split(' ').nth(word).unwrap().to_owned()
+        };
+        queue.push("old").unwrap().wait().unwrap();
+        take(&queue).accept().wait().and(queue.close(Duration::ZERO)).unwrap();
+
+        // This is the state after a loss of the offsets 1 to 9, the first of which was reported as finished.
+        let commit =
+            thalweg::OffsetAndMetadata::new(offset).with_metadata(format!("thalweg1 {} {progress}", metadata(1)));
+        let mut operator = cluster.consumer(thalweg::ConsumerConfig::new().group_id(group)).unwrap();
+        operator.commit_sync_offsets(&[(partition.clone(), commit)]).unwrap();
+        let key = format!("job {} 1", metadata(1));
+        queue.producer().send(ProducerRecord::new("jobs.thalweg-state", "finished").key(&key)).unwrap().wait().unwrap();
+
+        let queue = cluster.queue("jobs").unwrap();
+        let _unfinished = (offset == 0).then(|| take(&queue));
+        wait_until("the workers to go back", || {
+            assert_drained(&queue);
+            metadata(3) == "1"
+        });
+        queue.push("new").unwrap().wait().unwrap();
+        assert_eq!(take(&queue).text(), "new");
+    }
 }
 
 #[test]
