@@ -12,7 +12,7 @@ use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, replace_with_copy};
 use crate::types::{FilePos, Offset};
 
-/// What a replay does if files that it needs are missing.
+/// The behaviour of a replay if files that it needs are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnMissingFiles {
     /// It keeps the journal for a later replay, because the files may come back.

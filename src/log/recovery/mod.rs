@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`recover`] | [`Log::open`](super::Log::open) and the scan from the recovery point |
+//! | [`recover`], [`segment_scan`] | [`Log::open`](super::Log::open) and the scan from the recovery point |
 //! | [`decision`] | the classification of damage, shared with `verify` and `repair` |
 //! | [`missing_segments`], [`torn_write`] | damage that resembles compaction or a crash |
 //! | [`truncate`] | truncation after the last valid batch |
@@ -35,6 +35,7 @@ mod preallocated_tail;
 pub(super) mod quarantine;
 pub(super) mod recover;
 pub(super) mod report;
+mod segment_scan;
 pub(super) mod stale_tail;
 pub(super) mod swap_files;
 pub(super) mod torn_write;

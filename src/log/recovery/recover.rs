@@ -46,11 +46,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::decision::{DamageClassifier, DamageKind, DamageLocation, RecoveryAction, decide_recovery_action};
-use super::device_cache::open_with_cache_matching_device;
 use super::losses::{EMPTIED_LOG_MESSAGE, LossRecorder};
 use super::missing_segments::{MissingSegment, apply_policy_to_missing_segments};
-use super::preallocated_tail::is_batch_boundary;
 use super::report::{DamagedFile, PartitionRecovery};
+use super::segment_scan::ScannedSegment;
 use super::stale_tail::{erase_stale_bytes_left_by_old_release, truncate_txn_indexes};
 use super::swap_files::recover_interrupted_segment_swaps;
 use super::torn_write::is_explained_by_power_cut;
@@ -64,12 +63,9 @@ use crate::log::leader_epochs::{EMPTY_FILE_MESSAGE as EMPTY_EPOCHS, LEADER_EPOCH
 use crate::log::log::{DamagedRange, Log, LogContext, RecoveredState};
 use crate::log::producer::manager::{ProducerStateManager, list_snapshots};
 use crate::log::producer::snapshot::snapshot_name;
-use crate::segment::{
-    AppendOptions, Damage, ExpectedOffsets, Indexer, Indexes, ReadFailure, ScanResult, Segment, SegmentContext,
-    SegmentEnd, SegmentFile, has_valid_batch_after_damage, scan,
-};
+use crate::segment::{AppendOptions, Damage, Indexes, ReadFailure, Segment, SegmentContext, SegmentEnd, SegmentFile};
 use crate::sync::Arc;
-use crate::sys::{DiskFile, OpenMode, SyncPoint, describe_unparsable_file};
+use crate::sys::{OpenMode, SyncPoint, describe_unparsable_file};
 use crate::types::{Durability, FilePos, Offset};
 
 /// How the previous process that used a log shut down.
@@ -361,27 +357,6 @@ pub(in crate::log) struct LogRecovery<'a> {
     pub(in crate::log) was_closed_cleanly: bool,
     /// Whether the checkpoint must be rewritten before anything is appended.
     pub(in crate::log) is_checkpoint_stale: bool,
-}
-
-/// The result of scanning one segment file.
-pub(in crate::log) struct ScannedSegment {
-    pub(in crate::log) segment_context: SegmentContext,
-    /// Length of the file in bytes.
-    pub(in crate::log) file_len: FilePos,
-    /// Length of the file without its preallocated tail.
-    pub(in crate::log) len: FilePos,
-    pub(in crate::log) scan: ScanResult,
-    /// The offset and file position at which the scan of the segment started.
-    from: SegmentEnd,
-    /// The rebuilt indexes, if the scan started at the beginning of the file.
-    indexes: Option<Indexes>,
-}
-
-impl ScannedSegment {
-    /// Returns the end of the valid batches.
-    pub(in crate::log) fn end(&self) -> SegmentEnd {
-        SegmentEnd { offset: self.scan.next_offset, file_pos: self.scan.valid_end }
-    }
 }
 
 impl LogRecovery<'_> {
@@ -677,48 +652,6 @@ impl LogRecovery<'_> {
         })
     }
 
-    /// Validates the batches of a segment file, as they are on the device and not merely in the page cache. The scan
-    /// starts at the recovery point if the checkpoint records its file position. Otherwise it starts at the beginning
-    /// of the file, and also rebuilds the indexes.
-    fn scan_file(&mut self, context: SegmentContext, len: FilePos) -> Result<ScannedSegment> {
-        let path = context.path(SegmentFile::Log);
-        let file = self
-            .open_with_cache_matching_disk(&context, &path, len)
-            .map_err(|error| self.io_error("verify the on-disk content of", &path, error))?;
-        let beginning = SegmentEnd { offset: context.base, file_pos: 0 };
-        let from = self.verified_recovery_point_position(&context, len)?.unwrap_or(beginning);
-        let mut scanned = self.scan_batches(&context, &*file, from, len)?;
-        let nothing_follows = from != beginning && scanned.0.valid_end == from.file_pos;
-        let ends_there =
-            |end| is_batch_boundary(&context, end).map_err(|error| self.io_error("read the segment", &path, error));
-        let is_preallocated = scanned.0.damage == Some(Damage::Zeros) && ends_there(from)?;
-        if nothing_follows && scanned.0.damage.is_some() && !is_preallocated {
-            // No valid batch follows the checkpoint's file position, so that position may itself be wrong. Scan the
-            // segment from its beginning to find out.
-            scanned = self.scan_batches(&context, &*file, beginning, len)?;
-        }
-        let (found, indexes) = scanned;
-        let (file_len, len) = (len, self.len_without_preallocated_tail(&found, len));
-        Ok(ScannedSegment { segment_context: context, file_len, len, scan: found, from, indexes })
-    }
-
-    /// Opens a segment file, and ensures that its content in the page cache is also on the device.
-    fn open_with_cache_matching_disk(
-        &self,
-        context: &SegmentContext,
-        path: &Path,
-        len: FilePos,
-    ) -> io::Result<Arc<dyn DiskFile>> {
-        let durable = self
-            .recovery_point_position(context.base)
-            .map(|recovery_position| recovery_position.file_pos)
-            .filter(|durable| *durable <= len);
-        let unverified =
-            u64::from(durable.filter(|_| self.last_shutdown != LastShutdown::Close).unwrap_or(0))..u64::from(len);
-        let points = [SyncPoint::RecoveredSegment, SyncPoint::RecoveredCopy];
-        open_with_cache_matching_device(&*context.disk, path, unverified, points)
-    }
-
     /// Returns the leader epochs. Without an epoch file, takes the latest epoch from the last batch.
     fn leader_epochs(&self, active: &Arc<Segment>) -> Result<LeaderEpochs> {
         if self.epochs != LeaderEpochs::default() {
@@ -737,63 +670,9 @@ impl LogRecovery<'_> {
         Ok(LeaderEpochs::starting_at(epoch, start_offset))
     }
 
-    /// Validates the batches of a segment file, starting at `from`. If `from` is the start of the file, also returns
-    /// the segment's rebuilt indexes.
-    fn scan_batches(
-        &mut self,
-        context: &SegmentContext,
-        file: &dyn DiskFile,
-        from: SegmentEnd,
-        len: FilePos,
-    ) -> Result<(ScanResult, Option<Indexes>)> {
-        let (indexes, mut indexer) = (Indexes::default(), Indexer::new(context.index_interval));
-        let offsets = ExpectedOffsets {
-            segment_base_offset: context.base,
-            first_batch_offset: from.offset,
-            offset_gaps_allowed_below: context.offset_gaps_allowed_below,
-        };
-        let found = scan(file, from.file_pos..len, offsets, |file_pos, batch| {
-            indexer.index_batch(context.base, file_pos, batch, &indexes);
-        })
-        .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
-        indexer.add_time_entry(&indexes);
-        self.recovery.scanned_bytes += u64::from(self.len_without_preallocated_tail(&found, len) - from.file_pos);
-        Ok((found, (from.file_pos == 0).then_some(indexes)))
-    }
-
-    /// Returns the position of the recovery point in a segment, if the checkpoint records it and the file is consistent
-    /// with it.
-    fn verified_recovery_point_position(&self, context: &SegmentContext, len: FilePos) -> Result<Option<SegmentEnd>> {
-        // Ignore the checkpoint's file position after a clean close. A cleanly closed log is scanned only if its
-        // checkpoint did not match it, so the position cannot be trusted.
-        let recovery_position =
-            self.recovery_point_position(context.base).filter(|_| self.last_shutdown != LastShutdown::Close);
-        let Some(recovery_position) = recovery_position else { return Ok(None) };
-        if recovery_position.file_pos == len && len > 0 {
-            // No batch follows the checkpoint's file position, so confirm the position by checking that a valid batch
-            // ends there.
-            let holds = is_batch_boundary(context, recovery_position)
-                .map_err(|error| self.io_error("read the segment", &context.path(SegmentFile::Log), error))?;
-            return Ok(holds.then_some(recovery_position));
-        }
-        Ok((recovery_position.file_pos <= len).then_some(recovery_position))
-    }
-
     /// Returns the position of the recovery point in the segment at `base`, if the checkpoint records it.
     pub(in crate::log) fn recovery_point_position(&self, base: Offset) -> Option<SegmentEnd> {
         self.checkpoint.filter(|checkpoint| checkpoint.active_segment_base_offset == base)?.recovery_point_position()
-    }
-
-    /// Returns whether any valid batch follows the point at which the scan stopped.
-    fn has_valid_batch_after_damage(
-        &self,
-        ScannedSegment { segment_context: context, file_len, scan: found, .. }: &ScannedSegment,
-    ) -> Result<bool> {
-        let path = context.path(SegmentFile::Log);
-        let io_error = |error| self.io_error("read the segment", &path, error);
-        let file = context.disk.open(&path, OpenMode::Read).map_err(io_error)?;
-        has_valid_batch_after_damage(&*file, found.valid_end..*file_len, context.base, found.next_offset)
-            .map_err(io_error)
     }
 
     pub(in crate::log) fn sync_dir(&self, point: SyncPoint) -> Result<()> {

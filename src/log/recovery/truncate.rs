@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use super::quarantine::{quarantine_file, quarantine_range};
-use super::recover::{LogRecovery, ScannedSegment};
+use super::recover::LogRecovery;
 use super::report::Cut;
+use super::segment_scan::ScannedSegment;
 use crate::error::Result;
 use crate::log::log::sync_failure_error;
 use crate::segment::{Damage, SegmentEnd, SegmentFile};
