@@ -71,7 +71,7 @@ pub(super) struct JobFacts<'a> {
     pub(super) report: Option<&'a (u64, String)>,
 }
 
-/// What follows from the facts about a job.
+/// The conclusion from the facts about a job.
 #[derive(Debug)]
 pub(super) enum Answer {
     /// The job has not ended, or its end is still being stored.

@@ -39,6 +39,7 @@ pub(super) struct JobsContext {
     pub(super) timer: Arc<Timer>,
     pub(super) store: JobStore,
     /// When the broker was opened.
+    #[cfg(feature = "cron")]
     pub(super) opened_at: Timestamp,
     pub(super) lost: LostJobs,
     /// Set once, before the waiters are woken.
@@ -83,6 +84,7 @@ impl Jobs {
             clock: Arc::clone(clock),
             timer: Arc::clone(timer),
             store,
+            #[cfg(feature = "cron")]
             opened_at: clock.now(),
             lost: LostJobs::read(topics.layout()),
             closed: AtomicBool::new(false),

@@ -48,7 +48,7 @@ pub struct Queue {
 pub(super) enum Backend {
     Local(Arc<Engine>),
     Remote(Arc<Client>),
-    /// A Kafka cluster, which has no such calls.
+    /// A Kafka cluster, which has few of these calls.
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates this backend"))]
     Cluster(Arc<ClusterBackend>),
 }

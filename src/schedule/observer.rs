@@ -37,7 +37,7 @@ pub(crate) enum SendDecision {
     Skip,
 }
 
-/// What a [scan](Schedule::scan) has found besides the records.
+/// The findings of a [scan](Schedule::scan) besides the records.
 #[derive(Debug, Default)]
 #[must_use]
 pub(crate) struct ScanReport {

@@ -591,7 +591,7 @@ pub(super) fn topic_config() -> TopicConfig {
     config.segment_age(Duration::MAX).segment_bytes(SEGMENT_BYTES).max_message_bytes(len_max)
 }
 
-/// What the schedule's group stores.
+/// The state that the schedule's group stores.
 #[derive(Default)]
 struct StoredProgress {
     wheel: Option<WheelProgress>,

@@ -73,7 +73,7 @@ struct RunningJob {
     is_overdue: bool,
 }
 
-/// What the workers need from their member.
+/// The state of the workers, as their member needs it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
     /// The number of waiting workers for which no job is claimed.

@@ -35,7 +35,7 @@ pub(super) struct Session {
     next_topic_check: Instant,
 }
 
-/// What the member must do after it has polled its session.
+/// An event of the session that its member must handle.
 pub(super) enum SessionEvent {
     None,
     Revoked,
