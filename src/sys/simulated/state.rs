@@ -17,6 +17,7 @@ use crate::types::Timestamp;
 pub(super) const ROOT: Inode = 0;
 
 /// The whole state of a simulated disk, guarded by one mutex.
+#[derive(Debug)]
 pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
@@ -73,13 +74,6 @@ pub(super) struct InodeState {
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
-
-/// Omits the history of all files, which every open file would print again.
-impl std::fmt::Debug for DiskState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DiskState").field("id", &self.id).finish_non_exhaustive()
-    }
-}
 
 impl DiskState {
     pub(super) fn new() -> Self {
