@@ -80,7 +80,24 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         }
         pos = next;
     }
-    Ok(false)
+    // A short write can end inside a sector. It leaves the preallocated zeros from there on. One zero proves nothing about several
+    // wrong bytes, and most records end with one.
+    let unwritten = suspect.start.max(suspect.end.saturating_sub(2))..(first + size).min(len);
+    let rest = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
+    Ok(!unwritten.is_empty()
+        && is_blank_range(file, unwritten)?
+        && !has_valid_batch_after_damage(file, rest, start.offset, start.offset.saturating_add(1))?)
+}
+
+fn is_blank_range(file: &dyn DiskFile, range: Range<u64>) -> io::Result<bool> {
+    let mut buffer = [0; SECTOR_LEN];
+    for pos in range.clone().step_by(SECTOR_LEN) {
+        let read = file.read_at(&mut buffer[..(range.end - pos).min(SECTOR_BYTES) as usize], pos)?;
+        if !is_blank(&buffer[..read]) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns whether a sector has only zeros, as an unwritten one usually does.

@@ -226,7 +226,9 @@ fn acknowledged_job_state_survives_a_disk_failure_at_every_operation() {
             w.disk.fail(fault);
             failures += usize::from(promises.run(&w).is_err());
             w.disk.heal();
-            promises.check(&w.restart(restart), usize::MAX, &format!("{fault:?}"));
+            let after = w.restart(restart);
+            assert_eq!(after.broker.recovery().possible_losses, [], "{fault:?}");
+            promises.check(&after, usize::MAX, &format!("{fault:?}"));
         }
     }
     assert!(failures > search_size(4, 40), "only {failures} faults have failed a call");
