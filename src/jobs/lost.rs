@@ -9,8 +9,11 @@ use crate::error::{Error, Result};
 use crate::log::{PossibleLoss, append_loss_line};
 use crate::schedule::ScheduledId;
 use crate::share::Priority;
+use crate::sync::Arc;
 use crate::sys::Disk;
-use crate::topic::{DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, SCHEDULE_TOPIC, parse_partition_dir};
+use crate::topic::{
+    Availability, DROPPED_JOBS_FILE, DirectoryLayout, JOBS_TOPIC, Partition, SCHEDULE_TOPIC, parse_partition_dir,
+};
 use crate::types::{Offset, Timestamp, TopicPartition};
 
 /// Durably records in the data directory `dir` that `partition` loses records below the offset `end`.
@@ -44,10 +47,21 @@ pub(super) struct LostJobs {
 }
 
 impl LostJobs {
-    pub(super) fn read(layout: &DirectoryLayout) -> Self {
+    /// Reads the record. `store` is the log of the job store, if it is loaded.
+    pub(super) fn read(layout: &DirectoryLayout, store: Option<&Arc<Partition>>) -> Result<Self> {
         let mut losses = PossibleLoss::read_all(&*layout.disk, &layout.dir);
         losses.extend(PossibleLoss::read_file(&*layout.disk, &layout.dir.join(DROPPED_JOBS_FILE)));
-        LostJobs { losses, read_at: layout.clock.now() }
+        let mut lost = LostJobs { losses, read_at: layout.clock.now() };
+        if let Some(store) = store
+            && lost.is_unrecorded_reset(store)?
+        {
+            lost.losses.push(PossibleLoss {
+                found_at: None,
+                file: store.name().to_string().into(),
+                what: String::new(),
+            });
+        }
+        Ok(lost)
     }
 
     /// Returns the time before which a job of `queue`, or its outcome, may have been lost. It is 0 if none was.
@@ -57,6 +71,17 @@ impl LostJobs {
         let losses = self.losses.iter().filter(|loss| partition_of(loss).is_none_or(|(topic, _)| holds_jobs(topic)));
         let times = losses.map(|loss| loss.found_at.unwrap_or(Timestamp::MAX).saturating_add(1));
         times.max().unwrap_or(0).min(self.read_at)
+    }
+
+    /// Returns whether an empty log has replaced `partition` without a record of that, as the repair of earlier releases did.
+    pub(super) fn is_unrecorded_reset(&self, partition: &Partition) -> Result<bool> {
+        let Availability::Loaded(log) = partition.availability() else { return Ok(false) };
+        let name = (partition.name().topic(), partition.name().partition());
+        // A queue also becomes empty when its jobs finish.
+        let is_empty = log.log_end() == if name.0 == JOBS_TOPIC { log.log_start() } else { 0 };
+        Ok(is_empty
+            && self.losses.iter().all(|loss| partition_of(loss) != Some(name))
+            && log.first_truncation()?.is_some())
     }
 
     /// Returns whether the schedule may have dropped a record. Its time says nothing about that, because it is the due time.

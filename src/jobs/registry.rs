@@ -50,8 +50,10 @@ impl JobsContext {
     /// Records that unfinished jobs of `queue` were deleted, if the store is not there to record it.
     pub(super) fn record_deletion_without_store(&self, queue: &str) {
         let (layout, partition) = (self.topics.layout(), TopicPartition::new(queue, 0));
+        let record = || record_dropped_jobs(&*layout.disk, &layout.dir, &partition, 0, self.clock.now());
+        let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
         if self.store.check_loaded().is_err()
-            && let Err(error) = record_dropped_jobs(&*layout.disk, &layout.dir, &partition, 0, self.clock.now())
+            && let Err(error) = layout.disk_space_reserve.retry_releasing_up_to_half(record, is_full)
         {
             tracing::error!(queue, "deleted jobs may later be reported as done: {error}");
         }
@@ -77,6 +79,7 @@ impl Jobs {
         timer: &Arc<Timer>,
     ) -> Result<(Arc<Self>, Option<Error>)> {
         let (store, mut loaded) = JobStore::open(topics)?;
+        let lost = LostJobs::read(topics.layout(), store.partition().ok())?;
         let context = Arc::new(JobsContext {
             topics: Arc::clone(topics),
             shares: Arc::clone(shares),
@@ -86,7 +89,7 @@ impl Jobs {
             store,
             #[cfg(feature = "cron")]
             opened_at: clock.now(),
-            lost: LostJobs::read(topics.layout()),
+            lost,
             closed: AtomicBool::new(false),
         });
         let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });

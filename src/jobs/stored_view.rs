@@ -79,7 +79,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
     let (mut schedule, unread_slots) = read_unsent_entries(layout);
     let has_schedule = !matches!(none_if_unknown(layout.describe(SCHEDULE_TOPIC)), Ok(None));
     let restores = Arc::new(RestoreHistory::read(layout));
-    let lost = Arc::new(LostJobs::read(layout));
+    let lost = Arc::new(LostJobs::read(layout, store.as_ref().ok().and_then(|(log, _)| log.as_ref()))?);
     let open_topic = |group: &str, name: &str| -> Result<Vec<Result<StoredPartition>>> {
         let Some(topic) = none_if_unknown(layout.describe(name))? else {
             return groups.check_topic_not_missing(group, name).map(|()| Vec::new());
@@ -121,7 +121,10 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             view.scheduled
                 .extend(entries.map(|(id, position)| (JobId::scheduled(QueueTag::of(topic_id), id), position)));
         }
-        let has_deleted_jobs = view.partitions.iter().any(|(_, stored)| stored.state.has_deleted_records());
+        let mut has_deleted_jobs = false;
+        for (_, stored) in &view.partitions {
+            has_deleted_jobs |= stored.state.has_deleted_records() || lost.is_unrecorded_reset(&stored.log)?;
+        }
         let lost_before = if has_deleted_jobs { view.read_at } else { lost.lost_before(name) };
         let record = view.state.record.get_or_insert_default();
         record.remembered_since = record.remembered_since.max(lost_before);

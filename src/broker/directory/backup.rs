@@ -14,8 +14,8 @@ use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
     FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
-    RECOVERED_ENDS, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP,
-    is_backup_export, parse_partition_dir, topic_name_from_file_name,
+    RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics,
+    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -23,11 +23,12 @@ use crate::types::{ReadMode, TopicPartition};
 /// The files of the data directory that a backup has too, if they exist. Without the jumps of the clock that `wall-clock`
 /// records, a broker that opens the backup could expire data too early. Without Kafka's file, `verify` would take the gaps
 /// of Kafka's compaction for missing segments.
-const COPIED_FILES: [&str; 6] = [
+const COPIED_FILES: [&str; 7] = [
     KAFKA_CLEANER_CHECKPOINT,
     META_PROPERTIES,
     RECOVERED_ENDS,
     WALL_CLOCK_FILE,
+    RECOVERED_ENDS_COPY,
     DROPPED_JOBS_FILE,
     crate::log::LOSSES_FILE,
 ];

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::partition::PartitionRepair;
-use super::topic_file::{rebuild_topic_file, report_missing_partitions};
+use super::topic_file::{give_up_missing_topic, rebuild_topic_file, report_missing_partitions};
 use crate::check::locked_directory::LockedDirectory;
 use crate::clock::{Clock, SystemClock};
 use crate::error::{Error, ErrorKind, Result};
@@ -15,8 +15,8 @@ use crate::log::{JournalDirectory, OnMissingFiles};
 use crate::sync::Arc;
 use crate::sys::{Disk, RUNNING_MARKER_FILE, RealDisk, SyncPoint};
 use crate::topic::{
-    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, RESTORES_FILE, TOPIC_FILE_EXTENSION, TopicFile, is_restores_file_valid,
-    parse_partition_dir, read_text, topic_name_from_file_name,
+    CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, ExpectedTopic, RESTORES_FILE, TOPIC_FILE_EXTENSION, TopicFile,
+    is_restores_file_valid, parse_partition_dir, read_text, topic_name_from_file_name,
 };
 use crate::types::{Offset, TopicPartition};
 
@@ -224,6 +224,9 @@ fn repair_with_disk(path: &Path, disk: Arc<dyn Disk>, options: &RepairOptions) -
             rebuild_topic_file(&mut context, topic, &partitions)?;
             report_missing_partitions(&mut context, topic, &partitions, &deferred);
         }
+    }
+    for missing in ExpectedTopic::missing_from(&directory.entries) {
+        give_up_missing_topic(&mut context, missing)?;
     }
     for name in partitions.into_iter().filter(|name| !deferred.contains(name)) {
         PartitionRepair::new(&mut context, name).run()?;

@@ -1,4 +1,4 @@
-//! Rebuilding of a corrupt topic file.
+//! The repair of topics whose files are corrupt or missing.
 
 use std::path::Path;
 
@@ -9,8 +9,8 @@ use crate::check::locked_directory::{LockedDirectory, read_file};
 use crate::error::{Error, Result};
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
-    MAX_PARTITIONS, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION, TopicFile, TopicState, id_in_partition_metadata,
-    imported_topic_config, infer_partition_count, read_text, read_topic_file_copy,
+    ExpectedTopic, MAX_PARTITIONS, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION, TopicFile, TopicState,
+    id_in_partition_metadata, imported_topic_config, infer_partition_count, read_text, read_topic_file_copy,
 };
 use crate::types::TopicPartition;
 
@@ -102,6 +102,20 @@ pub(super) fn report_missing_partitions(
             context.record_unrepaired(Some(&name), &path.join(name.to_string()), what);
         }
     }
+}
+
+/// Lets the directory continue without an internal topic whose files are all missing, if the options accept the loss.
+pub(super) fn give_up_missing_topic(context: &mut RepairContext<'_>, topic: ExpectedTopic) -> Result<()> {
+    let LockedDirectory { path, disk, .. } = context.directory;
+    let marker = path.join(topic.marker);
+    if !context.options.accept_loss {
+        context.record_unrepaired(None, &marker, topic.describe_absence());
+    } else if context.begin_step(None, &marker, format!("the missing topic {} is given up", topic.name))? {
+        context.before_dropping_records(&TopicPartition::new(topic.name, 0), 0)?;
+        let removed = disk.remove_file(&marker).and_then(|()| disk.sync_dir(path, SyncPoint::RepairName));
+        removed.map_err(|error| Error::io("remove", &marker, error))?;
+    }
+    Ok(())
 }
 
 fn write_topic_file(directory: &LockedDirectory, path: &Path, file: &TopicFile) -> Result<()> {

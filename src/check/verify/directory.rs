@@ -12,12 +12,12 @@ use crate::log::{JournalDirectory, LOSSES_FILE, OnMissingFiles, PossibleLoss};
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskEntry, RUNNING_MARKER_FILE, RealDisk, is_disk_reserve_file};
 use crate::topic::{
-    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, KAFKA_CLEANER_CHECKPOINT, LOCK,
-    LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP, PRODUCER_IDS,
-    PRODUCER_IDS_TEMP, RECOVERED_ENDS, RESTORES_FILE, RecoveredEnds, SOCKET, TEMP_FILE_NAME, TOPIC_FILE_EXTENSION,
-    TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, is_internal, is_kafka_internal_topic,
-    is_meta_properties, is_partially_created_partition_dir, is_restores_file_valid, parse_partition_dir, read_text,
-    read_topic_file_copy, topic_name_from_file_name,
+    BACKUP_MARKER, CLEAN_SHUTDOWN, CORRUPT_RESTORES_MESSAGE, DROPPED_JOBS_FILE, ExpectedTopic,
+    KAFKA_CLEANER_CHECKPOINT, LOCK, LOST_JOURNAL_MESSAGE, META_PROPERTIES, METRICS, METRICS_TEMP, ON_DEMAND_TOPIC_TEMP,
+    PRODUCER_IDS, PRODUCER_IDS_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, RecoveredEnds, SOCKET,
+    TEMP_FILE_NAME, TOPIC_FILE_EXTENSION, TopicFile, TopicState, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export,
+    is_internal, is_kafka_internal_topic, is_meta_properties, is_partially_created_partition_dir,
+    is_restores_file_valid, parse_partition_dir, read_text, read_topic_file_copy, topic_name_from_file_name,
 };
 use crate::types::TopicPartition;
 
@@ -123,7 +123,7 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_directory_entries(&mut self) {
-        const KNOWN_FILE_NAMES: [&str; 11] = [
+        const KNOWN_FILE_NAMES: [&str; 12] = [
             LOCK,
             METRICS,
             META_PROPERTIES,
@@ -135,6 +135,7 @@ impl<'a> DirectoryCheck<'a> {
             LOSSES_FILE,
             DROPPED_JOBS_FILE,
             RECOVERED_ENDS,
+            RECOVERED_ENDS_COPY,
         ];
         for DiskEntry { name, is_dir, .. } in self.entries {
             if *is_dir
@@ -152,8 +153,15 @@ impl<'a> DirectoryCheck<'a> {
             if [PRODUCER_IDS, WALL_CLOCK_FILE].contains(&name.as_str()) {
                 self.read_text(name); // a broker can do without their content, but must be able to read them
             }
-            if name == RECOVERED_ENDS && !RecoveredEnds::is_file_valid(&**self.disk, &self.path.join(name)) {
-                self.report(Severity::Error, name, RecoveredEnds::DAMAGE_MESSAGE);
+            let (ends, is_valid) = ([RECOVERED_ENDS, RECOVERED_ENDS_COPY], |name: &str| {
+                RecoveredEnds::is_file_valid(&**self.disk, &self.path.join(name))
+            });
+            if ends.contains(&name.as_str()) && !is_valid(name) {
+                if ends.into_iter().any(is_valid) {
+                    self.report(Severity::Warning, name, "the file is damaged; the next open uses its other copy");
+                } else {
+                    self.report(Severity::Error, name, RecoveredEnds::DAMAGE_MESSAGE);
+                }
             }
             if JournalDirectory::is_quarantined_name(name) {
                 let what = "this journal could not be replayed completely, so acknowledged records may have been lost; \
@@ -167,6 +175,7 @@ impl<'a> DirectoryCheck<'a> {
                     continue;
                 }
                 BACKUP_MARKER => continue,
+                marker if ExpectedTopic::ALL.iter().any(|topic| topic.marker == marker) => continue,
                 export if is_backup_export(export) => "a backup for another process; the next open removes it",
                 TEMP_FILE_NAME | PRODUCER_IDS_TEMP | ON_DEMAND_TOPIC_TEMP | WALL_CLOCK_TEMP | METRICS_TEMP => {
                     "a temporary file left by an interrupted write"
@@ -249,6 +258,13 @@ impl<'a> DirectoryCheck<'a> {
     }
 
     fn check_topics(&mut self) {
+        for missing in ExpectedTopic::missing_from(self.entries) {
+            self.report(
+                Severity::Error,
+                &format!("{}{TOPIC_FILE_EXTENSION}", missing.name),
+                missing.describe_absence(),
+            );
+        }
         let mut partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| entry.is_dir) {
             if let Some((topic, number)) = parse_partition_dir(&entry.name) {

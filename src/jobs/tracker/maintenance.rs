@@ -32,6 +32,11 @@ impl Tracker {
     /// Restores what is kept in memory only. The broker calls it once when it opens.
     pub(in crate::jobs) fn recover(&self) -> Result<()> {
         self.delete_outcomes_of_lost_records()?;
+        for (_, partition) in self.opened_partitions(&mut None)? {
+            if self.context.lost.is_unrecorded_reset(&partition)? {
+                self.on_jobs_lost();
+            }
+        }
         if let Err(error) = self.ensure_index_if(false) {
             tracing::warn!(
                 queue = &**self.name(),

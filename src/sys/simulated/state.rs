@@ -1,6 +1,7 @@
 //! The simulated page cache: the files and names that the process sees, and the log of all changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -17,7 +18,6 @@ use crate::types::Timestamp;
 pub(super) const ROOT: Inode = 0;
 
 /// The whole state of a simulated disk, guarded by one mutex.
-#[derive(Debug)]
 pub(super) struct DiskState {
     /// An id that is unique among the simulated disks of this process.
     pub(super) id: u64,
@@ -49,6 +49,16 @@ pub(super) struct DiskState {
     /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
     used_bytes: u64,
+}
+
+/// Omits the history and the content, which every open file would otherwise print again.
+impl fmt::Debug for DiskState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiskState")
+            .field("operations", &self.operations.len())
+            .field("faults", &self.faults)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The in-memory state of a simulated file or directory.

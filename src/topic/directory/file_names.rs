@@ -24,6 +24,7 @@ pub(crate) const WALL_CLOCK_FILE: &str = "wall-clock";
 pub(crate) const WALL_CLOCK_TEMP: &str = "wall-clock.tmp";
 /// The file with the log ends to which unavailable groups must still be lowered after a crash.
 pub(crate) const RECOVERED_ENDS: &str = "thalweg.recovered-ends";
+pub(crate) const RECOVERED_ENDS_COPY: &str = "thalweg.recovered-ends.copy";
 /// The file with the metrics of the running broker, if that is enabled.
 pub(crate) const METRICS: &str = "thalweg.prom";
 /// The temporary file for replacing [`METRICS`].

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use uuid::Uuid;
 
+use super::expected_topics::ExpectedTopic;
 use super::file_names::{PARTITION_METADATA_FILE, topic_name_from_file_name};
 use super::import::partition_directories;
 use super::journal_replay::JournalReplay;
@@ -94,6 +95,18 @@ impl<'a> TopicLoader<'a> {
         for (name, existing) in directories {
             let opened = loader.open_without_topic_file(name, &existing);
             loader.record_result(name, opened);
+        }
+        for missing in ExpectedTopic::missing_from(&entries) {
+            loader.record_result(missing.name, Err(missing.absence_error(&layout.dir)));
+        }
+        // After a crash, the name of a new topic file may not be durable yet.
+        for expected in ExpectedTopic::ALL {
+            if loader.topics.get(expected.name).is_some()
+                && !expected.is_marked_in(&entries)
+                && loader.previous_exit == LastShutdown::Close
+            {
+                expected.mark(layout);
+            }
         }
         loader.report_possible_losses();
         Ok(loader)

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`file_names`], [`topic_file`], [`topic_file_copy`], [`small_file`] | names and formats |
 //! | [`layout`], [`new_partitions`] | the file operations of topic changes |
-//! | [`lock`], [`load`], [`report`] | opening a directory |
+//! | [`lock`], [`load`], [`expected_topics`], [`report`] | opening a directory |
 //! | [`journal_replay`], [`journaled_ends`] | the journal of an earlier process |
 //! | [`import`], [`kafka_checkpoints`] | logs without a topic file, such as Kafka's |
 //! | [`read_only`], [`backup`] | reading and copying a directory that is in use |
@@ -23,6 +23,7 @@
 //! [`load`] rolls back the creation, schedules the rest of the deletion, and removes those directories.
 
 pub(super) mod backup;
+pub(super) mod expected_topics;
 pub(super) mod file_names;
 pub(super) mod import;
 pub(super) mod journal_replay;

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use uuid::Uuid;
 
+use super::expected_topics::ExpectedTopic;
 use super::file_names::topic_name_from_file_name;
 use super::import::partition_directories;
 use super::kafka_checkpoints::KafkaCheckpoints;
@@ -82,6 +83,9 @@ impl DirectoryLayout {
         }
         let existing = || {
             let entries = self.disk.list(&self.dir).map_err(|error| Error::io("list", &self.dir, error))?;
+            if let Some(missing) = ExpectedTopic::missing_from(&entries).find(|missing| missing.name == name) {
+                return Err(missing.absence_error(&self.dir));
+            }
             Ok(partition_directories(&entries).remove(name).unwrap_or_default())
         };
         self.look_up_topic(name, existing)?.ok_or_else(unknown)

@@ -14,6 +14,7 @@ use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::sync::Arc;
 use crate::topic::administration::check_partition_count;
+use crate::topic::directory::expected_topics::ExpectedTopic;
 use crate::topic::directory::import::is_partition_created_before_topic_file;
 use crate::topic::directory::topic_file::{TopicFile, TopicState};
 use crate::topic::partition::Partition;
@@ -74,6 +75,9 @@ impl Topics {
                 self.create_partition_and_update_topic_file(topic.partition(first)?, file)?;
             }
             None => self.layout.write_on_demand_topic_file(name, &file)?,
+        }
+        if let Some(expected) = ExpectedTopic::named(name) {
+            expected.mark(&self.layout);
         }
         self.update_topic_map(name, Some(&topic));
         drop(creation_guard);

@@ -9,16 +9,17 @@
 //! crc32=68298bb9
 //! ```
 //!
-//! A line names a state partition, a partition, and the end of its log. The file exists only while it has such a line.
+//! A line names a state partition, a partition, and the end of its log. The file and its copy exist only while they have such a line.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::io;
 use std::path::Path;
 
 use crate::error::{Error, Result};
 use crate::log::{DamagedFile, LossRecorder};
 use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
-use crate::topic::{Availability, RECOVERED_ENDS, RecoveryReport, Topics, is_internal};
+use crate::topic::{Availability, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RecoveryReport, Topics, is_internal};
 use crate::types::{Durability, Offset, TopicPartition};
 
 /// The partition number that stands for all partitions of a topic whose topic file is unreadable.
@@ -65,24 +66,12 @@ impl RecoveredEnds {
                 }
             }
         }
+        let stored = match [read(topics, RECOVERED_ENDS)?, read(topics, RECOVERED_ENDS_COPY)?] {
+            [StoredFile::Valid(ends), _] | [_, StoredFile::Valid(ends)] => Some(ends),
+            [StoredFile::Absent, StoredFile::Absent] => Some(BTreeMap::new()),
+            _ => None,
+        };
         let path = topics.layout.dir.join(RECOVERED_ENDS);
-        let exists = || {
-            topics
-                .layout
-                .disk
-                .names(&topics.layout.dir)
-                .is_ok_and(|names| names.iter().any(|name| name == RECOVERED_ENDS))
-        };
-        let stored = match read_start(&*topics.layout.disk, &path, FILE_BYTES_MAX)
-            .map_err(|error| Error::io("read", &path, error))
-        {
-            Ok(content) => parse(&String::from_utf8_lossy(&content)),
-            Err(error) if error.is_not_found() => Some(BTreeMap::new()),
-            Err(error) if error.is_retriable() => return Err(error),
-            // A file that was never written is not damaged, even if looking for it has failed.
-            Err(error) if !exists() => return Err(error),
-            Err(_) => None,
-        };
         let damage = stored.is_none().then(|| DamagedFile::new(path, Self::DAMAGE_MESSAGE));
         Ok((RecoveredEnds { current, is_file_damaged: stored.is_none(), stored: stored.unwrap_or_default() }, damage))
     }
@@ -140,6 +129,25 @@ impl RecoveredEnds {
     }
 }
 
+enum StoredFile {
+    Absent,
+    Valid(EndsByStatePartition),
+    Damaged,
+}
+
+fn read(topics: &Topics, name: &str) -> Result<StoredFile> {
+    let (disk, dir) = (&*topics.layout.disk, &topics.layout.dir);
+    let path = dir.join(name);
+    match read_start(disk, &path, FILE_BYTES_MAX).map_err(|error| Error::io("read", &path, error)) {
+        Ok(content) => Ok(parse(&String::from_utf8_lossy(&content)).map_or(StoredFile::Damaged, StoredFile::Valid)),
+        Err(error) if error.is_not_found() => Ok(StoredFile::Absent),
+        Err(error) if error.is_retriable() => Err(error),
+        // A file that was never written is not damaged, even if looking for it has failed.
+        Err(error) if !disk.names(dir).is_ok_and(|names| names.iter().any(|found| found == name)) => Err(error),
+        Err(_) => Ok(StoredFile::Damaged),
+    }
+}
+
 fn record_damage(topics: &Topics, report: &mut RecoveryReport) -> Result<()> {
     let (disk, dir, now) = (&*topics.layout.disk, &*topics.layout.dir, topics.layout.clock.now());
     let losses = LossRecorder { disk, dir, reserve: topics.disk_space_reserve(), now };
@@ -168,8 +176,13 @@ fn add_lowest<'a>(
 fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
     let (disk, dir) = (&*topics.layout.disk, &topics.layout.dir);
     let (path, point) = (dir.join(RECOVERED_ENDS), SyncPoint::RecoveredEnds);
+    let paths = [&path, &dir.join(RECOVERED_ENDS_COPY)];
     if kept.is_empty() {
-        let removed = disk.remove_file(&path).and_then(|()| disk.sync_dir(dir, point));
+        let remove = |path| {
+            disk.remove_file(path)
+                .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        };
+        let removed = paths.iter().try_for_each(|path| remove(path)).and_then(|()| disk.sync_dir(dir, point));
         return removed.map_err(|error| Error::io("remove", &path, error));
     }
     let mut text = String::new();
@@ -182,7 +195,7 @@ fn store(topics: &Topics, kept: &EndsByStatePartition) -> Result<()> {
     }
     text += &format!("crc32={:08x}\n", crc32fast::hash(text.as_bytes()));
     let _admin = topics.lock_admin()?; // it protects the temporary file
-    let write = || write_atomically(disk, &path, text.as_bytes(), [point; 2]);
+    let write = || paths.iter().try_for_each(|path| write_atomically(disk, path, text.as_bytes(), [point; 2]));
     topics.disk_space_reserve().retry_io_releasing_space(write).map_err(|error| Error::io("write", &path, error))
 }
 

@@ -311,7 +311,7 @@ fn repeated_topic_deletion_durably_drops_the_scheduled_records() {
 
 #[test]
 fn repair_of_lost_state_restarts_the_queue_and_reports_no_lost_job_as_done() {
-    for item in [STORE, SLOT, "q-0"] {
+    for (item, is_earlier_release) in [STORE, SLOT, "q-0"].into_iter().flat_map(|item| [(item, false), (item, true)]) {
         let w = World::new();
         let dead = w.push("dead");
         w.take().reject("no").wait().unwrap();
@@ -321,6 +321,9 @@ fn repair_of_lost_state_restarts_the_queue_and_reports_no_lost_job_as_done() {
         fs::remove_dir_all(dir.data().join(item)).unwrap();
         fs::create_dir(dir.data().join(item)).unwrap();
         admin::repair(dir.data(), &RepairOptions::new().accept_loss(true)).unwrap();
+        if is_earlier_release {
+            fs::remove_file(dir.data().join("thalweg.dropped-jobs")).unwrap();
+        }
         let lost = if item == STORE { dead } else { delayed };
         for time in [2 * MINUTE, HOUR] {
             assert_ne!(dir.stored_status(lost).unwrap(), DONE, "{item}");
@@ -471,4 +474,30 @@ fn corrupt_last_job_fails_verify_even_after_a_power_cut() {
     assert!(thalweg::verify(dir.data()).unwrap().worst() < Some(thalweg::Severity::Error));
     overwrite(&dir.data().join("q-0").join(SEGMENT), 70, b"?");
     assert_eq!(thalweg::verify(dir.data()).unwrap().worst(), Some(thalweg::Severity::Error));
+}
+
+#[test]
+fn internal_topic_whose_files_are_all_missing_is_an_error_until_the_loss_is_accepted() {
+    for (topic, partition) in [("__thalweg_jobs", STORE), ("__schedule", SLOT)] {
+        let w = World::new();
+        let dead = w.push("dead");
+        w.take().reject("no").wait().unwrap();
+        let delayed = w.q.job("delayed").delay(10 * MINUTE).push().wait().unwrap().id;
+        w.advance(SECOND);
+        let (dir, lost) = (Directory::of(w), if partition == STORE { dead } else { delayed });
+        fs::remove_dir_all(dir.data().join(partition)).unwrap();
+        fs::remove_file(dir.data().join(format!("{topic}.topic"))).unwrap();
+
+        assert_eq!(thalweg::verify(dir.data()).unwrap().worst(), Some(thalweg::Severity::Error));
+        assert_fails_with(dir.stored_status(lost), topic);
+        dir.with_queue(MINUTE, |q| assert_fails_with(q.status(lost), topic));
+        assert_eq!(admin::repair(dir.data(), &RepairOptions::new()).unwrap().left.len(), 1);
+
+        admin::repair(dir.data(), &RepairOptions::new().accept_loss(true)).unwrap();
+        dir.with_broker(2 * MINUTE, |broker, disk| {
+            let q = broker.queue("q").unwrap();
+            disk.clock().advance(HOUR);
+            assert_eq!(q.status(lost).unwrap(), JobStatus::Unknown, "{topic}");
+        });
+    }
 }

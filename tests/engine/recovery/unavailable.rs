@@ -289,3 +289,18 @@ fn metrics_name_what_is_unavailable_instead_of_reporting_no_lag() {
         }
     }
 }
+
+#[test]
+fn progress_is_lowered_even_if_one_copy_of_the_log_ends_is_missing_or_empty() {
+    for name in ["thalweg.recovered-ends", "thalweg.recovered-ends.copy"] {
+        for is_missing in [false, true] {
+            let store = store_with_lost_records();
+            let outage = OUTAGES[0](&store, OFFSETS);
+            send_each(&open(&store).0, ["new"; 4]);
+            drop(outage);
+            let path = store.dir.path().join(name);
+            if is_missing { fs::remove_file(path) } else { fs::write(path, "") }.unwrap();
+            assert_eq!(progress(&open(&store).0), (0, 0), "{name}");
+        }
+    }
+}
