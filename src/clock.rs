@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+#[cfg(feature = "_scheduler")]
+use crate::scheduler;
 use crate::types::Timestamp;
 
 /// The engine's source of time, which tests can replace. Layers below the broker receive the time as an argument.
@@ -37,18 +39,17 @@ pub(crate) trait Clock: fmt::Debug + Send + Sync {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopwatch(Instant);
 
-#[expect(clippy::disallowed_methods, reason = "only measures real device latency, which tests do not control")]
 impl Stopwatch {
     pub(crate) fn start() -> Self {
-        Stopwatch(Instant::now())
+        Stopwatch(SystemClock.instant())
     }
 
     pub(crate) fn elapsed(self) -> Duration {
-        self.0.elapsed()
+        SystemClock.instant() - self.0
     }
 }
 
-/// The system's clocks.
+/// The system's clocks, or the virtual ones on a simulated thread.
 #[derive(Debug)]
 pub(crate) struct SystemClock;
 
@@ -59,14 +60,26 @@ impl Clock for SystemClock {
     }
 
     fn since_epoch(&self) -> Duration {
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return scheduler::wall_clock();
+        }
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
     }
 
     fn is_system_clock(&self) -> bool {
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return false;
+        }
         true
     }
 
     fn instant(&self) -> Instant {
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return scheduler::now();
+        }
         Instant::now()
     }
 
@@ -78,6 +91,10 @@ impl Clock for SystemClock {
         const CLOCK: ClockId = ClockId::Boottime;
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
         const CLOCK: ClockId = ClockId::Monotonic;
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return scheduler::elapsed();
+        }
         let time = clock_gettime(CLOCK);
         Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
     }
@@ -87,6 +104,10 @@ impl Clock for SystemClock {
     #[cfg(any(not(unix), thalweg_portable))]
     fn uptime(&self) -> Duration {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return scheduler::elapsed();
+        }
         START.get_or_init(Instant::now).elapsed()
     }
 
@@ -97,6 +118,10 @@ impl Clock for SystemClock {
 
     #[cfg(all(unix, not(thalweg_portable)))]
     fn boot_id(&self) -> Option<String> {
+        #[cfg(feature = "_scheduler")]
+        if scheduler::is_active() {
+            return Some("simulated".to_owned());
+        }
         let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?; // exists only on Linux
         Some(id.trim().to_owned())
     }

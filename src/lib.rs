@@ -92,6 +92,7 @@ mod broker;
 mod check;
 mod client;
 mod clock;
+mod collections;
 pub mod config;
 pub mod consumer;
 mod error;
@@ -109,8 +110,12 @@ pub mod manual;
 mod primitive;
 pub mod producer;
 pub mod queue;
+mod random;
 mod record;
 mod schedule;
+#[cfg(feature = "_scheduler")]
+#[doc(hidden)]
+pub mod scheduler;
 #[cfg(test)]
 mod search_size;
 mod segment;

@@ -48,6 +48,8 @@ impl Broker {
     pub fn open_with(directory: impl AsRef<Path>, config: BrokerConfig) -> Result<Self> {
         config.check()?;
         let (path, is_listening) = (absolute_path(directory.as_ref())?, config.get_local_socket_enable());
+        #[cfg(feature = "_scheduler")]
+        let is_listening = is_listening && !crate::scheduler::is_active(); // the listener waits in the kernel
         let disk = RealDisk::with_read_mode(config.get_read_mode()).with_barrier(config.get_sync_barrier());
         let broker =
             Broker::open_configured(&path, Arc::new(disk), Arc::new(SystemClock), config, BackgroundMode::Threads)?;

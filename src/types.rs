@@ -4,9 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 
 mod consumed_record;
+#[cfg(feature = "simulation")]
+mod seeded_random;
 mod zeros;
 
 pub use consumed_record::{ConsumedRecord, RecordPart};
+#[cfg(feature = "simulation")]
+pub(crate) use seeded_random::SeededRandom;
 pub(crate) use zeros::resize_with_zeros;
 
 /// The position of a record in its partition. Offsets are assigned from 0, without gaps, when records are appended.

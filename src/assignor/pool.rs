@@ -1,12 +1,11 @@
 //! The input of an assignor, with partitions and members mapped to dense indexes.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use foldhash::fast::RandomState;
-
 use crate::client::MemberSubscription;
+use crate::collections::{FastState, HashMap};
 use crate::sync::Arc;
 use crate::types::TopicPartition;
 
@@ -19,7 +18,7 @@ pub(super) struct IndexedAssignmentInput<'p> {
     /// Each member's subscription, paired with its position in the list that was passed to the assignor.
     members: Vec<(usize, &'p MemberSubscription)>,
     topics: Vec<SubscribedTopic<'p>>,
-    topic_index_by_name: HashMap<&'p str, usize, RandomState>,
+    topic_index_by_name: HashMap<&'p str, usize, FastState>,
 }
 
 /// A topic that exists and has subscribers.
@@ -50,7 +49,7 @@ impl<'p> IndexedAssignmentInput<'p> {
     ) -> Self {
         let mut members: Vec<_> = members.iter().enumerate().collect();
         members.sort_by(|(_, one), (_, other)| order(one, other));
-        let mut subscribers: HashMap<&str, Vec<usize>, RandomState> = HashMap::default();
+        let mut subscribers: HashMap<&str, Vec<usize>, FastState> = HashMap::default();
         for (member, (_, subscription)) in members.iter().enumerate() {
             for topic in &subscription.topics {
                 let subscribers = subscribers.entry(topic).or_default();

@@ -1,8 +1,7 @@
 //! The schemas of a directory that another process has open.
 
-use std::collections::HashMap;
-
 use super::engine::Engine;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, calls};
 use crate::serialization::{Allow, DeserializerError, Schemas, SerializerError};

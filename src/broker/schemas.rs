@@ -3,11 +3,10 @@
 //! Each record of [`SCHEMAS_TOPIC`] has a schema id as its key, encoded as in the records that refer to it, and the
 //! schema's text as its value. A schema is durable before the first record that refers to it is written.
 
-use std::collections::HashMap;
-
 use super::broker::Broker;
 use super::engine::Engine;
 use super::read_only::ReadOnlyBroker;
+use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::record::{BatchBuilder, Compression, Record};

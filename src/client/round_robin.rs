@@ -1,8 +1,7 @@
 //! The round-robin partitioner.
 
-use std::collections::HashMap;
-
 use super::{Partitioner, ProducerRecord};
+use crate::collections::HashMap;
 use crate::sync::{AtomicU32, Ordering, RwLock};
 
 /// Kafka's `RoundRobinPartitioner`: cycles through the partitions of each topic, ignoring keys.
@@ -82,6 +81,6 @@ mod tests {
                 });
             }
         });
-        assert_eq!(counts.map(AtomicU32::into_inner), [1000; 4]);
+        assert_eq!(counts.map(|count| count.load(Ordering::Relaxed)), [1000; 4]);
     }
 }

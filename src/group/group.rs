@@ -1,6 +1,5 @@
 //! One group of any type: its membership, its committed offsets, and their expiry.
 
-use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use super::modern::{ConsumerGroupState, ConsumerProtocolConfig, ConsumerProtocol
 use super::protocol::Subscription;
 use super::record::{CommittedOffset, CoordinatorRecord, TopicIdPartition};
 use crate::client::OffsetAndMetadata;
+use crate::collections::{HashMap, HashSet};
 use crate::sync::Arc;
 use crate::types::{Offset, Timestamp, TopicPartition};
 
@@ -215,14 +215,14 @@ impl Group {
     /// the group is rebalancing or its subscriptions cannot be decoded.
     pub(super) fn topics_in_use(&self) -> Option<HashSet<String>> {
         let group = match &self.kind {
-            GroupKind::Simple | GroupKind::Share(_) => return Some(HashSet::new()),
+            GroupKind::Simple | GroupKind::Share(_) => return Some(HashSet::default()),
             GroupKind::Classic(group) => group,
             GroupKind::Modern(group) => return Some(group.topics().into_iter().map(str::to_owned).collect()),
         };
         match group.state() {
-            ClassicState::Empty => Some(HashSet::new()),
+            ClassicState::Empty => Some(HashSet::default()),
             ClassicState::Stable if group.protocol_type() == PROTOCOL_TYPE => {
-                let mut topics = HashSet::new();
+                let mut topics = HashSet::default();
                 for subscription in group.subscriptions() {
                     topics
                         .extend(Subscription::decode(subscription).ok()?.topics.iter().map(|topic| topic.to_string()));

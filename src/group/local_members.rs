@@ -1,9 +1,10 @@
 //! The registry of in-process members, and the schedule of their heartbeat checks.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::member::{MAX_HEARTBEAT_EARLINESS, MemberSharedWithCoordinator};
+use crate::collections::HashMap;
 use crate::sync::{Arc, Weak};
 
 /// The group members that run in this process, indexed by member id and by the time at which their next heartbeat or
@@ -13,10 +14,11 @@ pub(super) struct InProcessMembers {
     by_member: HashMap<String, Weak<MemberSharedWithCoordinator>>,
     /// The size of `by_member` at which the entries of dropped members are pruned.
     prune_threshold_len: usize,
-    /// The members, ordered by the time at which their next heartbeat or poll timeout is due. The `usize` is the
-    /// address of the member's shared state, which makes the key unique. Each member has at most one entry, and its
-    /// `next_liveness_check` field holds the same time.
+    /// The members, ordered by the time at which their next heartbeat or poll timeout is due. The `usize` is a
+    /// sequence number, which makes the key unique. Each member has at most one entry, and its
+    /// `next_liveness_check` field holds its key.
     scheduled_liveness_checks: BTreeMap<(Instant, usize), Weak<MemberSharedWithCoordinator>>,
+    checks_scheduled: usize,
 }
 
 /// Entries of dropped members are not pruned from `InProcessMembers` until it has at least this many entries.
@@ -42,11 +44,12 @@ impl InProcessMembers {
     /// Schedules the member's next heartbeat or poll timeout check for `at`, replacing the one that was scheduled
     /// before.
     pub(super) fn schedule_liveness_check(&mut self, link: &Arc<MemberSharedWithCoordinator>, at: Instant) {
-        let address = Arc::as_ptr(link).addr();
-        if let Some(former) = link.next_liveness_check.lock().replace(at) {
-            self.scheduled_liveness_checks.remove(&(former, address));
+        self.checks_scheduled += 1;
+        let key = (at, self.checks_scheduled);
+        if let Some(former) = link.next_liveness_check.lock().replace(key) {
+            self.scheduled_liveness_checks.remove(&former);
         }
-        self.scheduled_liveness_checks.insert((at, address), Arc::downgrade(link));
+        self.scheduled_liveness_checks.insert(key, Arc::downgrade(link));
     }
 
     /// Unschedules and returns the members whose heartbeat or poll timeout is due at `now`. If there are any, the

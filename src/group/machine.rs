@@ -5,7 +5,7 @@
 //! [`on_record_written`](GroupStateMachine::on_record_written). Live operation and replay after a restart therefore
 //! share one code path. Timers and the progress of a classic rebalance change in memory only.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,7 @@ use crate::assignor::server_assignor;
 use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client::PartitionAssignor;
+use crate::collections::{HashMap, HashSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind};
 use crate::primitive::STRING_LEN_MAX;

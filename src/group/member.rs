@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use uuid::Uuid;
-
 use super::coordinator::GroupCoordinator;
 use super::event::{
     ConsumerHeartbeat, GroupError, GroupResponse, JoinGroup, JoinGroupResponse, MemberIdentity, Protocol, SyncGroup,
 };
 use super::record::TopicIdPartition;
 use crate::client::OffsetAndMetadata;
+use crate::random::random_uuid;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::topic::{Partition, PendingWrite};
 use crate::types::TopicPartition;
@@ -59,7 +58,7 @@ pub(super) struct MemberSharedWithCoordinator {
     has_group_change_notification: AtomicBool,
     /// When the member's next heartbeat or poll timeout is due. This mirrors the member's entry in `InProcessMembers`,
     /// and is changed only while that registry is locked.
-    pub(super) next_liveness_check: Mutex<Option<Instant>>,
+    pub(super) next_liveness_check: Mutex<Option<(Instant, usize)>>,
     state: Mutex<MemberLivenessState>,
 }
 
@@ -416,7 +415,7 @@ impl InProcessMember {
 
 /// Generates a member id as Kafka's coordinator does: the instance id or client id, followed by a random UUID.
 fn fresh_member_id(settings: &MemberSettings) -> String {
-    format!("{}-{}", settings.instance_id.as_deref().unwrap_or(&settings.client_id), Uuid::new_v4())
+    format!("{}-{}", settings.instance_id.as_deref().unwrap_or(&settings.client_id), random_uuid())
 }
 
 impl Drop for InProcessMember {

@@ -1,10 +1,11 @@
 //! The coordinator's access to `__consumer_offsets`: locating a group's partition, appending records, and replay.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use super::pending_offsets::PendingTxnOffsets;
 use super::record::CoordinatorRecord;
 use crate::clock::Clock;
+use crate::collections::HashSet;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{AppendInfo, FetchBudget, Fetched};

@@ -4,9 +4,8 @@
 //! aborted transactions. The order in which the transactions commit does not matter. Replay and compaction follow the
 //! same rule.
 
-use std::collections::HashMap;
-
 use super::record::CoordinatorRecord;
+use crate::collections::HashMap;
 use crate::record::ProducerIdAndEpoch;
 use crate::types::TopicPartition;
 

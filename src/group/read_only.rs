@@ -1,7 +1,6 @@
 //! Read-only access to the groups of a directory that another process has open, by replaying `__consumer_offsets`.
 
 use std::cell::LazyCell;
-use std::collections::HashMap;
 
 use super::coordinator::administration::{
     SHARE_PROTOCOL_TYPE, describe, fill_log_start_and_end_offsets, group_not_found, listing,
@@ -12,6 +11,7 @@ use super::group::GroupKind;
 use super::machine::GroupStateMachine;
 use super::offsets_log::replay;
 use super::record::TopicWithShareState;
+use crate::collections::HashMap;
 use crate::config::BrokerConfig;
 use crate::error::{ErrorKind, Result};
 use crate::sync::Arc;
@@ -84,7 +84,7 @@ impl<'p> GroupsSnapshot<'p> {
     /// Describes all groups except share groups. Each partition is opened once, however many groups read it.
     pub(crate) fn describe_all(&self) -> Vec<GroupDescription> {
         let names = LazyCell::new(|| self.layout.topic_names_by_id().unwrap_or_default());
-        let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::new();
+        let mut opened: HashMap<TopicPartition, Result<Arc<Partition>>> = HashMap::default();
         let listed = self.list().into_iter().filter(|listing| listing.protocol_type != SHARE_PROTOCOL_TYPE);
         let described = listed.filter_map(|listing| {
             let mut group = describe(&listing.group, self.machine.group(&listing.group)?, &names);

@@ -1,6 +1,6 @@
 //! An index from topics to the groups that use them.
 
-use std::collections::HashMap;
+use crate::collections::HashMap;
 
 /// A reference count for each topic and group, such as the number of partitions with a committed offset. It avoids
 /// scanning all groups when a topic is created or deleted.

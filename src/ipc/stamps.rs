@@ -1,7 +1,6 @@
 //! The source of the stamps by which the owner recognizes repeated appends.
 
-use std::collections::HashMap;
-
+use crate::collections::HashMap;
 use crate::error::Result;
 use crate::record::BatchStamp;
 use crate::sync::{Arc, Condvar, Mutex};

@@ -1,7 +1,5 @@
 //! The trackers of all queues, and the calls that reach them from share groups and from the schedule.
 
-use std::collections::HashMap;
-
 use uuid::Uuid;
 
 use super::lost::{LostJobs, record_dropped_jobs};
@@ -9,6 +7,7 @@ use super::store::{JobStore, StoredQueue};
 use super::tracker::Tracker;
 use crate::client::ProducerRecord;
 use crate::clock::Clock;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::BatchStamp;
 use crate::record::{Headers, Record};

@@ -1,6 +1,6 @@
 //! The view of a queue that is read from the files of a directory, without a broker.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use uuid::Uuid;
@@ -13,6 +13,7 @@ use super::recurring::{RecurringJob, describe_stored};
 use super::status::JobStatus;
 use super::store::{Loaded, StoredQueue, read_outcome};
 use super::view::{QueueView, read_job_record};
+use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::schedule::{EntryPosition, StoredEntry, read_entry_at, read_skipping_corruption, read_unsent_entries};
 use crate::share::{
@@ -111,7 +112,7 @@ pub(crate) fn read_stored_queues(layout: &DirectoryLayout) -> Result<BTreeMap<St
             errors: BTreeMap::new(),
             unread: UnreadSources { slots: unread_slots.clone(), ..UnreadSources::default() },
             dead_letters,
-            moved: HashMap::new(),
+            moved: HashMap::default(),
             scheduled: BTreeMap::new(),
         };
         for priority in Priority::ALL {

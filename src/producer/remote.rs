@@ -2,7 +2,6 @@
 //!
 //! Partitions are chosen here, with the same partitioners as for a local broker.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -20,6 +19,7 @@ use super::stats::{ProducerCounters, ProducerStats};
 use super::transactions::{TxnOperation, abortable_error, not_transactional_error};
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashMap;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::Client;

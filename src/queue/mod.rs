@@ -13,6 +13,7 @@ mod async_workers;
 mod browser;
 mod builder;
 pub(crate) mod calls;
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "clusters are not simulated")]
 mod cluster;
 mod control;
 mod dead_letters;

@@ -1,6 +1,5 @@
 //! A job queue that needs no knowledge of Kafka.
 
-use std::thread;
 use std::time::Duration;
 
 use super::calls::{CompleteReplacements, CountJobs, DescribeShareGroup, OpenQueue};
@@ -20,7 +19,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, Run, to_owned_properties};
 use crate::producer::{Ack, Producer, ScheduleAck, SentAll};
 use crate::share::{Priority, ShareGroupDescription, ShareMember};
-use crate::sync::Arc;
+use crate::sync::{Arc, thread};
 use crate::topic::check_topic_name;
 use crate::types::{Durability, Timestamp};
 

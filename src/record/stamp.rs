@@ -1,8 +1,7 @@
 //! The identity that a client of the local socket gives to the batch of one request.
 
-use uuid::Uuid;
-
 use crate::error::{Error, Result};
+use crate::random::random_uuid;
 
 /// The lowest producer id of a stamp. Brokers allocate ids upward from 0, and never reach it.
 const FIRST_STAMP_PRODUCER_ID: i64 = 1 << 62;
@@ -20,7 +19,7 @@ pub(crate) struct BatchStamp {
 impl BatchStamp {
     /// Returns the first stamp of a new producer id, which has 62 random bits.
     pub(crate) fn with_random_id() -> Self {
-        let random = Uuid::new_v4().as_u64_pair().1.cast_signed(); // its two highest bits are fixed
+        let random = random_uuid().as_u64_pair().1.cast_signed(); // its two highest bits are fixed
         BatchStamp { producer_id: random & i64::MAX | FIRST_STAMP_PRODUCER_ID, sequence: 0 }
     }
 

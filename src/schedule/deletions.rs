@@ -11,8 +11,9 @@
 //! A partition that is not loaded accepts no entries, so its end is saved as the highest possible offset. The first open that loads
 //! it lowers that to its real end.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use crate::collections::HashMap;
 use crate::group::GroupOffset;
 use crate::types::{Offset, TopicPartition};
 

@@ -1,13 +1,12 @@
 //! The calls through which the jobs layer follows scheduled records, and reads those that are still stored.
 
-use std::collections::HashSet;
-
 use super::entry::{HEADER_PREFIX, ScheduledEntry, cancelled_id, is_original_entry};
 use super::id::ScheduledId;
 use super::overdue::read_skipping_corruption;
 use super::schedule::{Schedule, single_batch_fetch_options};
 use super::slot::hour_of;
 use super::unread::UnreadSlots;
+use crate::collections::HashSet;
 use crate::error::{ErrorKind, Result};
 use crate::record::{Headers, Record};
 use crate::sync::Arc;

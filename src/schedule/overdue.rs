@@ -4,7 +4,7 @@
 //! from a separate scan of the schedule topic. That scan runs only when a count is requested, and resumes where the
 //! previous scan stopped. The timing wheel reports each record that it has processed, which is then subtracted.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
@@ -13,6 +13,7 @@ use super::id::ScheduledId;
 use super::progress::{DueTimeAndOffset, WheelProgress};
 use super::schedule::Schedule;
 use super::slot::{end_of_hour, hour_of, wheel_slot_of_hour};
+use crate::collections::{HashMap, HashSet};
 use crate::error::{ErrorKind, Result};
 use crate::log::Records;
 use crate::record::Record;
@@ -84,9 +85,9 @@ impl OverdueIndex {
     pub(super) fn new(progress: WheelProgress) -> Self {
         OverdueIndex {
             progress,
-            processed_entry_positions: HashSet::new(),
+            processed_entry_positions: HashSet::default(),
             batches_awaiting_visibility: Vec::new(),
-            counts_by_wheel_slot: HashMap::new(),
+            counts_by_wheel_slot: HashMap::default(),
         }
     }
 

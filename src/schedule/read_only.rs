@@ -1,6 +1,6 @@
 //! The unsent records of a directory that another process may have open.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use super::deletions::TopicDeletions;
 use super::entry::{ScheduledEntry, cancelled_id};
@@ -13,6 +13,7 @@ use super::schedule::{single_batch_fetch_options, slot_topic_partition};
 use super::slot::{hour_of, initial_wheel_hour};
 use super::unread::UnreadSlots;
 use super::wheel::PROGRESS_GROUP_ID;
+use crate::collections::HashMap;
 use crate::error::{ErrorKind, Result};
 use crate::group::GroupsSnapshot;
 use crate::record::Record;
@@ -23,7 +24,7 @@ use crate::types::{ConsumedRecord, Offset, TopicPartition};
 /// Counts the overdue records of each topic. A record counts until the process that owns the directory has committed it
 /// as sent.
 pub(crate) fn read_overdue_counts(layout: &DirectoryLayout) -> Result<HashMap<String, OverdueRecordStats>> {
-    let mut counts = HashMap::<String, OverdueRecordStats>::new();
+    let mut counts = HashMap::<String, OverdueRecordStats>::default();
     for_each_unsent(layout, Unsent::Overdue, |scheduled, _, _| {
         counts.entry(scheduled.topic.to_owned()).or_default().add(1, scheduled.id.at());
     })?
@@ -71,7 +72,7 @@ pub(crate) struct EntryPosition {
 pub(crate) fn read_unsent_entries(
     layout: &DirectoryLayout,
 ) -> (HashMap<String, Vec<(ScheduledId, EntryPosition)>>, UnreadSlots) {
-    let mut by_topic = HashMap::<String, Vec<_>>::new();
+    let mut by_topic = HashMap::<String, Vec<_>>::default();
     let unread = for_each_unsent(layout, Unsent::All, |scheduled, entry, slot| {
         let position = EntryPosition { slot: Arc::clone(slot), offset: entry.offset() };
         by_topic.entry(scheduled.topic.to_owned()).or_default().push((scheduled.id, position));

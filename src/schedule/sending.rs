@@ -1,7 +1,5 @@
 //! Appending due entries to their target topics.
 
-use std::collections::HashSet;
-
 use super::counts::ScheduleCounts;
 use super::entry::{HEADER_PREFIX, ScheduledEntry};
 use super::id::ScheduledId;
@@ -11,6 +9,7 @@ use super::schedule::Schedule;
 use super::slot::Hour;
 use super::waiting::UnsentEntries;
 use crate::client::{ProducerRecord, partition_for_key};
+use crate::collections::HashSet;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Malformed, Record};
@@ -152,7 +151,7 @@ impl DueEntriesSender {
         next_hour: Hour,
     ) -> Result<()> {
         let context = SendContext { schedule, wheel_slot: slot, next_hour };
-        let mut processed = HashSet::new();
+        let mut processed = HashSet::default();
         let appended = self.append_unsent(context, unsent_entries, &mut processed);
         self.unsent.retain(|key| !processed.contains(key));
         appended?;
@@ -355,7 +354,7 @@ impl DueEntriesSender {
                     &keys,
                     FailureAction::for_error(&error),
                     &error,
-                    &mut HashSet::new(),
+                    &mut HashSet::default(),
                 )?;
                 self.appended.retain(|appended| appended.entry_keys != keys);
                 continue;

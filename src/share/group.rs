@@ -1,7 +1,7 @@
 //! One share group: its settings, its members and its share-partitions.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -16,6 +16,7 @@ use super::state::log::{SnapshotContent, StateLog, StateWriter};
 use super::state::record::StateKey;
 use super::wakeups::{DeferredWakeups, PendingRuleChangeWrite};
 use crate::clock::Clock;
+use crate::collections::RandomState;
 use crate::config::{AutoOffsetReset, ShareConsumerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
@@ -175,7 +176,7 @@ impl ShareGroup {
         Arc::new(ShareGroup {
             name: name.into(),
             context: Arc::clone(context),
-            record_key_hasher: RandomState::new(),
+            record_key_hasher: RandomState::default(),
             rules: ArcSwapOption::empty(),
             members: Mutex::default(),
             rules_lock: RwLock::default(),

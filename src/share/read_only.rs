@@ -1,6 +1,6 @@
 //! Read-only access to the share groups of a directory that another process may have open, based on the state topic.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
@@ -12,6 +12,7 @@ use super::groups::missing_topic_error;
 use super::in_flight::{ClockReading, InFlightRecords, RecordProgress, UnfinishedOffsets};
 use super::state::log::{StoredState, replay};
 use super::state::record::StateKey;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::{GroupListing, GroupState, GroupsSnapshot, SHARE_PROTOCOL_TYPE, TopicWithShareState};
 use crate::sync::Arc;
@@ -195,8 +196,11 @@ struct StoredStates {
 
 impl StoredStates {
     fn read(layout: &DirectoryLayout, filter: impl Fn(&StateKey) -> bool) -> Result<Self> {
-        let mut states =
-            StoredStates { by_group: HashMap::new(), errors_by_corrupt_partition: BTreeMap::new(), partition_count: 0 };
+        let mut states = StoredStates {
+            by_group: HashMap::default(),
+            errors_by_corrupt_partition: BTreeMap::new(),
+            partition_count: 0,
+        };
         states.partition_count = match layout.describe(SHARE_STATE_TOPIC) {
             Ok(topic) => topic.partitions(),
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => return Ok(states),

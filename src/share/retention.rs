@@ -5,7 +5,7 @@
 //!
 //! No waiter is woken while `bytes_appended_at_last_reclaim` or `state_prune_lock` is locked, because a woken task may push or acknowledge a job.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use uuid::Uuid;
@@ -13,6 +13,7 @@ use uuid::Uuid;
 use super::group::ShareContext;
 use super::groups::ShareGroups;
 use super::partition::SharePartition;
+use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{ErrorKind, Result};
 use crate::log::{SpaceReclaimUrgency, UnfinishedJobOffsets};

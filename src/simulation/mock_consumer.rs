@@ -4,8 +4,6 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use uuid::Uuid;
-
 use super::SimulatedClock;
 use super::world::MockEngine;
 use crate::assignor::client_assignor;
@@ -15,6 +13,7 @@ use crate::clock::Clock;
 use crate::config::{AssignmentStrategy, ConsumerConfig, GroupProtocol};
 use crate::consumer::{Consumer, MockScript};
 use crate::error::{Error, ErrorKind, Result};
+use crate::random::random_uuid;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::{Offset, TopicPartition};
 use crate::wait::Waker;
@@ -223,7 +222,7 @@ impl MockConsumer {
         // Force a rebalance by letting a member join and leave. It subscribes to a nonexistent topic, so it gets no
         // partitions.
         let mut member = self.0.engine.broker.consumer(self.0.rebalance_trigger_consumer_config.clone())?;
-        member.subscribe(&[Uuid::new_v4().to_string()])?;
+        member.subscribe(&[random_uuid().to_string()])?;
         member.poll(Duration::ZERO)?;
         member.close()
     }

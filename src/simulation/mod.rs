@@ -67,6 +67,15 @@ impl SimulatedDisk {
         self.open_broker_in_mode(directory.as_ref(), config, broker::BackgroundMode::Manual)
     }
 
+    /// Opens the absolute path `directory` with all background threads and the system's clock, which is virtual in a simulation.
+    #[cfg(feature = "_scheduler")]
+    #[doc(hidden)]
+    pub fn open_broker_with_threads(&self, directory: &Path, config: BrokerConfig) -> Result<Broker> {
+        config.check()?;
+        let (disk, clock) = (Arc::new(self.clone()), Arc::new(crate::clock::SystemClock));
+        Broker::open_configured(directory, disk, clock, config, broker::BackgroundMode::Threads)
+    }
+
     fn open_broker_in_mode(&self, path: &Path, config: BrokerConfig, mode: broker::BackgroundMode) -> Result<Broker> {
         config.check()?;
         let path = std::path::absolute(path).map_err(|error| Error::io("find the data directory", path, error))?;

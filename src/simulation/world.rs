@@ -137,6 +137,7 @@ pub(super) struct TempDirectory(PathBuf);
 
 impl TempDirectory {
     /// Chooses a unique path. The broker creates the directory.
+    #[allow(clippy::disallowed_methods, reason = "the name must differ between runs")]
     pub(super) fn new() -> Self {
         TempDirectory(std::env::temp_dir().join(format!("thalweg-mock-{}", Uuid::new_v4())))
     }

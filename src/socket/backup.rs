@@ -3,11 +3,11 @@
 //! The owner writes the backup directly only if it finds the same directory at that path, and may write to it. Otherwise it
 //! [exports](BackupExport) the backup, and the client writes the target.
 
-use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use super::admin_calls::Checkpoint;
 use crate::broker::{BackupExport, BackupTarget, Broker, ExportGuard};
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{Client, calls};
 use crate::sync::Mutex;

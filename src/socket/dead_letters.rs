@@ -1,9 +1,8 @@
 //! Dead letters through a [`Connection`]. A filter runs in the caller's process, which then names the selected letters.
 
-use std::collections::HashSet;
-
 use super::connection::Connection;
 use crate::broker::Broker;
+use crate::collections::HashSet;
 use crate::error::{Error, Result};
 use crate::ipc::{calls, wire_struct};
 use crate::queue::{DeadLetter, JobPosition, Redriven};

@@ -1,5 +1,7 @@
 //! The threads of the local socket.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the local socket is not simulated")]
+
 use std::cell::Cell;
 use std::fmt;
 use std::io;

@@ -6,7 +6,9 @@
 //! Its memory is bounded: it stops reading while its output is large, and the number and size of the waiting requests are
 //! limited.
 
-use std::collections::{HashMap, VecDeque};
+#![allow(clippy::disallowed_methods, reason = "the local socket is not simulated")]
+
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -24,6 +26,7 @@ use super::listener::spawn_call;
 use super::request::{BlockingCall, DecodedFrame, Handling, Request, RequestContext};
 use crate::broker::Broker;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{FrameReader, FrameWriter, Hello, PROTOCOL_VERSION, RequestHeader, Welcome, encode, encode_response};
 use crate::queue::LentJobs;
@@ -115,7 +118,7 @@ impl<'scope, 'env> Session<'scope, 'env> {
             last_activity: SystemClock.instant(),
             appends: GroupCommit::default(),
             tasks: FuturesUnordered::new(),
-            task_handles: HashMap::new(),
+            task_handles: HashMap::default(),
             queued_calls: VecDeque::new(),
             waiting_bytes: 0,
             blocking_calls: 0,

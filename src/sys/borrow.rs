@@ -32,7 +32,7 @@ impl BorrowMark {
 /// Does not block for good, because an unrelated program may have locked the directory.
 fn retry(directory: &File) -> bool {
     (0..10).any(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(1));
+        crate::sync::thread::sleep(std::time::Duration::from_millis(1));
         directory.try_lock_shared().is_ok()
     })
 }

@@ -4,12 +4,12 @@
 //! depend on each other. The threads exist only for the duration of a call, which suits work of at least half a millisecond.
 
 use std::num::NonZero;
-use std::thread;
 
 use tracing::subscriber::NoSubscriber;
 use tracing::{Span, dispatcher};
 
-use crate::sync::OnceLock;
+use crate::sync::native::OnceLock;
+use crate::sync::thread;
 
 /// A thread starts only for this many items. Starting it costs about as much as writing to ten files.
 const ITEMS_PER_THREAD_MIN: usize = 48;

@@ -1,6 +1,6 @@
 //! The CPU's timestamp counter (TSC).
 
-use crate::sync::OnceLock;
+use crate::sync::native::OnceLock;
 
 /// Reads the CPU's timestamp counter, which takes a few nanoseconds. It increases at a constant rate and is
 /// synchronized across cores. Returns `None` if there is no such counter or the kernel does not trust it.

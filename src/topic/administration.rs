@@ -27,6 +27,7 @@ use super::topic_name::{check_portable_name, check_topic_name};
 use super::topics::{MAX_PARTITIONS, PendingDeletion, TopicAdminState, Topics};
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::random::random_uuid;
 use crate::sync::Arc;
 
 impl Topics {
@@ -53,7 +54,7 @@ impl Topics {
     fn create_reserved(&self, name: &str, partitions: i32, config: TopicConfig) -> Result<Arc<Topic>> {
         let file = TopicFile {
             state: TopicState::Creating,
-            id: Uuid::new_v4(),
+            id: random_uuid(),
             partitions,
             partitions_with_directory: None,
             config,

@@ -1,11 +1,10 @@
 //! The index of topics by name and by id.
 
-use std::collections::HashMap;
-
 use uuid::Uuid;
 
 use super::topic::Topic;
 use super::topic_name::is_internal;
+use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::sync::Arc;
 

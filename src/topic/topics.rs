@@ -1,6 +1,6 @@
 //! The registry of all topics in a data directory.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::JournalReplay;
@@ -15,6 +15,7 @@ use super::directory::topic_file::TopicFile;
 use super::partition::Partition;
 use super::topic::Topic;
 use super::topic_map::TopicMap;
+use crate::collections::{HashMap, HashSet};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{LastShutdown, Log, PossibleLoss, RetentionStats};
 use crate::sync::{Arc, AtomicU64, Ordering, RwLock};

@@ -1,6 +1,5 @@
 //! The transaction coordinator: `InitProducerId`, `AddPartitionsToTxn`, and the check on transactional appends.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::acknowledged::AcknowledgedRanges;
@@ -8,6 +7,7 @@ use super::entry::TransactionEntry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::GroupCoordinator;
 use crate::primitive::STRING_LEN_MAX;

@@ -12,7 +12,6 @@
 //! Recovery also scans the producer state of each partition for open transactions, because those of in-process producers
 //! have no state record until they end.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use super::completion::append_marker;
@@ -21,6 +20,7 @@ use super::entry::TransactionEntry;
 use super::record::{TransactionMetadata, TransactionState};
 use super::state_log;
 use crate::clock::Clock;
+use crate::collections::{HashMap, HashSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::group::GroupCoordinator;
@@ -55,7 +55,7 @@ impl TransactionCoordinator {
             max_transaction_timeout: settings.get_transaction_max_timeout(),
             id_expiration: settings.get_transactional_id_expiration(),
             entries: Mutex::default(),
-            failed_partitions: HashMap::new(),
+            failed_partitions: HashMap::default(),
             commit_lock: RwLock::default(),
         };
         match topics.find(TRANSACTION_STATE_TOPIC) {

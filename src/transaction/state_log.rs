@@ -1,13 +1,12 @@
 //! The coordinator's access to `__transaction_state`: locating an id's partition, appending state records, and replay.
 
-use std::collections::HashMap;
-
 use super::acknowledged::{ACKNOWLEDGED_RANGES_HEADER, AcknowledgedRanges};
 use super::record::{
     PREVIOUS_PRODUCER_HEADER, TransactionMetadata, TransactionState, decode_key, decode_previous_producer, encode_key,
     encode_previous_producer,
 };
 use super::record_ends::{COMMITTED_HEADER, RecordEnds, STAGED_HEADER};
+use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::record::{BatchBuilder, Compression, Record};
@@ -111,7 +110,7 @@ fn max_batch_bytes(partition: &Partition) -> Result<usize> {
 
 /// Replays a partition, and returns the latest metadata of each transactional id in it.
 pub(super) fn replay(partition: &Partition) -> Result<HashMap<String, TransactionMetadata>> {
-    let mut transactions = ReplayedTransactions(HashMap::new());
+    let mut transactions = ReplayedTransactions(HashMap::default());
     topic::replay(partition, &mut 0, &mut transactions)?;
     partition.log()?.check_not_failed()?;
     Ok(transactions.0)

@@ -1,10 +1,11 @@
 //! The timer that runs background tasks when they are due.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::panics::PanicCounter;
 use crate::clock::Clock;
+use crate::collections::HashMap;
 use crate::sync::{Condvar, Mutex, Weak};
 
 /// Background work that the [`Timer`] runs at scheduled times.
@@ -25,7 +26,8 @@ pub(crate) struct Timer {
 struct TimerState {
     tasks: HashMap<TaskId, TimerEntry>,
     /// The scheduled tasks, earliest first. Each task has at most one entry.
-    schedule_order: BTreeSet<(Instant, TaskId)>,
+    schedule_order: BTreeMap<(Instant, u64), TaskId>,
+    tasks_added: u64,
     /// When this many tasks are registered, the timer removes the entries of tasks that have been dropped.
     prune_at_task_count: usize,
     has_thread: bool,
@@ -34,6 +36,8 @@ struct TimerState {
 
 struct TimerEntry {
     task: Weak<dyn TimerTask>,
+    /// Orders tasks that are due at the same time. Their addresses would differ between runs.
+    number: u64,
     /// The time of the task's entry in `schedule_order`, if it is scheduled.
     due: Option<Instant>,
 }
@@ -58,7 +62,7 @@ impl std::fmt::Debug for Timer {
 
 impl TimerState {
     fn next_due_time(&self) -> Option<Instant> {
-        self.schedule_order.first().map(|(at, _)| *at)
+        self.schedule_order.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Schedules a task for `at`, unless it is already due earlier. Returns whether it is now the earliest task.
@@ -67,19 +71,20 @@ impl TimerState {
         if entry.due.is_some_and(|due| due <= at) {
             return false;
         }
+        let number = entry.number;
         if let Some(later) = entry.due.replace(at) {
-            self.schedule_order.remove(&(later, id));
+            self.schedule_order.remove(&(later, number));
         }
         let is_next = self.next_due_time().is_none_or(|next| at < next);
-        self.schedule_order.insert((at, id));
+        self.schedule_order.insert((at, number), id);
         is_next
     }
 
     /// Unschedules and returns the tasks that are due at `now`.
     fn take_due(&mut self, now: Instant) -> Vec<(TaskId, Weak<dyn TimerTask>)> {
         let mut due = Vec::new();
-        while let Some((_, id)) = self.schedule_order.first().copied().filter(|(at, _)| *at <= now) {
-            self.schedule_order.pop_first();
+        while let Some(first) = self.schedule_order.first_entry().filter(|first| first.key().0 <= now) {
+            let id = first.remove();
             if let Some(entry) = self.tasks.get_mut(&id) {
                 entry.due = None;
                 due.push((id, Weak::clone(&entry.task)));
@@ -90,10 +95,10 @@ impl TimerState {
 
     fn prune_dropped_tasks(&mut self) {
         let TimerState { tasks, schedule_order, .. } = self;
-        tasks.retain(|id, entry| {
+        tasks.retain(|_, entry| {
             let is_alive = entry.task.strong_count() > 0;
             if let Some(due) = entry.due.filter(|_| !is_alive) {
-                schedule_order.remove(&(due, *id));
+                schedule_order.remove(&(due, entry.number));
             }
             is_alive
         });
@@ -108,7 +113,9 @@ impl Timer {
         if state.prune_at_task_count <= state.tasks.len() {
             state.prune_dropped_tasks();
         }
-        state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, due: None });
+        state.tasks_added += 1;
+        let number = state.tasks_added;
+        state.tasks.insert(task.as_ptr().addr(), TimerEntry { task, number, due: None });
     }
 
     /// Schedules a registered task for `at`, unless it is already due earlier. The timer thread is notified only if it
@@ -133,9 +140,10 @@ impl Timer {
     /// Runs every task now, on the calling thread. The schedule is unchanged: the due times that the tasks return are
     /// ignored.
     pub(crate) fn run_all_tasks_now(&self, clock: &dyn Clock) {
-        let tasks: Vec<_> = self.state.lock().tasks.values().map(|entry| Weak::clone(&entry.task)).collect();
+        let tasks: BTreeMap<_, _> =
+            self.state.lock().tasks.values().map(|entry| (entry.number, Weak::clone(&entry.task))).collect();
         let now = clock.instant();
-        for task in tasks.iter().filter_map(Weak::upgrade) {
+        for task in tasks.values().filter_map(Weak::upgrade) {
             self.panics.catch("a timer task", || task.run(now));
         }
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// Modules by layer. A module may use lower layers, but not the other modules of its own layer.
 const LEVELS: &[&[&str]] = &[
-    &["client", "clock", "config", "error", "search_size", "sync", "types"],
+    &["client", "clock", "collections", "config", "error", "random", "scheduler", "search_size", "sync", "types"],
     &["primitive", "record", "sys", "wait"],
     &["assignor", "segment", "serialization"],
     &["log"],
@@ -24,11 +24,14 @@ const LEVELS: &[&[&str]] = &[
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
 const BASE_LAYER: &[(&str, &[&str])] = &[
     ("client", &["error", "sync", "types"]),
-    ("clock", &["types"]),
+    ("clock", &["scheduler", "types"]),
+    ("collections", &["random"]),
     ("config", &["client", "error", "sync", "types"]),
     ("error", &["types"]),
+    ("random", &["scheduler"]),
+    ("scheduler", &["types"]),
     ("search_size", &[]),
-    ("sync", &[]),
+    ("sync", &["scheduler"]),
     ("types", &[]),
 ];
 
@@ -38,6 +41,8 @@ const THREADS: &[&str] = &[
     "broker/background/threads.rs",
     "ipc/client/mod.rs",
     "kafka/threads.rs",
+    "scheduler/thread.rs",
+    "scheduler/turns.rs",
     "server/threads.rs",
     "sys/parallel.rs",
     "socket/listener.rs",

@@ -1,10 +1,9 @@
 //! Administration of share groups.
 
-use std::collections::HashMap;
-
 use super::groups::OffsetReset;
 use crate::broker::Broker;
 use crate::broker::Engine;
+use crate::collections::HashMap;
 use crate::error::Result;
 use crate::schedule::OverdueRecordStats;
 use crate::share::{ShareGroupDescription, ShareRecordDescription};
@@ -16,7 +15,7 @@ impl Engine {
     pub(crate) fn describe_share_group(&self, group: &str) -> Result<ShareGroupDescription> {
         // Count the overdue scheduled records first, and the group's backlog second. Delivery moves a record from the
         // first count to the second, so the opposite order could miss a record that is delivered in between.
-        let mut overdue = HashMap::new();
+        let mut overdue = HashMap::default();
         let first = self.share_groups.describe(group)?;
         self.jobs.check_loaded().or_else(|_| self.jobs.tracker_of_topic(group).map(drop))?; // a backlog omits cancelled jobs
         if self.topics.find(SCHEDULE_TOPIC)?.is_none() {

@@ -20,7 +20,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::throttle::Throttle;
@@ -31,6 +30,7 @@ use crate::group::GroupCoordinator;
 use crate::log::SpaceReclaimUrgency;
 use crate::share::ShareGroups;
 use crate::sync::Arc;
+use crate::sync::thread::{self, JoinHandle};
 use crate::sys::{Disk, OpenFiles};
 use crate::topic::{CleanerSignal, Flusher, ThrottleSleepOutcome, Topics};
 use crate::types::Timestamp;

@@ -8,11 +8,10 @@ use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use uuid::Uuid;
-
 use super::backup::is_backup_entry;
 use super::data_directory::sync_parents;
 use crate::error::{Error, Result};
+use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::sys::{Disk, DiskFile, OpenMode, SyncPoint, give_to_owner_of, restrict_to_readers_of};
 use crate::topic::{BACKUP_EXPORT_PREFIX, INCOMPLETE_BACKUP_MARKER, INCOMPLETE_BACKUP_SUFFIX, META_PROPERTIES, SOCKET};
@@ -169,7 +168,7 @@ impl<'a> BackupTarget<'a> {
 /// Returns a unique name that marks a directory as an incomplete backup, and fits into 255 bytes.
 pub(super) fn staging_name(prefix: &str) -> String {
     let prefix: String = prefix.char_indices().take_while(|(index, _)| *index < 200).map(|(_, char)| char).collect();
-    format!("{prefix}.{}{INCOMPLETE_BACKUP_SUFFIX}", Uuid::new_v4().simple())
+    format!("{prefix}.{}{INCOMPLETE_BACKUP_SUFFIX}", random_uuid().simple())
 }
 
 /// Removes what a backup has written into `dir`, except for the marker.

@@ -4,13 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::permissions::{check_writable, permission_error};
 use crate::clock::{Clock, SystemClock};
 use crate::config::BrokerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{DamagedFile, LastShutdown};
+use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::sys::{
     BorrowMark, Disk, RUNNING_MARKER_FILE, RunningMarker, SyncPoint, is_disk_full_error, write_atomically,
@@ -123,7 +122,7 @@ impl DataDirectory {
     /// Returns Kafka's `cluster.id` and `node.id` from `meta.properties`. The defaults are the nil UUID and 0.
     #[cfg(feature = "server")]
     pub(in crate::broker) fn cluster_and_node_id(&self) -> (String, i32) {
-        let cluster_id = self.meta_property("cluster.id").unwrap_or_else(|| encode_topic_id(Uuid::nil()));
+        let cluster_id = self.meta_property("cluster.id").unwrap_or_else(|| encode_topic_id(uuid::Uuid::nil()));
         let node_id = self.meta_property("node.id").and_then(|id| id.parse().ok()).filter(|id| 0 <= *id);
         (cluster_id, node_id.unwrap_or(0))
     }
@@ -137,7 +136,7 @@ impl DataDirectory {
 
     fn write_meta_properties(&self) -> Result<()> {
         sync_parents(&*self.disk, &self.path)?;
-        let [cluster, directory] = [Uuid::new_v4(), Uuid::new_v4()].map(encode_topic_id);
+        let [cluster, directory] = [random_uuid(), random_uuid()].map(encode_topic_id);
         let text = format!("version=1\nnode.id=0\ncluster.id={cluster}\ndirectory.id={directory}\n");
         let path = self.path.join(META_PROPERTIES);
         let points = [SyncPoint::MetaProperties, SyncPoint::MetaPropertiesName];

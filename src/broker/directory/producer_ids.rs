@@ -22,10 +22,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use uuid::Uuid;
-
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::DamagedFile;
+use crate::random::random_uuid;
 use crate::sync::{Arc, Mutex};
 use crate::sys::{Disk, DiskSpaceReserve, SyncPoint, write_via_temporary};
 use crate::topic::{PRODUCER_IDS, PRODUCER_IDS_TEMP, read_text};
@@ -128,7 +127,7 @@ impl ProducerIds {
 }
 
 fn random_block_start() -> i64 {
-    i64::try_from(Uuid::new_v4().as_u128() % RANDOM_FIRST_ID_UPPER_BOUND).unwrap_or(0) / IDS_PER_BLOCK * IDS_PER_BLOCK
+    i64::try_from(random_uuid().as_u128() % RANDOM_FIRST_ID_UPPER_BOUND).unwrap_or(0) / IDS_PER_BLOCK * IDS_PER_BLOCK
 }
 
 /// Returns whether `next` can be the first id of a block of producer ids, so that all ids of the block are valid

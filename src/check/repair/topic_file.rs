@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::directory::RepairContext;
 use crate::check::locked_directory::{LockedDirectory, read_file};
 use crate::error::{Error, Result};
+use crate::random::random_uuid;
 use crate::sys::{SyncPoint, write_atomically};
 use crate::topic::{
     ExpectedTopic, MAX_PARTITIONS, PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION, TopicFile, TopicState,
@@ -128,7 +129,7 @@ fn find_topic_id(directory: &LockedDirectory, partitions: &[&TopicPartition]) ->
         let path = directory.path.join(partition.to_string()).join(PARTITION_METADATA_FILE);
         id_in_partition_metadata(&read_text(&*directory.disk, &path).ok()?)
     };
-    partitions.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4)
+    partitions.iter().find_map(id_of).unwrap_or_else(random_uuid)
 }
 
 /// Saves the corrupt topic file with the suffix `.corrupt`, so that the user can recover its settings. Does nothing if

@@ -1,6 +1,5 @@
 //! Verification of one partition directory.
 
-use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::ops::ControlFlow;
@@ -17,6 +16,7 @@ use crate::check::inspect::missing_data::is_compacted_segment_missing;
 use crate::check::inspect::segment_check::{SegmentCheckContext, SegmentCheckResult, check_segment};
 use crate::check::inspect::txn_index::parse_txn_index;
 use crate::check::locked_directory::read_file;
+use crate::collections::HashMap;
 use crate::log::{
     CHECKPOINT_FILE, Checkpoint, DamageClassifier, DamageKind, DamageLocation, EMPTIED_LOG_MESSAGE, LeaderEpochs,
     SwapRecoveryPlan, declared_batch_size, is_explained_by_power_cut, parse_snapshot,

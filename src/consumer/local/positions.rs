@@ -12,7 +12,6 @@ mod recreated_topics;
 mod resolution;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 use self::former::UnassignedPartitionPositions;
 pub(super) use self::partition_state::PartitionState;
@@ -21,6 +20,7 @@ pub(super) use self::position::Position;
 pub(super) use self::recreated_topics::is_recreated;
 pub(super) use self::resolution::{PENDING_TXN_OFFSETS_RECHECK_INTERVAL, wait_for_pending_txn_offsets};
 use crate::client::OffsetAndMetadata;
+use crate::collections::HashSet;
 use crate::config::{AutoOffsetReset, ConsumerConfig, IsolationLevel};
 use crate::consumer::metrics::PartitionMetrics;
 use crate::consumer::mode::not_assigned_error;

@@ -1,13 +1,12 @@
 //! The handling of `JoinGroup` requests, from new and from existing members.
 
-use std::collections::HashSet;
-
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::member::ClassicGroupMember;
 use super::members::max_subscription_bytes;
 use super::phase::{ClassicState, ClassicStateWithTimer};
 use super::timers::deadline_after;
+use crate::collections::HashSet;
 use crate::group::event::{EventTime, GroupError, JoinGroup, Protocol, RequestId};
 
 /// The classification of a valid `JoinGroup` request.
@@ -200,6 +199,6 @@ impl ClassicGroup {
 
 /// Removes assignors with duplicate names, keeping the first of each.
 fn dedup_protocols(protocols: &mut Vec<Protocol>) {
-    let mut names = HashSet::new();
+    let mut names = HashSet::<_>::default();
     protocols.retain(|protocol| names.insert(protocol.name.clone()));
 }

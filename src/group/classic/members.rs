@@ -1,9 +1,10 @@
 //! The member set of a classic group, and the choice of its assignor.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::member::ClassicGroupMember;
+use crate::collections::HashMap;
 use crate::group::event::{GroupError, JoinGroup, Protocol, RequestId};
 use crate::group::record::MemberMetadata;
 
@@ -142,7 +143,7 @@ impl ClassicGroupMembers {
     /// Chooses the assignor for the next generation. Each member votes for its most preferred assignor that all members
     /// support. The leader's preference breaks ties.
     pub(super) fn choose_protocol(&self, leader: &str) -> Option<String> {
-        let mut votes: HashMap<&str, usize> = HashMap::new();
+        let mut votes: HashMap<&str, usize> = HashMap::default();
         for member in self.by_id.values() {
             let vote = member.protocols.iter().find(|protocol| self.all_members_support(&protocol.name));
             *votes.entry(&vote?.name).or_default() += 1;

@@ -1,10 +1,9 @@
 //! The handling of `SyncGroup` requests, in which the leader submits the assignment and each member fetches its part.
 
-use std::collections::HashMap;
-
 use super::effects::GroupEffects;
 use super::group::ClassicGroup;
 use super::phase::ClassicState;
+use crate::collections::HashMap;
 use crate::group::event::{EventTime, GroupError, RequestId, SyncGroup};
 use crate::group::record::GroupMetadata;
 

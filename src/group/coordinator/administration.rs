@@ -1,12 +1,13 @@
 //! Administrative operations on groups: listing, describing, changing offsets and removing members.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
 use super::GroupCoordinator;
 use crate::client::OffsetAndMetadata;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::group::classic::ClassicGroup;
 use crate::group::description::{GroupDescription, GroupListing, GroupOffset, GroupState, MemberDescription};

@@ -26,7 +26,7 @@ pub(super) mod transactional;
 #[cfg(feature = "server")]
 pub(crate) mod wire;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::result;
 use std::time::Instant;
 
@@ -48,6 +48,7 @@ use crate::client::OffsetAndMetadata;
 #[cfg(feature = "simulation")]
 use crate::client::PartitionAssignor;
 use crate::clock::Clock;
+use crate::collections::{HashMap, HashSet};
 use crate::config::BrokerConfig;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, Weak};
@@ -124,7 +125,7 @@ impl GroupCoordinator {
             state: Mutex::new(CoordinatorState {
                 machine,
                 pending_commits,
-                waiting_requests: HashMap::new(),
+                waiting_requests: HashMap::default(),
                 next_request_id: 0,
             }),
             in_process_members: Mutex::default(),

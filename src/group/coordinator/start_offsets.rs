@@ -8,10 +8,9 @@
 //! `Consumer::committed` does not return a placeholder, because no application committed it. The group's description
 //! does show it, with its lag.
 
-use std::collections::HashSet;
-
 use super::{CoordinatorState, GroupCoordinator};
 use crate::client::{OffsetAndMetadata, TopicPattern};
+use crate::collections::HashSet;
 use crate::group::group::offset_record;
 use crate::group::record::{CommittedOffset, CoordinatorRecord};
 use crate::sync::Arc;

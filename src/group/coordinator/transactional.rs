@@ -1,9 +1,8 @@
 //! Offset commits inside a transaction.
 
-use std::collections::HashSet;
-
 use super::{GroupCoordinator, with_topic_ids};
 use crate::client::OffsetAndMetadata;
+use crate::collections::HashSet;
 use crate::error::Result;
 use crate::group::event::{GroupError, MemberIdentity};
 use crate::group::modern::BrokerTopics;

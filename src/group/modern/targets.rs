@@ -1,6 +1,6 @@
 //! Computation of a group's target assignment.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -9,6 +9,7 @@ use super::draft::PendingGroupUpdate;
 use super::group_records::{ConsumerGroupMember, PersistedGroupState};
 use super::topics_image::{TopicImage, TopicsImage};
 use crate::client::{MemberSubscription, PartitionAssignor};
+use crate::collections::HashMap;
 use crate::group::record::{ConsumerGroupRecord, TargetAssignmentEpoch, TopicIdPartition};
 use crate::sync::Arc;
 use crate::types::{Timestamp, TopicPartition};

@@ -1,9 +1,9 @@
 //! The session and rebalance timers of the members of a KIP-848 group.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use super::group_records::PersistedGroupState;
+use crate::collections::HashMap;
 use crate::group::record::{ConsumerGroupRecord, MemberState};
 
 /// For each member, the time of its last heartbeat and the start of its pending revocation. These times are not stored,

@@ -4,6 +4,8 @@
 //! responses, runs their callbacks, sends what did not fit, and reconnects. No lock is held while a callback runs or is
 //! dropped.
 
+#![allow(clippy::disallowed_types, reason = "the local socket is not simulated")]
+
 mod connection_thread;
 mod requests;
 

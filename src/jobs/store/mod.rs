@@ -4,7 +4,7 @@
 
 pub(super) mod record;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -12,6 +12,7 @@ use uuid::Uuid;
 use self::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
 use super::id::JobId;
 use super::keys::{Holder, KeyHash};
+use crate::collections::HashMap;
 use crate::config::{CleanupPolicy, TopicConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{BatchBuilder, Compression, Record};

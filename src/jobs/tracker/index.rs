@@ -3,12 +3,13 @@
 //! It is built by reading the schedule and the queue's topics. The queue's record says that it has an index, so that the
 //! broker rebuilds it when it opens.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
 use super::lookup::Whereabouts;
 use super::{Locked, Tracker};
+use crate::collections::HashSet;
 use crate::error::Result;
 use crate::jobs::facts::UnreadSources;
 use crate::jobs::headers::{JobKey, KeyMode};

@@ -22,7 +22,7 @@ mod push;
 mod relocation;
 mod view;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ use super::recurring::Entry as RecurringEntry;
 use super::registry::JobsContext;
 use super::store::record::{Outcome, OutcomeKind, QueueRecord, StoredKey, StoredValue};
 use super::store::{OutcomeEntry, StoredQueue};
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::share::{DeferredWakeups, JobLimits, JobLocation, QueueControls};
 use crate::sync::{Arc, AtomicI64, AtomicUsize, Mutex, MutexGuard, Weak};
@@ -162,8 +163,8 @@ impl Tracker {
             last_assigned_sequence: 0,
             recent_cancellations: VecDeque::new(),
             watched: BTreeMap::new(),
-            waiters: HashMap::new(),
-            progress: HashMap::new(),
+            waiters: HashMap::default(),
+            progress: HashMap::default(),
             last_death: None,
             outcomes_checked_at: Timestamp::MIN,
             windows_checked_at: Timestamp::MIN,

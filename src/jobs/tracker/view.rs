@@ -1,11 +1,10 @@
 //! The view of a queue that a running broker has open.
 
-use std::collections::HashSet;
-
 use uuid::Uuid;
 
 use super::lookup::Whereabouts;
 use super::{Locked, Tracker, is_missing};
+use crate::collections::HashSet;
 use crate::error::Result;
 use crate::jobs::id::JobId;
 #[cfg(feature = "cron")]
@@ -99,7 +98,7 @@ impl QueueView for Tracker {
     }
 
     fn read_scheduled(&self, ids: &[JobId], visit: &mut dyn FnMut(StoredEntry<'_>)) -> Result<()> {
-        let (schedule, mut moved) = (&self.context.schedule, HashSet::new());
+        let (schedule, mut moved) = (&self.context.schedule, HashSet::<_>::default());
         for id in ids.iter().filter_map(|id| id.scheduled_id()) {
             if schedule.read_unmoved(id, &mut *visit)?.is_none() {
                 moved.insert(id);

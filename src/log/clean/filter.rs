@@ -1,9 +1,6 @@
 //! The second pass of compaction, which copies the retained records of each batch.
 
-use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
-
-use foldhash::fast::RandomState;
 
 use super::cleanable::duration_to_millis;
 use super::cleaner::{Cleaner, CleanerAbort, CleanerStats, CleanerThrottle};
@@ -12,6 +9,7 @@ use super::key_scan::CompactionKeyScan;
 use super::offset_map::OffsetMap;
 use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
+use crate::collections::{FastState, HashMap, HashSet};
 use crate::log::producer::aborted_txns::{BatchCompactionDisposition, read_marker};
 use crate::log::producer::manager::LastProducerBatch;
 use crate::record::{Batch, BatchFilter, BatchHeader, ControlType, FilterOptions, FilteredBatch, Record};
@@ -39,10 +37,10 @@ pub(super) struct CompactionRecordFilter {
     /// The delete horizon (the time from which tombstones may be removed) to set on batches that do not have one yet.
     delete_horizon: Timestamp,
     /// The last batch of each producer.
-    last_batch_by_producer: HashMap<i64, LastProducerBatch, RandomState>,
+    last_batch_by_producer: HashMap<i64, LastProducerBatch, FastState>,
     /// The ids of the producers for which the filter has seen a transactional batch since their last commit or abort
     /// marker.
-    producers_in_transaction: HashSet<i64, RandomState>,
+    producers_in_transaction: HashSet<i64, FastState>,
     batch_filter: BatchFilter,
 }
 

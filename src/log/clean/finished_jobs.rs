@@ -4,7 +4,6 @@
 //! module therefore rewrites the segments that consist largely of finished jobs. It replaces segments in the same way
 //! as compaction: offsets do not change, and a crash leaves either the old segments or the new one.
 
-use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 
 use super::cleanable::durable_segments_below_lso;
@@ -12,6 +11,7 @@ use super::cleaner::{Cleaner, CleanerAbort, CleanerStats};
 use super::filter::CompactionRecordFilter;
 use super::output::CleanerOutput;
 use super::swap::SegmentGroup;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::log::Log;
 use crate::log::retention::delete_segments::is_past_retention;

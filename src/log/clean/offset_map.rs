@@ -1,9 +1,9 @@
 //! A hash map from record key to its latest offset.
 
 use siphasher::sip128::{Hash128, SipHasher13};
-use uuid::Uuid;
 use zerocopy::IntoBytes;
 
+use crate::random::random_uuid;
 use crate::sys::prefetch;
 use crate::types::Offset;
 
@@ -46,7 +46,7 @@ pub(super) struct KeyHasher(SipHasher13);
 
 impl KeyHasher {
     pub(super) fn new() -> Self {
-        KeyHasher(SipHasher13::new_with_key(Uuid::new_v4().as_bytes()))
+        KeyHasher(SipHasher13::new_with_key(random_uuid().as_bytes()))
     }
 
     pub(super) fn hash(&self, key: &[u8]) -> KeyHash {

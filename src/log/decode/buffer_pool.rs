@@ -7,7 +7,8 @@
 use bytes::Bytes;
 
 use crate::record::{DecompressBuffer, Decompressor};
-use crate::sync::{Arc, Mutex};
+use crate::sync::Arc;
+use crate::sync::native::Mutex;
 
 /// Maximum number of bytes that are decompressed into one `Records` value, unless its first batch alone is larger. This
 /// bounds the memory used by a fetch of compressed batches, and is about the size of a CPU core's cache.

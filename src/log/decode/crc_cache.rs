@@ -11,7 +11,7 @@
 use zerocopy::IntoBytes;
 
 use crate::record::{Batch, BatchHeader, RecordIter, crc32c_append};
-use crate::sync::Mutex;
+use crate::sync::native::Mutex;
 use crate::sys::prefetch;
 use crate::types::Offset;
 

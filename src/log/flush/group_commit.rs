@@ -49,6 +49,10 @@ impl GroupCommit {
         self.durable_offset.load(Ordering::Acquire)
     }
 
+    pub(in crate::log) fn is_syncing(&self) -> bool {
+        self.groups.is_syncing()
+    }
+
     /// Raises the durable offset to a new log start offset, because deleted records need no sync.
     pub(super) fn advance_durable_offset_to_log_start(&self, log_start: Offset) {
         self.durable_offset.fetch_max(log_start, Ordering::Release);

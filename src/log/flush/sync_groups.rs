@@ -14,7 +14,7 @@
 
 use crate::error::{Error, Result};
 use crate::log::lock_order::{LockRank, RankedMutex};
-use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering};
+use crate::sync::{Arc, AtomicI64, AtomicUsize, OnceLock, Ordering, count_rare_path};
 
 /// The threads that wait for the fsyncs of one log, or of the journal.
 #[derive(Debug)]
@@ -58,6 +58,7 @@ impl SyncGroups {
         match self.close_waiting_group_and_lead(|forming| Arc::ptr_eq(forming, &group)) {
             Some(leader) => SyncTurn::Lead(leader),
             None => {
+                count_rare_path("a sync is taken over", || true);
                 group.wake_waiting_threads(); // another thread took the group over and has synced it
                 SyncTurn::Done(group.outcome())
             }
@@ -67,8 +68,7 @@ impl SyncGroups {
     /// Acquires the exclusive right to perform the next fsync. Returns `None` if an fsync is running or about to run.
     pub(in crate::log) fn try_lead(&self) -> Option<GroupLeader<'_>> {
         let mut groups = self.0.lock();
-        let is_running = groups.last_closed.as_ref().is_some_and(|group| group.next_leader_wakeup.get().is_none());
-        if is_running || groups.waiting_for_next_sync.is_some() {
+        if groups.is_syncing() || groups.waiting_for_next_sync.is_some() {
             return None;
         }
         let group = Arc::<FsyncWaiterGroup>::default();
@@ -94,6 +94,10 @@ impl SyncGroups {
         Some(GroupLeader { groups: self, group, previous_group, is_finished: false })
     }
 
+    pub(super) fn is_syncing(&self) -> bool {
+        self.0.lock().is_syncing()
+    }
+
     /// Returns whether any thread is waiting for the next fsync to start.
     #[cfg(test)]
     pub(in crate::log) fn has_waiting_threads(&self) -> bool {
@@ -108,6 +112,12 @@ struct FsyncWaiterGroups {
     waiting_for_next_sync: Option<Arc<FsyncWaiterGroup>>,
     /// The group of threads whose fsync started most recently. That fsync is running or has finished.
     last_closed: Option<Arc<FsyncWaiterGroup>>,
+}
+
+impl FsyncWaiterGroups {
+    fn is_syncing(&self) -> bool {
+        self.last_closed.as_ref().is_some_and(|group| group.next_leader_wakeup.get().is_none())
+    }
 }
 
 /// A group of threads that wait for the same fsync. One of them, the leader, performs it.

@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::inventory::{Inventory, JournalScope};
 use crate::error::{Error, Result};
+use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::sys::{BlockBuffer, Disk, DiskFile, OpenMode, SyncPoint};
 
@@ -197,7 +198,7 @@ impl JournalDirectory {
     /// Durably creates a journal without files, and returns its id.
     pub(super) fn create(&self) -> io::Result<u64> {
         self.remove()?; // an earlier attempt may have failed halfway
-        let id = Uuid::new_v4().as_u64_pair().1;
+        let id = random_uuid().as_u64_pair().1;
         self.disk.create_dir(&self.path)?;
         self.disk.open(&self.marker_path(id), OpenMode::Create)?;
         self.disk.sync_dir(&self.path, SyncPoint::JournalName)?;
@@ -336,7 +337,7 @@ impl JournalDirectory {
     }
 
     fn rename(&self, suffix: &str, point: SyncPoint) -> io::Result<PathBuf> {
-        let target = self.data_dir.join(format!("{JOURNAL_DIRECTORY}.{:08x}{suffix}", Uuid::new_v4().as_fields().0));
+        let target = self.data_dir.join(format!("{JOURNAL_DIRECTORY}.{:08x}{suffix}", random_uuid().as_fields().0));
         self.disk.rename(&self.path, &target)?;
         self.disk.sync_dir(&self.data_dir, point)?;
         Ok(target)

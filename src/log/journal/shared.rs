@@ -81,7 +81,7 @@ struct Lifecycle {
 struct Demand {
     /// Number of threads that are waiting for a direct sync.
     direct_waiters: AtomicUsize,
-    /// The address of the owner of the log that was synced last.
+    /// The [`fingerprint`] of the log that was synced last.
     last_log: AtomicUsize,
     /// Number of consecutive commits of that log.
     single_log_commits: AtomicUsize,
@@ -132,7 +132,7 @@ impl<O: LogOwner> SharedJournal<O> {
 
     /// Returns whether a commit of the log of `owner` alone would probably use the journal.
     pub(crate) fn is_preferred_for(&self, owner: &Arc<O>) -> bool {
-        let is_bypassed = self.demand.last_log.load(Ordering::Relaxed) == Arc::as_ptr(owner).addr()
+        let is_bypassed = self.demand.last_log.load(Ordering::Relaxed) == fingerprint(&**owner)
             && SINGLE_LOG_COMMITS_TO_BYPASS <= self.demand.single_log_commits.load(Ordering::Relaxed);
         !is_bypassed && self.writer.load().is_some()
     }
@@ -331,11 +331,17 @@ impl<O: LogOwner> SharedJournal<O> {
     }
 }
 
+/// Returns a number that almost certainly differs between logs. An address would not do, because a later log may reuse it.
+fn fingerprint(owner: &impl LogOwner) -> usize {
+    owner.owner_topic_id().as_u64_pair().1 as usize
+        ^ owner.owned_log().map_or(0, |log| log.partition().partition() as usize)
+}
+
 impl Demand {
     /// Records that the log of `owner` is being synced. Returns whether the previous sync was for another log.
-    fn switch_to<O>(&self, owner: &Arc<O>) -> bool {
-        let address = Arc::as_ptr(owner).addr();
-        let is_other = self.last_log.swap(address, Ordering::Relaxed) != address;
+    fn switch_to<O: LogOwner>(&self, owner: &Arc<O>) -> bool {
+        let log = fingerprint(&**owner);
+        let is_other = self.last_log.swap(log, Ordering::Relaxed) != log;
         if is_other {
             self.single_log_commits.store(0, Ordering::Relaxed);
         }

@@ -1,6 +1,6 @@
 //! The writing of one journal: copying batches into frames, syncing the frames, and retiring them.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 
@@ -12,11 +12,12 @@ use super::inventory::Inventory;
 use super::pacing::{self, SyncPacer};
 use super::space::{FramePosition, JournalSpace};
 use crate::clock::Stopwatch;
+use crate::collections::{FastState, HashMap, HashSet};
 use crate::error::Error;
 use crate::log::flush::sync_groups::{SyncGroups, SyncTurn};
 use crate::log::log::{Log, sync_failure_error};
 use crate::segment::{Segment, SegmentEnd};
-use crate::sync::{Arc, AtomicI64, Mutex, OnceLock, Ordering, Weak};
+use crate::sync::{Arc, AtomicI64, Mutex, OnceLock, Ordering, Weak, thread};
 use crate::sys::{BLOCK_BYTES, DiskFile, OpenFiles, SyncPoint};
 use crate::types::FilePos;
 
@@ -69,9 +70,9 @@ struct WriterState<O> {
     /// All frames before this one are retired: their segments are synced.
     oldest_needed: Sequence,
     /// The segments with entries since the last retirement began, keyed by their address.
-    covered: HashMap<usize, CoveredSegment<O>, foldhash::fast::RandomState>,
+    covered: HashMap<usize, CoveredSegment<O>, FastState>,
     /// The topics that have had an entry.
-    topics: HashSet<Uuid, foldhash::fast::RandomState>,
+    topics: HashSet<Uuid, FastState>,
     /// The inventory entries that must be durable before the next frame is written.
     unlisted: Vec<String>,
     /// Bytes of the entries since the last retirement began.
@@ -205,7 +206,7 @@ impl<O: LogOwner> JournalWriter<O> {
             let pause = if may_pause && !self.is_durable(sequence) { self.state.lock().pacer.pause() } else { None };
             if let Some(pause) = pause {
                 drop(leader); // the expected thread leads instead, so that the sync need not wait for a wake-up
-                std::thread::sleep(pause);
+                thread::sleep(pause);
                 may_pause = false;
                 continue;
             }
@@ -273,7 +274,7 @@ impl<O: LogOwner> JournalWriter<O> {
         let oldest_needed = state.next_sequence;
         let mut retirement = Retirement { state: &self.state, pending: state.covered.drain().collect() };
         drop(state);
-        retirement.pending.sort_by_cached_key(|(_, covered)| covered.segment.path()); // simulations are repeatable
+        retirement.pending.sort_by_cached_key(|(_, covered)| (covered.segment.path(), covered.sequence)); // simulations are repeatable
         let mut is_released = Vec::with_capacity(retirement.pending.len());
         for chunk in retirement.pending.chunks(self.open_files.max_files_per_sync()) {
             let segments: Vec<_> = chunk.iter().map(|(_, covered)| Arc::clone(&covered.segment)).collect();

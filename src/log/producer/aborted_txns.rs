@@ -18,10 +18,11 @@
 //! Retention may delete the start of a transaction, or everything except its marker. The remaining batches keep their
 //! outcome.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 
+use crate::collections::HashMap;
 use crate::error::Result;
 use crate::log::fetch::read::{Fetched, SegmentReadError};
 use crate::log::log::{DamagedRange, Log};

@@ -27,15 +27,13 @@
 //! Unlike in Kafka, a snapshot stays valid as long as it is not below the first segment, rather than above the log
 //! start offset. Producer state thus outlives the deletion of all the producer's records.
 
-use std::collections::HashMap;
 use std::io;
-
-use foldhash::fast::RandomState;
 
 use super::aborted_txns::read_marker;
 use super::snapshot::{encode_snapshot, parse_snapshot, snapshot_name, snapshot_offset};
 pub(in crate::log) use super::state::LastProducerBatch;
 use super::state::{ProducerBatch, ProducerState, ProducerStates, SequenceCheck};
+use crate::collections::{FastState, HashMap};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::flush::seal::SegmentSealScope;
 use crate::log::log::{Log, LogContext};
@@ -343,7 +341,7 @@ impl ProducerStateManager {
         &mut self,
         log: &Log,
         now: Timestamp,
-    ) -> Result<HashMap<i64, LastProducerBatch, RandomState>> {
+    ) -> Result<HashMap<i64, LastProducerBatch, FastState>> {
         self.with_loaded_states(log, now, ProducerStates::last_batches)
     }
 

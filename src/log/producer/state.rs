@@ -6,11 +6,9 @@
 //!
 //! Follows Kafka's `ProducerStateManager`, `ProducerAppendInfo` and `ProducerStateEntry`.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use foldhash::fast::RandomState;
-
+use crate::collections::{FastState, HashMap};
 use crate::error::ErrorKind;
 use crate::record::{BatchHeader, BatchStamp};
 use crate::types::{NO_TIMESTAMP, Offset, Timestamp};
@@ -178,7 +176,7 @@ pub(crate) enum SequenceCheck {
 /// The state of all producers of a log, by producer id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProducerStates {
-    by_id: HashMap<i64, ProducerState, RandomState>,
+    by_id: HashMap<i64, ProducerState, FastState>,
 }
 
 impl ProducerStates {
@@ -269,7 +267,7 @@ impl ProducerStates {
     }
 
     /// Returns the last batch of each producer.
-    pub(crate) fn last_batches(&self) -> HashMap<i64, LastProducerBatch, RandomState> {
+    pub(crate) fn last_batches(&self) -> HashMap<i64, LastProducerBatch, FastState> {
         let last_of = |state: &ProducerState| LastProducerBatch {
             last_data_offset: state.recent_batches().last().map(|batch| batch.last_offset),
             epoch: state.epoch,

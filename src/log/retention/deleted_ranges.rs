@@ -1,9 +1,9 @@
 //! The offsets recently deleted from the start of each log, for detecting the deletion of unread records.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::ops::Range;
 
+use crate::collections::HashMap;
 use crate::sync::Mutex;
 use crate::types::{Offset, TopicPartition};
 
@@ -41,10 +41,10 @@ mod tests {
         deletions.record(&old, 0..10);
         deletions.record(&other, 3..4);
         deletions.record(&old, 10..15);
-        assert_eq!(deletions.take(), HashMap::from([(old.clone(), 0..15), (other, 3..4)]));
+        assert_eq!(deletions.take(), HashMap::from_iter([(old.clone(), 0..15), (other, 3..4)]));
         deletions.record(&old, 15..20);
         deletions.record(&old, 0..2); // from a recreated topic
-        assert_eq!(deletions.take(), HashMap::from([(old, 0..2)]));
+        assert_eq!(deletions.take(), HashMap::from_iter([(old, 0..2)]));
         assert!(deletions.take().is_empty());
     }
 }

@@ -1,10 +1,10 @@
 //! The total size of the logs in a data directory, and its limit.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::deleted_ranges::DeletedRanges;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind};
 use crate::segment::ReaderLivenessToken;
 use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, CachePadded, Condvar, Mutex, Ordering, Weak};
@@ -146,7 +146,7 @@ impl DiskUsage {
     }
 
     /// Takes the eviction lock, waiting for any thread that is evicting records.
-    pub(crate) fn lock_eviction(&self) -> impl Drop + '_ {
+    pub(crate) fn lock_eviction(&self) -> impl Sized + '_ {
         self.eviction_lock.lock()
     }
 

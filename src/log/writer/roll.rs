@@ -3,11 +3,10 @@
 use std::io;
 use std::time::Duration;
 
-use uuid::Uuid;
-
 use super::LogWriter;
 use crate::error::{Error, Result};
 use crate::log::Log;
+use crate::random::random_uuid;
 use crate::record::Batch;
 use crate::segment::{AppendOptions, Segment, SegmentFile, SegmentWriter};
 use crate::sync::Arc;
@@ -105,6 +104,7 @@ impl Log {
     }
 
     fn roll_with_options(&self, writer: &mut LogWriter, options: AppendOptions) -> Result<()> {
+        crate::sync::count_rare_path("a segment rolls during a sync", || self.group_commit.is_syncing());
         let base = writer.active.written_end().offset;
         let segment_context = self.new_segment_context(base);
         let path = segment_context.path(SegmentFile::Log);
@@ -166,7 +166,7 @@ fn first_timestamp(writer: &LogWriter) -> Option<Timestamp> {
 /// Returns a random duration below `limit`.
 fn random_below(limit: Duration) -> Duration {
     let millis = limit.as_millis();
-    Duration::from_millis(u64::try_from(Uuid::new_v4().as_u128() % millis.max(1)).unwrap_or(0))
+    Duration::from_millis(u64::try_from(random_uuid().as_u128() % millis.max(1)).unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use crate::clock::Clock;
-use crate::sync::OnceLock;
+use crate::sync::native::OnceLock;
 use crate::sys::ticks;
 use crate::types::Timestamp;
 

@@ -3,9 +3,8 @@
 //! A record waits up to `max.block.ms` for its topic or partition to be created. So that a typo is noticed sooner, a
 //! warning is logged once per topic or partition, when the first record starts to wait.
 
-use std::collections::HashMap;
-
 use super::producer_core::ProducerCore;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind};
 use crate::sync::Mutex;
 

@@ -1,6 +1,5 @@
 //! The local implementation of the public producer's methods.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use super::callbacks::is_in_callback;
@@ -8,6 +7,7 @@ use super::producer_core::ProducerCore;
 use crate::broker::Engine;
 use crate::client::ProducerRecord;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashSet;
 use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::Ack;
@@ -90,8 +90,12 @@ impl LocalProducer {
             let send = |record: ProducerRecord<'_>| {
                 self.core.check_open()?;
                 let owned = self.core.interceptors.on_send(&record);
-                let (ack, _) =
-                    self.core.send_with_records_joining_batch(&owned.as_record(), &[], sent_in, &mut HashSet::new());
+                let (ack, _) = self.core.send_with_records_joining_batch(
+                    &owned.as_record(),
+                    &[],
+                    sent_in,
+                    &mut HashSet::default(),
+                );
                 self.core.report_result_to_interceptors(owned, ack)
             };
             for record in records {
@@ -101,7 +105,7 @@ impl LocalProducer {
         }
         // Collect the records first, because the iterator is application code and may itself send.
         let records: Vec<_> = records.into_iter().collect();
-        let (mut rest, mut missing) = (&*records, HashSet::new());
+        let (mut rest, mut missing) = (&*records, HashSet::default());
         while let Some((first, following)) = rest.split_first() {
             let (ack, followers) = self.core.send_with_records_joining_batch(first, following, sent_in, &mut missing);
             let (run, remaining) = rest.split_at(1 + followers);

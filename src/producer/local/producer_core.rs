@@ -1,6 +1,5 @@
 //! The state of a local producer, and its timer tasks.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use super::accumulator::PartitionQueue;
@@ -15,6 +14,7 @@ use crate::config::ProducerConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::interceptors::Interceptors;
 use crate::producer::stats::ProducerCounters;
+use crate::random::random_u64;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, OnceLock, Ordering, Weak};
 use crate::types::Timestamp;
 use crate::wait::{DueQueue, TimerTask};
@@ -213,7 +213,7 @@ impl ProducerCore {
 
 /// Returns a random factor from 0.8 to 1.2, as in Kafka's `ExponentialBackoff`.
 fn jitter() -> f64 {
-    let random = RandomState::new().hash_one(0) % 1000;
+    let random = random_u64() % 1000;
     0.8 + random as f64 * 0.0004
 }
 

@@ -1,7 +1,6 @@
 //! The send path: validating a record, choosing its partition, waiting for resources and adding it to a batch. Also
 //! `flush`.
 
-use std::collections::HashSet;
 use std::time::Instant;
 
 use super::accumulator::{DirectAppend, PartitionQueue, PushError, PushResult};
@@ -12,6 +11,7 @@ use super::store_limit::ensure_store_space;
 use super::topic_queues::TopicPartitionQueues;
 use super::transaction_manager::{TxnNumber, transaction_ended_error};
 use crate::client::{OwnedRecord, ProducerRecord};
+use crate::collections::HashSet;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::ack::{Ack, BatchedRecord, RecordSizesAndTimestamp};
 use crate::producer::partitioner::{PartitionChoice, choose_by_key_or_sticky, choose_partition};

@@ -1,12 +1,12 @@
 //! The queues of a producer, by topic and partition.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 
 use super::accumulator::{BatchLimits, PartitionQueue};
 use super::compression_ratio::CompressionRatio;
 use super::lazy_queues::LazyQueues;
 use super::producer_core::ProducerCore;
+use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::partitioner::StickyPartitioner;

@@ -1,7 +1,6 @@
 //! The sticky partitioner for records without a key.
 
-use std::hash::{BuildHasher, RandomState};
-
+use crate::random::random_u64;
 use crate::sync::{AtomicU64, Ordering};
 
 /// Tracks the partition that records without a key are currently sent to. There is one per producer and topic.
@@ -35,7 +34,7 @@ impl StickyPartitioner {
     /// Starts at a random partition. A `batch_size` of 0 bytes, which means one record per batch, counts as 1.
     pub(crate) fn new(batch_size: usize) -> Self {
         // `RandomState` is the standard library's only source of randomness. These numbers need not be unpredictable.
-        StickyPartitioner::with_seed(batch_size, RandomState::new().hash_one(0))
+        StickyPartitioner::with_seed(batch_size, random_u64())
     }
 
     fn with_seed(batch_size: usize, seed: u64) -> Self {

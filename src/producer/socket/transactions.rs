@@ -3,12 +3,12 @@
 //! The owner treats it like a Kafka client: an acknowledged record is durable, and an open transaction continues after a
 //! restart of the owner. Every request is therefore safe to repeat.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use super::calls::{EndTransaction, InitTransactions};
 use super::transport::SocketTransport;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::producer::remote::ProducerTransport;
 use crate::producer::transactions::{TxnOperation, TxnPhase, abortable_error, is_fatal, wrong_phase_error};
@@ -28,7 +28,7 @@ pub(super) struct Transaction {
 
 impl Transaction {
     pub(super) fn new() -> Self {
-        let (phase, sequences) = (TxnPhase::Uninitialized, HashMap::new());
+        let (phase, sequences) = (TxnPhase::Uninitialized, HashMap::default());
         Transaction { phase, producer: None, sequences, has_records: false, failure: None }
     }
 

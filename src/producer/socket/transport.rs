@@ -3,7 +3,7 @@
 //! A record is sent at once if its partition has few batches in flight. Otherwise it joins the partition's open batch, which
 //! is sent when a response arrives. Batches thus grow with the load, and `linger.ms` is not needed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::calls::{AbandonTransaction, DescribeTopic, Produce, Produced, ScheduleRecord, WatchTopics};
@@ -12,6 +12,7 @@ use super::transactions::Transaction;
 use crate::broker::ClientSchemas;
 use crate::client::{OwnedRecord, ProducerRecord};
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashMap;
 use crate::config::{Acks, ProducerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::ipc::{CallId, Client};

@@ -4,9 +4,9 @@
 //! that the requests change thus stays in one core's cache, and the leader can share work between them. A request that
 //! misses a round is served in the next one, which its own thread starts if no other thread does.
 
-use std::{hint, thread};
+use std::hint;
 
-use crate::sync::{Arc, AtomicBool, Condvar, Mutex, MutexGuard, Ordering};
+use crate::sync::{Arc, AtomicBool, Condvar, Mutex, MutexGuard, Ordering, thread};
 
 /// How often a waiting thread checks its request before it checks whether it must lead a round itself.
 const SPINS_PER_ATTEMPT: u32 = 64;

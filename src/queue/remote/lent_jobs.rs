@@ -1,21 +1,20 @@
 //! The owner's side of the workers of one session.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
-
-use uuid::Uuid;
 
 use super::calls::{
     ClosePool, DeliveryNumber, EndJob, LeaseTerms, LentJob, PoolSpec, RenewJob, SetJobProgress, TakeJob, WatchJobs,
 };
 use crate::broker::Engine;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::queue::delivery::{check_progress_len, check_result_len};
 use crate::queue::job_record::to_consumed_record;
 use crate::queue::local::{LocalDelivery, WorkerPool};
 use crate::queue::source::{Lease, Pool};
+use crate::random::random_uuid;
 use crate::share::{AckAction, DeliveryStanding};
 use crate::sync::Arc;
 use crate::topic::check_topic_name;
@@ -52,7 +51,7 @@ impl LentJobs {
             engine: Arc::clone(engine),
             pools: RefCell::default(),
             deliveries: RefCell::default(),
-            last_delivery: Cell::new(Uuid::new_v4().as_u64_pair().0),
+            last_delivery: Cell::new(random_uuid().as_u64_pair().0),
             is_closed: Cell::new(false),
         })
     }

@@ -1,11 +1,11 @@
 //! A pool of workers that takes its jobs through the local socket.
 
-use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use super::calls::{ClosePool, DeliveryNumber, LentJob, PoolSpec, TakeJob, WatchJobs};
 use super::delivery::RemoteDelivery;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::{HashMap, HashSet};
 use crate::error::{ErrorKind, Result};
 use crate::ipc::{CallId, Client};
 use crate::queue::gate::PoolGate;

@@ -9,7 +9,7 @@ use super::xerial;
 #[cfg(feature = "zstd")]
 use super::zstandard;
 use super::{Compression, Malformed};
-use crate::sync::Mutex;
+use crate::sync::native::Mutex;
 
 /// The state of each compression codec, created on first use. Creating one allocates up to a megabyte, which costs more
 /// than compressing a small batch.

@@ -10,7 +10,8 @@ use super::compatibility::SchemaCompatibility;
 use super::form::SerdeRepresentationHint;
 use super::schema::{AvroSchema, SchemaId, registry_id_prefix, schema_id_header_name};
 use crate::serialization::{AddedHeaders, Schemas, Serializer, SerializerError};
-use crate::sync::{Arc, OnceLock};
+use crate::sync::Arc;
+use crate::sync::native::OnceLock;
 use crate::types::RecordPart;
 
 /// Serializes any [`serde::Serialize`] value that matches a schema, in Avro's binary encoding. Requires the feature

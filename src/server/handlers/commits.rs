@@ -189,7 +189,7 @@ fn fetch_group_offsets(
         Vec::new()
     };
     let unstable =
-        if requires_stable { coordinator.partitions_with_pending_txn_offsets(group) } else { HashSet::new() };
+        if requires_stable { coordinator.partitions_with_pending_txn_offsets(group) } else { HashSet::default() };
     let mut committed =
         allowed.and_then(|()| coordinator.committed(group, &partitions).map_err(ApiError::from_coordinator));
     let mut offsets = committed.as_mut().map(std::mem::take).unwrap_or_default().into_iter();

@@ -1,8 +1,9 @@
 //! Per-key ordering (`share.order=key`): a record is blocked while `share.key.concurrency` earlier records with its key
 //! are unfinished.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
+use crate::collections::HashMap;
 use crate::share::run_map::{ConsecutiveOffsets, OffsetRunMap};
 use crate::types::Offset;
 

@@ -1,9 +1,10 @@
 //! Reading of the records in a read plan.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 
 #[cfg(feature = "server")]
 use super::buffer_budget::{BufferBudget, BufferReservation};
+use crate::collections::RandomState;
 use crate::config::IsolationLevel;
 use crate::error::Result;
 use crate::log::{CompletedFetch, Records};

@@ -1,10 +1,9 @@
 //! The switches and the event list that the share-partitions of a queue share with the jobs layer.
 
-use std::collections::HashMap;
-
 use uuid::Uuid;
 
 use super::{JobLocation, Priority, QueueObserver};
+use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::sync::{Arc, AtomicBool, Mutex, MutexGuard, OnceLock, Ordering, Weak};
 use crate::topic::{Partition, Topic, Topics};

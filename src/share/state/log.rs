@@ -7,12 +7,13 @@
 //! A large snapshot continues in updates, and a reader keeps the previous state until it has read all of them. Records
 //! before the oldest live snapshot are deleted.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
 use super::annotations::{Annotation, AnnotationMap};
 use super::record::{SNAPSHOT_RECORD_TYPE, Snapshot, StateKey, StateRange, StateRecord, UPDATE_RECORD_TYPE, Update};
+use crate::collections::HashMap;
 use crate::config::{BrokerConfig, CleanupPolicy, TopicConfig};
 use crate::error::{Error, Result};
 use crate::group::{GroupCoordinator, TopicWithShareState};
@@ -222,7 +223,7 @@ impl StateLog {
             topic: InternalTopic::with_on_demand_partitions(topics, SHARE_STATE_TOPIC, partitions, config),
             durability,
             corrupt: Mutex::default(),
-            unused: HashMap::new(),
+            unused: HashMap::default(),
             lost_states: Mutex::default(),
             are_all_groups_loaded: coordinator.check_all_groups_loaded().is_ok(),
             orphans: Mutex::default(),

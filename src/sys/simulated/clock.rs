@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 
 use crate::clock::Clock;
+use crate::random::random_uuid;
 use crate::sync::{Arc, AtomicI64, AtomicU64, Ordering};
 use crate::types::Timestamp;
 
@@ -44,7 +45,7 @@ impl SimulatedClock {
         SimulatedClock(Arc::new(ClockState {
             start,
             elapsed_us: AtomicU64::new(0),
-            boot_id: Uuid::new_v4(),
+            boot_id: random_uuid(),
             wall_offset_ms: AtomicI64::new(0),
         }))
     }
@@ -63,6 +64,10 @@ impl SimulatedClock {
 
     /// Returns the wall clock in milliseconds since the Unix epoch, as used for record timestamps.
     pub fn timestamp(&self) -> Timestamp {
+        #[cfg(feature = "_scheduler")]
+        if crate::scheduler::is_active() {
+            return crate::clock::SystemClock.now();
+        }
         let elapsed_ms = self.0.elapsed_us.load(Ordering::SeqCst) / 1000;
         let time = INITIAL_WALL_CLOCK_MS.saturating_add(Timestamp::try_from(elapsed_ms).unwrap_or(Timestamp::MAX));
         time.saturating_add(self.0.wall_offset_ms.load(Ordering::SeqCst))

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::cut::SurvivalOdds;
-use super::random::Random;
 use crate::sync::Arc;
+use crate::types::SeededRandom;
 use crate::types::resize_with_zeros;
 
 /// Size of a page, the unit in which the page cache writes back and evicts data.
@@ -157,7 +157,7 @@ impl FileContent {
     }
 
     /// Simulates a power loss. Returns the surviving content, and the rest of the file's last block.
-    pub(super) fn after_power_loss(&self, chance: SurvivalOdds, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn after_power_loss(&self, chance: SurvivalOdds, random: &mut SeededRandom) -> (Vec<u8>, Vec<u8>) {
         let stable_len = self.durable_bytes.len() as u64;
         let len = match chance.file_len_eighths {
             0 => stable_len,
@@ -173,7 +173,7 @@ impl FileContent {
         resize_with_zeros(&mut content, len.next_multiple_of(PAGE_BYTES) as usize);
         // Use a separate random generator for the bytes beyond the end of the file, so that they do not influence the
         // random choices for the file's content.
-        let mut beyond_end = Random::new(len, stable_len ^ chance.content_eighths);
+        let mut beyond_end = SeededRandom::new(len, stable_len ^ chance.content_eighths);
         for (page, changes) in &self.unsynced_page_changes {
             for sector in 0..PAGE_BYTES / SECTOR_BYTES {
                 let start = page * PAGE_BYTES + sector * SECTOR_BYTES;
@@ -231,7 +231,7 @@ impl PageChange {
     }
 }
 
-fn garble(content: &mut [u8], start: u64, end: u64, random: &mut Random) {
+fn garble(content: &mut [u8], start: u64, end: u64, random: &mut SeededRandom) {
     let end = end.min(content.len() as u64);
     if let Some(bytes) = content.get_mut(start as usize..end as usize) {
         bytes.fill_with(|| random.next() as u8);

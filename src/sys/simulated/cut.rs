@@ -1,13 +1,14 @@
 //! Simulated power cuts, and the data that survives them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use super::change::{HardLinkId, Inode};
-use super::random::Random;
+use crate::collections::HashMap;
+use crate::types::SeededRandom;
 
 /// A simulated power cut: when it happens, and which unsynced data survives. The same cut of the same operations always
 /// gives the same result.
@@ -71,7 +72,7 @@ impl Survival {
             Survival::Content => chance(8, 8, 0),
             Survival::Lengths => chance(0, 8, 8),
             Survival::Some | Survival::OldNames => {
-                let mut random = Random::new(seed, 0);
+                let mut random = SeededRandom::new(seed, 0);
                 let mut likely = || [1, 4, 7][random.below(3)];
                 let (content, len, entries) = (likely(), likely(), likely());
                 let (dir_changes_survive_in_order, garbage) = (random.chance(4), random.chance(1));

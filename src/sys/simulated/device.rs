@@ -1,13 +1,14 @@
 //! The simulated device: durable files and directory entries, and the unsynced changes to them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode};
 use super::content::FileContent;
 use super::cut::{Cut, Survival, SurvivalOdds, Survived};
-use super::random::Random;
 use super::state::ROOT;
+use crate::collections::HashMap;
+use crate::types::SeededRandom;
 
 /// The durable state of the simulated disk, and the changes that may or may not survive a power loss.
 #[derive(Debug, Default)]
@@ -125,7 +126,7 @@ impl Device {
     /// Makes about half of the file names that were renamed or removed reappear, unless they have been reused. This
     /// simulates a power cut on Btrfs.
     fn restore_some_removed_names(&self, names: &mut DirectoryTree, seed: u64) {
-        let mut random = Random::new(seed, u64::MAX);
+        let mut random = SeededRandom::new(seed, u64::MAX);
         for (entry_name, link, inode) in self.removed_names.iter().filter(|_| random.chance(4)) {
             if let Some(dir) = names.dirs.get_mut(&entry_name.dir) {
                 dir.entry(entry_name.name.clone()).or_insert((*link, *inode));
@@ -140,9 +141,9 @@ impl Device {
         if cut.survival == Survival::OldNames {
             self.restore_some_removed_names(&mut names, cut.seed);
         }
-        let (files, tails, written) = (HashMap::new(), HashMap::new(), HashMap::new());
+        let (files, tails, written) = (HashMap::default(), HashMap::default(), HashMap::default());
         let mut survived =
-            Survived { dirs: HashMap::new(), files, stale_bytes_past_eof: tails, exported_paths: written };
+            Survived { dirs: HashMap::default(), files, stale_bytes_past_eof: tails, exported_paths: written };
         let mut dirs = vec![ROOT];
         while let Some(dir) = dirs.pop() {
             let entries = names.dirs.get(&dir).cloned().unwrap_or_default();
@@ -151,7 +152,7 @@ impl Device {
                     None => dirs.push(*inode),
                     Some(content) => {
                         let (content, tail) =
-                            content.after_power_loss(chance, &mut Random::new(cut.seed, *inode as u64 + 2));
+                            content.after_power_loss(chance, &mut SeededRandom::new(cut.seed, *inode as u64 + 2));
                         survived.files.insert(*inode, content);
                         if tail.iter().any(|byte| *byte != 0) {
                             survived.stale_bytes_past_eof.insert(*inode, tail);
@@ -166,7 +167,7 @@ impl Device {
 
     fn directory_tree_after_power_cut(&self, chance: SurvivalOdds, seed: u64) -> DirectoryTree {
         let mut names = self.directory_tree.clone();
-        let mut random = Random::new(seed, 1);
+        let mut random = SeededRandom::new(seed, 1);
         let first = random.below(self.unsynced_entry_changes.len() + 1);
         for (index, change) in self.unsynced_entry_changes.iter().enumerate() {
             let survives = match chance.dir_entry_eighths {

@@ -10,7 +10,7 @@ use super::cut::{Cut, Survived};
 use super::fault::{Fault, OperationKind};
 use super::file::SimulatedFile;
 use super::hold::{Gate, Held};
-use super::state::DiskState;
+use super::state::{DiskState, RestOfSync};
 use crate::sync::{Arc, Mutex};
 use crate::sys::{BLOCK_BYTES, Disk, DiskEntry, DiskFile, OpenMode, RealDisk, SyncPoint};
 
@@ -120,6 +120,11 @@ impl SimulatedDisk {
     /// Like [`hold_writes`](SimulatedDisk::hold_writes), but blocks file syncs.
     pub fn hold_syncs(&self) -> Held {
         self.sync_gate.close()
+    }
+
+    /// Makes each later sync of a file or directory block its thread for `time`. It does not advance the [clock](Self::clock).
+    pub fn set_sync_time(&self, time: std::time::Duration) {
+        self.state.lock().sync_time = time;
     }
 
     /// Simulates a failed background write-back of a file. The next sync on each open descriptor of the file fails
@@ -328,6 +333,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync_dir(&self, dir: &Path, point: SyncPoint) -> io::Result<()> {
+        let _rest = RestOfSync::begin(&self.state);
         let mut state = self.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
         state.check_faults(OperationKind::SyncDir).map_err(|failed| failed.error)?;

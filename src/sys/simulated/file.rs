@@ -9,7 +9,7 @@ use super::clock::SimulatedClock;
 use super::disk::SimulatedDisk;
 use super::fault::OperationKind;
 use super::hold::Gate;
-use super::state::DiskState;
+use super::state::{DiskState, RestOfSync};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::sys::{BLOCK_BYTES, DiskFile, SyncPoint};
 use crate::types::Timestamp;
@@ -154,6 +154,7 @@ impl DiskFile for SimulatedFile {
 
     fn sync(&self, point: SyncPoint) -> io::Result<()> {
         self.sync_gate.wait_until_open();
+        let _rest = RestOfSync::begin(&self.state);
         let mut state = self.state.lock();
         let is_enabled = state.count_sync_and_is_enabled(point);
         let inode = self.inode;

@@ -24,7 +24,6 @@ mod disk;
 mod fault;
 mod file;
 mod hold;
-mod random;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -1,16 +1,18 @@
 //! The simulated page cache: the files and names that the process sees, and the log of all changes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use super::change::{DiskChange, EntryChange, EntryName, HardLinkId, Inode, Operation};
 use super::cut::{Cut, Survived};
 use super::device::Device;
 use super::fault::{InjectedFailure, OperationKind, PendingFaults};
-use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::collections::HashMap;
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering, thread};
 use crate::sys::SyncPoint;
 use crate::types::Timestamp;
 
@@ -44,6 +46,8 @@ pub(super) struct DiskState {
     pub(super) has_page_cache_identity: bool,
     pub(super) is_page_cache_pinned: bool,
     pub(super) parallelism: usize,
+    /// How long each sync takes.
+    pub(super) sync_time: Duration,
     /// Whether the process counts as killed, so that all its operations fail.
     pub(super) is_process_killed: bool,
     /// Limit on the total size of all files, in bytes.
@@ -82,6 +86,24 @@ pub(super) struct InodeState {
     pub(super) modified: Timestamp,
 }
 
+/// The time that a sync still takes after it has chosen what to store. Writes during that time are not durable.
+pub(super) struct RestOfSync(Duration);
+
+impl RestOfSync {
+    /// Waits for the first part of a sync. Dropping the result waits for the rest.
+    pub(super) fn begin(state: &Mutex<DiskState>) -> Option<Self> {
+        let time = Some(state.lock().sync_time).filter(|time| !time.is_zero())?;
+        thread::sleep(time / 2);
+        Some(RestOfSync(time / 2))
+    }
+}
+
+impl Drop for RestOfSync {
+    fn drop(&mut self) {
+        thread::sleep(self.0);
+    }
+}
+
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
@@ -95,7 +117,7 @@ impl DiskState {
             operations: Vec::new(),
             device: Device::default(),
             cached_replay: None,
-            tree: HashMap::new(),
+            tree: HashMap::default(),
             inodes: Vec::new(),
             allocated_link_ids: 0,
             unreadable: BTreeSet::new(),
@@ -106,6 +128,7 @@ impl DiskState {
             has_page_cache_identity: true,
             is_page_cache_pinned: false,
             parallelism: 1,
+            sync_time: Duration::ZERO,
             is_process_killed: false,
             capacity: None,
             used_bytes: 0,

@@ -112,6 +112,7 @@ fn submit_and_reap_completions(ring: &mut IoUring, queued: usize, results: &mut 
             return unsubmitted == 0;
         }
         if submit_failed {
+            #[allow(clippy::disallowed_methods, reason = "this waits for the kernel, not for a thread")]
             thread::yield_now(); // the kernel posts completions without a further system call
             continue;
         }

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::thread::{self, JoinHandle};
 use std::vec;
 
+use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Condvar, Mutex};
 
 /// A small pool of sync threads, started on demand and joined on drop. The caller syncs files too, so it makes progress

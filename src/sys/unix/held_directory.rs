@@ -1,6 +1,5 @@
 //! The data directory, pinned by its descriptor so that it is unaffected by changes to its path.
 
-use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -19,6 +18,7 @@ use super::directory_lock::{
 };
 use super::directory_scope::DirectoryScope;
 use super::process::ForkGuard;
+use crate::collections::HashMap;
 use crate::sync::{Arc, Mutex, OnceLock};
 
 /// A data directory that is accessed through its descriptor instead of its path, and locked against other writers.

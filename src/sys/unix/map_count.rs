@@ -6,7 +6,8 @@
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::sync::{AtomicUsize, OnceLock, Ordering};
+use crate::sync::Ordering;
+use crate::sync::native::{AtomicUsize, OnceLock};
 
 /// The number and total size of the memory maps of log files, for all brokers in this process.
 static PROCESS_MMAP_TOTALS: MmapTotals = MmapTotals::new();

@@ -1,6 +1,7 @@
 //! Detection of forked child processes.
 
-use crate::sync::{AtomicBool, AtomicU64, OnceLock, Ordering};
+use crate::sync::Ordering;
+use crate::sync::native::{AtomicBool, AtomicU64, OnceLock};
 
 /// Identifies the process that created this value, in order to detect use after `fork`.
 ///
@@ -30,6 +31,7 @@ extern "C" fn on_fork() {
 /// The lock that a thread holds while it forks or has a [`ForkDelay`]. It is a plain flag, so that a child can release it.
 static IS_FORK_LOCKED: AtomicBool = AtomicBool::new(false);
 
+#[allow(clippy::disallowed_methods, reason = "the lock belongs to the process, not to a simulation")]
 extern "C" fn lock_forks() {
     while IS_FORK_LOCKED.swap(true, Ordering::Acquire) {
         std::thread::sleep(std::time::Duration::from_micros(100));

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use uuid::Uuid;
-
 use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_REDUNDANT_COPY};
 use super::layout::DirectoryLayout;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::{infer_partition_count, read_topic_file_copy};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::CHECKPOINT_FILE;
+use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sys::{DiskEntry, SyncPoint};
 use crate::topic::topic_name::{
@@ -48,7 +47,7 @@ impl DirectoryLayout {
             let dir = self.partition_dir(&TopicPartition::new(name, *number));
             id_in_partition_metadata(&self.read_text(&dir.join(PARTITION_METADATA_FILE)).ok()?)
         };
-        let id = existing.iter().find_map(id_of).unwrap_or_else(Uuid::new_v4);
+        let id = existing.iter().find_map(id_of).unwrap_or_else(random_uuid);
         // Kafka does not store topic settings in the log directory. Limits of retention are never inferred, because the copy
         // may be outdated, or may have come with old records from another data directory.
         let copy = read_topic_file_copy(&*self.disk, &self.dir, name).filter(|copy| copy.id == id);
@@ -70,7 +69,7 @@ impl DirectoryLayout {
         let entries = self.disk.list(&self.dir).map_err(io_error)?;
         let Some(existing) = partition_directories(&entries).remove(name) else { return Ok(()) };
         for partition in existing.into_iter().map(|number| TopicPartition::new(name, number)) {
-            let stray_path = self.dir.join(format!("{partition}.{}-stray", Uuid::new_v4().simple()));
+            let stray_path = self.dir.join(format!("{partition}.{}-stray", random_uuid().simple()));
             self.disk.rename(&self.partition_dir(&partition), &stray_path).map_err(io_error)?;
         }
         self.disk.sync_dir(&self.dir, SyncPoint::PartitionRenamed).map_err(io_error)

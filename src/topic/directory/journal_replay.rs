@@ -8,7 +8,7 @@
 //!
 //! Files can come back, so only a repair that accepts the loss treats the first two cases like the third.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,6 +18,7 @@ use super::file_names::{PARTITION_METADATA_FILE, TOPIC_FILE_EXTENSION};
 use super::small_file::read_text;
 use super::topic_file::{TopicFile, TopicState, id_in_partition_metadata};
 use super::topic_file_copy::read_topic_file_copy;
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::{
     DamagedFile, JournalContent, JournalDirectory, JournaledLog, LossRecorder, OnMissingFiles, PossibleLoss,
@@ -161,7 +162,7 @@ impl Replayer<'_> {
 
     /// Keeps every partition closed that the journal may have records of, so that a later open can replay all of it.
     fn leave_in_place(&mut self, journal: &JournalDirectory, error: Error) -> Result<()> {
-        let (scope, mut topic_ids) = (journal.scope(), HashMap::<&str, Option<Uuid>>::new());
+        let (scope, mut topic_ids) = (journal.scope(), HashMap::<&str, Option<Uuid>>::default());
         let names = self.disk.names(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         for (topic, number) in names.iter().filter_map(|name| parse_partition_dir(name)) {
             let read_id = || {

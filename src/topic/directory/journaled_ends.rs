@@ -1,12 +1,12 @@
 //! The check by which a read-only broker, which cannot replay a journal, refuses the partitions that need a replay.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 
 use uuid::Uuid;
 
 use super::journal_replay::LOST_JOURNAL_MESSAGE;
+use crate::collections::HashMap;
 use crate::error::{Error, Result};
 use crate::log::{JournalContent, JournalDirectory, JournalScope, Log, LogId};
 use crate::sync::Arc;

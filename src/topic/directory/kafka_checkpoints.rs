@@ -10,10 +10,10 @@
 //! own checkpoint, and they are no longer used for it. They are never modified. The format is that of Kafka's
 //! `OffsetCheckpointFile`.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 
+use crate::collections::HashMap;
 use crate::log::{Checkpoint, DamagedFile};
 use crate::sys::{Disk, OpenMode};
 use crate::types::{Offset, TopicPartition};
@@ -43,13 +43,13 @@ impl KafkaCheckpoints {
         let mut load = |name: &str, consequence: &str| {
             let path = dir.join(name);
             let read = match read(disk, &path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return PartitionOffsets::new(),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return PartitionOffsets::default(),
                 Err(error) => Err(format!("could not read: {error}")),
                 Ok(text) => parse(&text),
             };
             read.unwrap_or_else(|what| {
                 damaged.push(DamagedFile::new(path, format!("{what}; {consequence}")));
-                PartitionOffsets::new()
+                PartitionOffsets::default()
             })
         };
         KafkaCheckpoints {
@@ -92,7 +92,7 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<String> {
 fn parse(text: &str) -> Result<PartitionOffsets, String> {
     let mut lines = text.lines();
     match lines.next() {
-        None => return Ok(PartitionOffsets::new()),
+        None => return Ok(PartitionOffsets::default()),
         Some("0") => {}
         Some(_) => return Err("the checkpoint file has an unsupported version: expected version 0".to_owned()),
     }

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::log::{CHECKPOINT_COPY_FILE, CHECKPOINT_FILE, DamagedFile, DiskUsage, Log, LogContext};
+use crate::random::random_uuid;
 use crate::segment::SegmentFile;
 use crate::sync::Arc;
 use crate::sys::{
@@ -243,7 +244,7 @@ impl DirectoryLayout {
                 || self.is_partially_created_partition_dir(&from, Some(file.id)).unwrap_or(false)
             {
                 let partition = TopicPartition::new(name, number);
-                let to = self.dir.join(deleted_dir_name(&partition, Uuid::new_v4()));
+                let to = self.dir.join(deleted_dir_name(&partition, random_uuid()));
                 let to = match self.disk_space_reserve.retry_io_releasing_space(|| self.disk.rename(&from, &to)) {
                     // The directory cannot be renamed, so remove it instead. This happens on overlayfs for a directory
                     // from a container image, and on Windows for a directory with an open file. If the removal is

@@ -1,6 +1,6 @@
 //! Loading of the topics in a data directory, which also completes or rolls back interrupted topic changes.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use uuid::Uuid;
@@ -13,6 +13,7 @@ use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
 use super::report::RecoveryReport;
 use super::topic_file::{TopicFile, TopicState, encode_topic_id, id_in_partition_metadata, partition_metadata};
+use crate::collections::HashMap;
 use crate::config::TopicConfig;
 use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, LossRecorder, PossibleLoss};
@@ -67,9 +68,9 @@ impl<'a> TopicLoader<'a> {
             layout,
             previous_exit,
             topics: TopicMap::default(),
-            unreadable: HashMap::new(),
-            deletions: HashMap::new(),
-            strays: HashMap::new(),
+            unreadable: HashMap::default(),
+            deletions: HashMap::default(),
+            strays: HashMap::default(),
             report: RecoveryReport {
                 replayed_bytes: replay.restored_bytes,
                 is_journal_damaged: !replay.damaged.is_empty(),

@@ -3,8 +3,6 @@
 //! Logs without a topic file, such as those of a Kafka broker, are treated as the topics that an open would import. No
 //! file is written.
 
-use std::collections::HashMap;
-
 use uuid::Uuid;
 
 use super::expected_topics::ExpectedTopic;
@@ -14,6 +12,7 @@ use super::kafka_checkpoints::KafkaCheckpoints;
 use super::layout::DirectoryLayout;
 use super::load::MISSING_DIRECTORY_MESSAGE;
 use super::topic_file::{TopicFile, TopicState};
+use crate::collections::HashMap;
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::Log;
 use crate::sync::Arc;

@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use uuid::Uuid;
-
 use super::file_names::RESTORES_FILE;
 use super::layout::DirectoryLayout;
 use crate::error::{Error, Result};
+use crate::random::random_uuid;
 use crate::sys::{Disk, SyncPoint, read_start, write_atomically};
 use crate::topic::SCHEDULE_TOPIC;
 use crate::types::{Offset, Timestamp};
@@ -67,7 +66,7 @@ impl RestoreHistory {
         let generation = match backups.as_deref() {
             Ok([]) => 0,
             Ok([.., RestoredBackup { first_open: Some((_, generation)), .. }]) => *generation,
-            _ => 1 + Uuid::new_v4().as_fields().0 % GENERATION_MAX,
+            _ => 1 + random_uuid().as_fields().0 % GENERATION_MAX,
         };
         RestoreHistory { backups, generation }
     }

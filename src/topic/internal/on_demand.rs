@@ -12,6 +12,7 @@ use std::io;
 
 use crate::config::TopicConfig;
 use crate::error::{Error, ErrorKind, Result};
+use crate::random::random_uuid;
 use crate::sync::Arc;
 use crate::topic::administration::check_partition_count;
 use crate::topic::directory::expected_topics::ExpectedTopic;
@@ -22,7 +23,6 @@ use crate::topic::topic::Topic;
 use crate::topic::topic_name::{is_kafka_internal_topic, stores_broker_state};
 use crate::topic::topics::Topics;
 use crate::types::TopicPartition;
-use uuid::Uuid;
 
 impl Topics {
     /// Returns the topic `name`. If it does not exist, durably creates it with `partitions` partitions, of which only
@@ -57,7 +57,7 @@ impl Topics {
         let created = Some(Default::default());
         let file = TopicFile {
             state: TopicState::Live,
-            id: Uuid::new_v4(),
+            id: random_uuid(),
             partitions,
             partitions_with_directory: created,
             config,

@@ -3,9 +3,9 @@
 //! Committed offsets cannot be used for this, because they lag behind the read position or do not exist yet. Fetched
 //! records count as read, since the consumer returns them even if they are deleted afterwards.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
+use crate::collections::HashMap;
 use crate::sync::{Arc, AtomicI64, Mutex, Ordering, Weak};
 use crate::types::Offset;
 
@@ -126,12 +126,12 @@ mod tests {
         marks.record_offsets_deleted_unread(25);
         assert_eq!(
             marks.take_ranges_deleted_unread(30),
-            HashMap::from([(g.clone(), vec![15..20, 28..30]), (h, vec![])])
+            HashMap::from_iter([(g.clone(), vec![15..20, 28..30]), (h, vec![])])
         );
         drop((second, other, unknown));
         // The empty entry shows that the group missed nothing, so its committed offsets need not be checked.
-        assert_eq!(marks.take_ranges_deleted_unread(30), HashMap::from([(g.clone(), vec![])]));
-        assert_eq!(marks.take_ranges_deleted_unread(40), HashMap::from([(g, vec![])]));
+        assert_eq!(marks.take_ranges_deleted_unread(30), HashMap::from_iter([(g.clone(), vec![])]));
+        assert_eq!(marks.take_ranges_deleted_unread(40), HashMap::from_iter([(g, vec![])]));
     }
 
     #[test]

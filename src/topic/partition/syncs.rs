@@ -124,6 +124,7 @@ impl Partition {
 
     /// Handles the outcome of a sync: wakes the waiters, and schedules a retry after a retriable error.
     pub(in crate::topic) fn handle_sync_result(self: &Arc<Self>, outcome: Result<()>) -> Result<()> {
+        crate::sync::count_rare_path("a topic is deleted during a sync", || !self.exists());
         // A deletion may have woken the waiters before this sync's leader wrote the queued batches.
         let log = self.log().inspect_err(|_| self.wake_all())?;
         match outcome {

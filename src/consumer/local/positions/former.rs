@@ -9,12 +9,11 @@
 //! Each position is tied to a topic id, and is dropped when the topic is deleted. So there are never more entries than
 //! partitions.
 
-use std::collections::HashMap;
-
 use uuid::Uuid;
 
 use super::partition_state::PartitionState;
 use super::position::Position;
+use crate::collections::HashMap;
 use crate::sync::Arc;
 use crate::topic::Partition;
 use crate::types::{Offset, TopicPartition};

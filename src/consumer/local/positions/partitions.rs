@@ -7,10 +7,11 @@
 //! Every mutable access from outside a fetch activates the partition. So no other code needs to know about parking: a
 //! partition is always active when it is resumed or loses its position.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::task::{Wake, Waker};
 
 use super::partition_state::PartitionState;
+use crate::collections::HashMap;
 use crate::log::{FetchStopReason, Fetched};
 use crate::sync::{Arc, Mutex};
 use crate::topic::{DelayedFetch, Partition};

@@ -1,11 +1,11 @@
 //! Resolution of unknown positions.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use super::{PartitionState, Position, Positions};
 use crate::client::OffsetAndMetadata;
 use crate::clock::{Clock, SystemClock};
+use crate::collections::HashSet;
 use crate::config::AutoOffsetReset;
 use crate::consumer::local::context::ConsumerContext;
 use crate::consumer::local::subscription::Subscription;

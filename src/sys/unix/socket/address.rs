@@ -36,6 +36,7 @@ fn with_address_from_path<T>(
     if SocketAddr::from_pathname(path.join(name)).is_ok() {
         return use_address(&path.join(name));
     }
+    #[allow(clippy::disallowed_methods, reason = "the name must differ between runs")]
     let link = Path::new("/tmp").join(Uuid::new_v4().simple().to_string()); // `TMPDIR` can itself be too long
     std::os::unix::fs::symlink(path, &link)?;
     let result = use_address(&link.join(name));

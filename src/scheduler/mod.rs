@@ -1,0 +1,96 @@
+//! A seeded scheduler with virtual time, for the project's own tests. It is not part of the API.
+//!
+//! The threads of a [`Simulation`] are real, but only one runs at a time. It runs until it blocks, or until the seed preempts it at a
+//! lock or an atomic. The clock jumps to the next deadline when no thread can run. Thread-locals and panics therefore work as usual,
+//! and any number of simulations can share a process. On other threads, the wrappers only forward to what they wrap.
+//!
+//! | module | content |
+//! |---|---|
+//! | `state` | the choice of the next thread, and the clock |
+//! | `turns` | stopping and resuming the real threads |
+//! | [`thread`], [`locks`], `cells` | the substitutes for `crate::sync` |
+//!
+//! A simulated thread must block only through these wrappers, and must share no wrapped lock with a thread outside its simulation. All
+//! atomics behave as if they were sequentially consistent; the loom tests cover weaker orderings.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this module implements the seams")]
+
+pub(crate) mod cells;
+pub mod locks;
+mod state;
+pub mod thread;
+mod turns;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+pub(crate) use turns::is_active;
+use turns::with_state;
+
+/// The settings of one deterministic run.
+#[derive(Clone, Copy, Debug)]
+pub struct Simulation {
+    /// Determines the schedule and all random numbers.
+    pub seed: u64,
+    /// The mean number of operations on locks and atomics between two preemptions.
+    pub time_slice: u32,
+    /// The longest time for which a preempted thread may stay off its processor. If it is zero, computing takes almost no time.
+    pub stall_max: Duration,
+    /// The virtual time after which the run fails.
+    pub time_limit: Duration,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// A hash of all scheduling decisions, with their times and the state of the random generator.
+    pub digest: u64,
+    /// The first panic of any thread, even if it was caught, or a description of a deadlock or a busy loop.
+    pub failure: Option<String>,
+    /// How often each rare path was [reached](reach).
+    pub reached: BTreeMap<&'static str, u64>,
+}
+
+impl Simulation {
+    /// Returns settings without stalls, and with a limit of one day.
+    pub fn new(seed: u64) -> Self {
+        Simulation { seed, time_slice: 20, stall_max: Duration::ZERO, time_limit: Duration::from_secs(86_400) }
+    }
+
+    /// Runs `main` until it and all threads that it started have ended. After a failure, those threads stay parked for ever.
+    pub fn run(self, main: impl FnOnce() + Send + 'static) -> Outcome {
+        turns::run(self, main)
+    }
+}
+
+/// Returns the virtual time since the start of the run. Like the other clocks and [`random`], it panics outside a simulation.
+pub fn elapsed() -> Duration {
+    with_state(|state| state.elapsed())
+}
+
+/// Reads the virtual monotonic clock.
+pub fn now() -> Instant {
+    with_state(state::State::read_monotonic_clock)
+}
+
+/// Reads the virtual wall clock, as the time since the Unix epoch.
+pub fn wall_clock() -> Duration {
+    with_state(state::State::read_wall_clock)
+}
+
+/// Moves the wall clock by `by_ms` milliseconds, backward if negative.
+pub fn move_wall_clock(by_ms: i64) {
+    with_state(|state| state.move_wall_clock(by_ms));
+}
+
+/// Returns the next number of the seeded generator.
+pub fn random() -> u64 {
+    with_state(state::State::random)
+}
+
+/// Counts that the calling thread has reached a rare path, if it is simulated.
+pub fn reach(path: &'static str) {
+    if is_active() {
+        with_state(|state| state.reach(path));
+    }
+}
