@@ -39,6 +39,8 @@ mod socket_access;
 mod space;
 mod sync;
 mod system;
+#[cfg(test)]
+mod test_host;
 #[allow(unsafe_code, reason = "the rdtsc instruction; see the SAFETY comment")]
 mod ticks;
 #[cfg(all(unix, not(thalweg_portable)))]
@@ -83,6 +85,8 @@ pub(crate) use system::{
     FileOwner, access, file_id_at, free_bytes, give_to_owner_of, handles_allowed, is_out_of_handles,
     is_readable_by_owner_of, owner, restrict_to_readers_of,
 };
+#[cfg(test)]
+pub(crate) use test_host::HostFeature;
 pub(crate) use ticks::ticks;
 
 #[cfg(any(not(unix), thalweg_portable))]

@@ -107,7 +107,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
         mark.create(&disk, dir.path());
         if !dir.path().join(RUNNING_MARKER_FILE).exists() {
-            println!("skipped: this file system provides no cache identity");
+            crate::sys::HostFeature::CacheIdentity.skip_test(dir.path());
             return None;
         }
         Some((dir, mark))

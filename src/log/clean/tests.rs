@@ -393,7 +393,7 @@ fn compaction_leaves_uncached_segments_out_of_page_cache() {
         file(number).sync(SyncPoint::Commit).unwrap(); // dirty pages cannot be dropped
         file(number).drop_cache().unwrap();
         if !file(number).is_mostly_uncached() {
-            return println!("skipped: this file system cannot report or drop cached pages");
+            return crate::sys::HostFeature::EvictablePages.skip_test(dir.path());
         }
     }
     fill(&log, 45..46); // supersedes one record

@@ -610,7 +610,7 @@ fn memory_mapped_log_can_be_reopened_on_full_disk() {
     let reader = FileBytes::with_fixed_len(ReadMode::Mmap, Arc::clone(&file), 20_000).unwrap();
     assert!(reader.mapped(0..20_000).unwrap().iter().map(|byte| u64::from(*byte)).sum::<u64>() > 0);
     if file.drop_cache().unwrap() {
-        return println!("skipped: this file system has no device, or cannot report cached pages");
+        return crate::sys::HostFeature::EvictablePages.skip_test(dir.path());
     }
     let disk = FaultyDisk::default();
     *disk.faults().next_create_error.lock() = Some(io::ErrorKind::StorageFull); // fails the copy

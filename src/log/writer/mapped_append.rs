@@ -309,7 +309,7 @@ mod tests {
             has_write_map(log)
         };
         if !append_some(&log) {
-            println!("skipped: the temporary file system does not support mapped appends");
+            crate::sys::HostFeature::MappedAppends.skip_test(dir.path());
             return;
         }
         log.roll_if_due_by_wall_clock(1000).unwrap();
@@ -358,7 +358,7 @@ mod tests {
         };
         (0..900).for_each(|_| append_one());
         if !has_write_map(&log) {
-            return println!("skipped: the temporary file system does not support mapped appends");
+            return crate::sys::HostFeature::MappedAppends.skip_test(dir.path());
         }
         assert_eq!(roll_and_map(), 64 << 10);
         assert_eq!(roll_and_map(), 32 << 10, "the previous segment was short");

@@ -305,17 +305,23 @@ mod tests {
         let (_dir, file) = open(&vec![7; 8 << 20]);
         file.sync(crate::sys::SyncPoint::Commit).unwrap();
         if file.drop_cache().unwrap() {
-            return println!("skipped: this file system has no device");
+            return crate::sys::HostFeature::EvictablePages.skip_test(&std::env::temp_dir());
         }
         let bytes = FileBytes::with_fixed_len(ReadMode::Mmap, Arc::clone(&file), 8 << 20).unwrap();
         let middle = (4 << 20)..(5 << 20);
-        // The probe starts reading the range. A virtual device sometimes finishes that before the thread continues.
-        let is_reported = (0..100).any(|attempt| {
-            std::thread::sleep(std::time::Duration::from_millis(attempt));
-            file.drop_cache().unwrap();
-            !bytes.is_cached(middle.clone())
-        });
-        assert!(is_reported);
+        let counters = || {
+            [("io", "read_bytes:"), ("status", "voluntary_ctxt_switches:")].map(|(file, name)| {
+                let text = std::fs::read_to_string(format!("/proc/thread-self/{file}")).unwrap_or_default();
+                text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok()).unwrap_or(0)
+            })
+        };
+        let [read_before, waits_before] = counters();
+        if bytes.is_cached(middle.clone()) {
+            // The probe starts read-ahead, so this is correct if the device has delivered the range in the meantime.
+            let [read, waits] = counters();
+            assert!(1 << 20 <= read - read_before, "the range is not cached");
+            assert_eq!(waits, waits_before, "the probe has waited for the device");
+        }
         bytes.load_into_page_cache(middle.clone()).unwrap();
         assert!(bytes.is_cached(middle));
     }

@@ -143,6 +143,13 @@ fn completion_result(code: i32) -> Option<io::Result<()>> {
 mod tests {
     use super::*;
 
+    /// The other tests of io_uring skip if no ring opens.
+    #[test]
+    fn ring_opens_if_the_kernel_allows_io_uring() {
+        let allowed = IoUring::new(64).and_then(|ring| ring.submitter().register_probe(&mut Probe::new()));
+        assert_eq!(Ring::open().is_ok(), allowed.is_ok(), "{allowed:?}");
+    }
+
     #[test]
     fn only_interrupted_or_cancelled_syncs_may_be_retried() {
         assert!(matches!(completion_result(0), Some(Ok(()))));

@@ -120,6 +120,7 @@ mod tests {
             None => vec![threads, ring],
             Some(error) => {
                 assert_eq!(ring.method(), SyncMethod::Threads);
+                assert!(Ring::open().is_err(), "{error}");
                 println!("skipped the io_uring cases: {error}");
                 vec![threads]
             }

@@ -107,7 +107,7 @@ mod tests {
         file.write_at(&content, 0).unwrap();
         file.sync(SyncPoint::Commit).unwrap();
         let Ok(device) = disk.open(&path, OpenMode::Direct) else {
-            return println!("skipped: this file system does not support direct reads");
+            return crate::sys::HostFeature::DirectIo.skip_test(dir.path());
         };
         for pos in [0, 1, 4095, 4096, 4097, 12_288, 19_999, 20_000, 20_001, 30_000] {
             for len in [0, 1, 4096, 5000, 40_000] {
@@ -125,7 +125,7 @@ mod tests {
         let (disk, path) = (RealDisk::default(), dir.path().join("x"));
         let file = disk.open(&path, OpenMode::Create).unwrap();
         if !file.try_bypass_page_cache() {
-            return println!("skipped: this file system does not support direct writes");
+            return crate::sys::HostFeature::DirectIo.skip_test(dir.path());
         }
         let mut blocks = crate::sys::BlockBuffer::zeroed(8192);
         for byte in [1, 2] {

@@ -191,7 +191,7 @@ mod tests {
         file.write_all_at(&vec![7; LEN], 0).unwrap();
         file.sync_all().unwrap();
         if is_on_tmpfs(&file) || can_read_without_blocking(&file, 0, LEN).is_none() {
-            println!("skipped: the page cache of this file system cannot be probed");
+            crate::sys::HostFeature::EvictablePages.skip_test(&std::env::temp_dir());
             return None;
         }
         Some(file)

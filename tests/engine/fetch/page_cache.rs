@@ -3,11 +3,13 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::print_stdout, reason = "reports skipped tests and tolerated errors")]
 
+use std::io::IoSliceMut;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rustix::fs::{Advice, fadvise};
+use rustix::io::{ReadWriteFlags, preadv2};
 use thalweg::{
     Broker, BrokerConfig, Durability, FetchOptions, ProducerConfig, ProducerRecord, ReadMode, TopicConfig,
     TopicPartition,
@@ -90,7 +92,8 @@ fn check_cached_fetch(dir: &Path, bytes: usize, window: Window) -> Result<(), St
     partition.warm_up(0, 0).unwrap(); // opens the segment, and maps pages far from `at`
     for (before, after) in [1, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20].map(window) {
         if !cache_only(&path, at - before..at + after) {
-            break;
+            println!("skipped: the page cache of this file system cannot be dropped");
+            return Ok(());
         }
         // A probe of a missing page starts read-ahead, and returns true if the device is faster than the thread. The
         // fetch would continue that read-ahead in the background, which the counter cannot tell from a blocking read.
@@ -103,7 +106,12 @@ fn check_cached_fetch(dir: &Path, bytes: usize, window: Window) -> Result<(), St
         let what = format!("with {before} + {after} bytes cached, is_cached({bytes}) is true, but {read} were read");
         return if read > 0 { Err(what) } else { Ok(()) };
     }
-    println!("skipped: the page cache of this file system cannot be dropped or probed");
+    let (file, mut byte) = (std::fs::File::open(&path).unwrap(), [0]);
+    let can_probe = preadv2(&file, &mut [IoSliceMut::new(&mut byte)], at as u64, ReadWriteFlags::NOWAIT).is_ok();
+    if can_probe && cfg!(not(thalweg_portable)) {
+        return Err(format!("is_cached({bytes}) is never true"));
+    }
+    println!("skipped: segments are not mapped, or this file system has no non-blocking reads");
     Ok(())
 }
 
