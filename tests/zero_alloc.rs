@@ -15,6 +15,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use search_size::search_size;
+use thalweg::scheduler::Simulation;
 use thalweg::serialization::{BytesDeserializer, LongSerializer, StringDeserializer, StringSerializer};
 use thalweg::{
     AutoOffsetReset, Broker, Compression, ConsumerConfig, Durability, FetchOptions, Partition, ProducerConfig,
@@ -429,34 +430,29 @@ fn broker() -> (tempfile::TempDir, Broker) {
 
 #[test]
 fn sending_allocates_per_batch_not_per_record() {
-    for batch_size in [16 << 10, 1 << 20] {
-        let (_dir, broker) = broker();
-        // Linger never expires, because the timer thread would otherwise write some batches and hide their allocations.
-        let config = ProducerConfig::new().batch_size(batch_size).linger(Duration::from_secs(3600));
-        let producer = broker.producer(config).unwrap();
-        let send =
-            || (0..SENT).for_each(|_| producer.send(ProducerRecord::new("t", &VALUE).key("key")).unwrap().detach());
-        send();
-        producer.flush().unwrap();
-        let batches = SENT * (VALUE.len() + 3) / batch_size + 2;
-        let bytes_max = 1000 * batches * 11 / 10;
-        let measure = || {
+    // No thread is preempted. The sender would need more buffers while the timer thread stalls in a write.
+    let outcome = Simulation { time_slice: u32::MAX, ..Simulation::new(0) }.run(|| {
+        for batch_size in [16 << 10, 1 << 20] {
+            let (_dir, broker) = broker();
+            // Linger never expires, because the timer thread would otherwise write some batches and hide their allocations.
+            let config = ProducerConfig::new().batch_size(batch_size).linger(Duration::from_secs(3600));
+            let producer = broker.producer(config).unwrap();
+            let send =
+                || (0..SENT).for_each(|_| producer.send(ProducerRecord::new("t", &VALUE).key("key")).unwrap().detach());
+            send();
+            producer.flush().unwrap();
+            let batches = SENT * (VALUE.len() + 3) / batch_size + 2;
             let before = producer.stats();
             let allocated = allocated_by(send);
-            let written = producer.stats().record_send_total - before.record_send_total;
-            producer.flush().unwrap();
-            (written > SENT as u64 * 8 / 10).then_some(allocated)
-        };
-        // If the timer thread is preempted while it writes deferred batches, the round ends with many of them unwritten,
-        // and the sender needs more buffers than before. The pool keeps them, so a later round needs none.
-        let allocated =
-            std::iter::repeat_with(measure).take(10).flatten().find(|allocated| allocated.bytes <= bytes_max);
-        let allocated = allocated.expect("batch buffers should be reused");
-        assert!(
-            allocated.times <= PER_BATCH * batches * 11 / 10,
-            "{allocated:?} for about {batches} batches of {SENT} records"
-        );
-    }
+            assert!(producer.stats().record_send_total - before.record_send_total > SENT as u64 * 8 / 10);
+            assert!(allocated.bytes <= 1000 * batches * 11 / 10, "{allocated:?}: batch buffers should be reused");
+            assert!(
+                allocated.times <= PER_BATCH * batches * 11 / 10,
+                "{allocated:?} for about {batches} batches of {SENT} records"
+            );
+        }
+    });
+    assert_eq!(outcome.failure, None);
 }
 
 /// A sender that waits for each record produces one batch per record, and allocates nothing else.

@@ -83,6 +83,10 @@ impl<T> JoinHandle<T> {
         self.inner.thread()
     }
 
+    pub fn is_finished(&self) -> bool {
+        self.number.map_or_else(|| self.inner.is_finished(), |number| !is_live(number))
+    }
+
     pub fn join(self) -> thread::Result<T> {
         self.number.into_iter().for_each(wait_for_exit);
         self.inner.join()
@@ -110,6 +114,10 @@ impl Drop for Scope<'_, '_> {
     fn drop(&mut self) {
         self.started.take().into_iter().for_each(wait_for_exit);
     }
+}
+
+pub fn spawn<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    Builder::new().spawn(run).expect("cannot start a thread")
 }
 
 pub fn scope<'env, T>(run: impl for<'scope> FnOnce(&Scope<'scope, 'env>) -> T) -> T {

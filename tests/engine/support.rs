@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::Duration;
 
+use thalweg::scheduler::locks::{Condvar, Mutex};
+use thalweg::scheduler::{Simulation, elapsed, thread};
 use thalweg::simulation::{Background, Held, SimulatedDisk};
 use thalweg::{
     AutoOffsetReset, Broker, BrokerConfig, Consumer, ConsumerConfig, Durability, Error, ErrorKind, Offset, Producer,
@@ -23,6 +24,43 @@ use thalweg::{
 };
 
 use crate::read_mode;
+
+/// Runs `test` and the threads that it starts in virtual time, with fixed random numbers. A thread runs until it blocks, so a
+/// sleep of any length lets all others get as far as they can.
+///
+/// The test must block only through the broker, this module and [`thalweg::scheduler`].
+#[track_caller]
+pub(crate) fn in_virtual_time(test: impl FnOnce() + Send + 'static) {
+    // The time slice is finite only so that a busy loop is reported.
+    simulate(Simulation { time_slice: 5_000_000, ..Simulation::new(0) }, test);
+}
+
+/// Like [`in_virtual_time`], but runs `test` under `count` schedules that preempt and stall threads. All of them must pass.
+#[track_caller]
+pub(crate) fn with_schedules(count: u64, test: impl FnOnce() + Clone + Send + 'static) {
+    for seed in 0..count {
+        let (time_slice, stall_max) = ([100, 20, 4][seed as usize % 3], Duration::from_micros(200));
+        simulate(Simulation { time_slice, stall_max, ..Simulation::new(seed) }, test.clone());
+    }
+}
+
+#[track_caller]
+fn simulate(simulation: Simulation, test: impl FnOnce() + Send + 'static) {
+    assert_eq!(simulation.run(test).failure, None, "seed {}", simulation.seed);
+}
+
+/// Asserts that `expected` has passed since the virtual time `start`. It compares whole milliseconds, because each reading of
+/// the clock advances it slightly.
+#[track_caller]
+pub(crate) fn assert_elapsed(start: Duration, expected: Duration) {
+    let passed = elapsed() - start;
+    assert_eq!(passed.as_millis(), expected.as_millis(), "{passed:?} have passed");
+}
+
+/// Panics without calling the panic hook, which would fail a test in virtual time.
+pub(crate) fn panic_on_purpose() -> ! {
+    std::panic::resume_unwind(Box::new("an intentional panic"))
+}
 
 /// Overwrites the bytes at `pos` in place, so that existing memory maps of the file see the change.
 pub(crate) fn overwrite(path: &Path, pos: usize, bytes: &[u8]) {
@@ -249,18 +287,25 @@ pub(crate) fn ready<T>(poll: Poll<T>) -> T {
 
 /// Runs a future on this thread.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
+    struct Signal {
+        is_woken: Mutex<bool>,
+        changed: Condvar,
+    }
+    impl Wake for Signal {
         fn wake(self: Arc<Self>) {
-            self.0.unpark();
+            *self.is_woken.lock() = true;
+            self.changed.notify_one();
         }
     }
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let signal = Arc::new(Signal { is_woken: Mutex::new(false), changed: Condvar::new() });
+    let waker = Waker::from(Arc::clone(&signal));
     let mut future = pin!(future);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
+            Poll::Pending => {
+                signal.changed.wait_while(&mut signal.is_woken.lock(), |is_woken| !std::mem::take(is_woken))
+            }
         }
     }
 }
@@ -320,7 +365,7 @@ pub(crate) fn used_memory(producer: &Producer) -> u64 {
 /// Sends a record to `t-0` on a new thread and blocks its disk write until the returned `Held` is dropped. Meanwhile,
 /// other senders queue their batches for that thread.
 pub(crate) fn stall_writer<'scope>(
-    scope: &'scope thread::Scope<'scope, '_>,
+    scope: &thread::Scope<'scope, '_>,
     disk: &SimulatedDisk,
     producer: &'scope Producer,
     value: Vec<u8>,
@@ -331,17 +376,26 @@ pub(crate) fn stall_writer<'scope>(
     (held, writer)
 }
 
-/// Aborts the process with a message unless it is dropped within three minutes, so that a hanging test is identified.
+/// Aborts the process with a message unless it is dropped in time, so that a hanging test is identified.
 pub(crate) struct Watchdog {
     _end: Sender<()>,
 }
 
 impl Watchdog {
-    #[expect(clippy::print_stdout, reason = "names the test that hangs")]
     pub(crate) fn new(what: &'static str) -> Self {
+        Watchdog::with_limit(what, Duration::from_secs(30))
+    }
+
+    /// Allows for a search on real threads, whose duration depends on the machine's load.
+    pub(crate) fn for_search(what: &'static str) -> Self {
+        Watchdog::with_limit(what, Duration::from_secs(180))
+    }
+
+    #[expect(clippy::print_stdout, reason = "names the test that hangs")]
+    fn with_limit(what: &'static str, limit: Duration) -> Self {
         let (end, ended) = channel::<()>();
-        thread::spawn(move || {
-            if ended.recv_timeout(Duration::from_secs(180)) == Err(RecvTimeoutError::Timeout) {
+        std::thread::spawn(move || {
+            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
                 println!("HANG: {what}");
                 std::process::abort();
             }

@@ -14,10 +14,11 @@ mod small;
 mod soak;
 
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use search_size::search_size;
 use small::{FileSystem, SmallFileSystem};
+use thalweg::scheduler::{Simulation, thread, wall_clock};
 use thalweg::{
     AutoOffsetReset, Broker, Consumer, ConsumerConfig, Durability, Error, ErrorKind, FetchOptions, Offset,
     OffsetAndMetadata, ProducerConfig, ProducerRecord, TopicConfig, TopicPartition,
@@ -78,23 +79,27 @@ fn inode_exhaustion_is_reported_and_deletion_still_works() {
 /// Defends D11.
 #[test]
 fn scheduled_records_wait_for_free_space() {
-    check_scheduled_records_wait(1500);
-}
-
-/// Starts again with a longer `delay_ms` if the records become due before the disk is full, which happens on a busy machine.
-#[expect(clippy::print_stdout, reason = "reports a skipped test")]
-fn check_scheduled_records_wait(delay_ms: i64) {
     let disk = match SmallFileSystem::mount(FileSystem::Tmpfs) {
         Ok(disk) => disk,
         Err(reason) => return println!("skipped: tmpfs cannot be mounted here: {reason}"),
     };
+    assert_eq!(
+        Simulation { time_slice: 10_000, ..Simulation::new(0) }
+            .run(move || check_scheduled_records_wait(&disk))
+            .failure,
+        None
+    );
+}
+
+/// Runs in virtual time, so that the records cannot become due before the disk is full.
+fn check_scheduled_records_wait(disk: &SmallFileSystem) {
     let broker = Broker::open(disk.data()).unwrap();
     broker.create_topic("t", 1, config()).unwrap();
     broker.create_topic("u", 1, config()).unwrap();
     let mut consumer = consumer(&broker);
     consumer.commit_sync_offsets(&[(name(), 0.into())]).unwrap();
-    let clock = || i64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
-    let (producer, at) = (broker.producer(ProducerConfig::new()).unwrap(), clock() + delay_ms);
+    let clock = || i64::try_from(wall_clock().as_millis()).unwrap();
+    let (producer, at) = (broker.producer(ProducerConfig::new()).unwrap(), clock() + 1500);
     let schedule = |number: usize| {
         let value = format!("{number:01000}");
         producer.schedule(ProducerRecord::new("u", &value), at)?.wait()
@@ -105,14 +110,10 @@ fn check_scheduled_records_wait(delay_ms: i64) {
     disk.fill_except(FREE_BYTES);
     assert_eq!(fill(&broker, 1000).kind(), &ErrorKind::StorageFull);
     disk.fill_completely();
-    if at <= clock() {
-        return check_scheduled_records_wait(4 * delay_ms);
-    }
+    assert!(clock() < at);
     let (error, taken) = (500..).find_map(|number| Some((schedule(number).err()?, number))).unwrap();
     assert_eq!(error.kind(), &ErrorKind::StorageFull, "{error}");
-    while clock() < at + 100 {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    thread::sleep(Duration::from_millis(1600));
     consumer.subscribe(&["t"]).unwrap();
     consume_and_commit(&mut consumer);
     let due = broker.partition(&TopicPartition::new("u", 0)).unwrap();

@@ -377,3 +377,16 @@ fn possible_loss_is_shown_by_commands_and_pages_until_it_is_cleared() {
     assert_eq!((pages_that_warn(), warns(&["topics"])), (0, false));
     assert_eq!(dir.text(&["losses"], b""), "no possible loss is on record\n");
 }
+
+#[test]
+fn only_pages_that_wait_for_news_reload_without_scripts() {
+    let (dir, broker) = application();
+    fill_orders(&broker, 3);
+    kill_job(&broker.queue("mails").unwrap(), "job", "no");
+    let ui = Ui::start(dir.path(), &[]);
+    let reloads = |path| ui.page(path).contains(r#"<noscript><meta http-equiv="refresh""#);
+    assert_eq!(
+        ["/topics/orders?follow=1", "/topics/orders", "/queues/mails?state=dead"].map(reloads),
+        [true, false, false]
+    );
+}

@@ -197,3 +197,32 @@ impl<'a> Eviction<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use crate::{Broker, BrokerConfig, Durability, ProducerConfig, ProducerRecord, TopicConfig};
+
+    #[test]
+    fn eviction_succeeds_although_another_writer_uses_the_freed_space() {
+        const LIMIT: u64 = 20_000;
+        let dir = tempfile::tempdir().unwrap();
+        let broker = Broker::open_with(dir.path(), BrokerConfig::new().store_max_bytes(Some(LIMIT))).unwrap();
+        broker
+            .create_topic("t", 1, TopicConfig::new().durability(Durability::Os).internal_segment_bytes(1000))
+            .unwrap();
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        for _ in 0..20 {
+            producer.send(ProducerRecord::new("t", &[7; 700])).unwrap().wait().unwrap();
+        }
+        let (topics, checks_with_space) = (&broker.engine().topics, Cell::new(0));
+        // One check ends the deletions, and the next finds the space. Then the other writer takes all of it.
+        let bytes_of_other_writer = || {
+            checks_with_space.set(checks_with_space.get() + u32::from(topics.disk_usage().has_space(LIMIT / 2)));
+            if checks_with_space.get() <= 2 { 0 } else { LIMIT }
+        };
+        topics.evict_oldest_segments_with(LIMIT / 2, &bytes_of_other_writer).unwrap();
+        assert_eq!(checks_with_space.get(), 2);
+    }
+}

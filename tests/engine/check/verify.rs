@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use thalweg::admin::verify_live;
 use thalweg::{
@@ -11,7 +11,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, no_fsync, open, producer, send_each};
+use crate::support::{TestDir, eventually, no_fsync, open, producer, send_each};
 
 const LOG: &str = "00000000000000000000.log";
 
@@ -449,26 +449,27 @@ fn verify_live_reports_nothing_during_concurrent_compaction() {
     let store = TestDir::new();
     let broker =
         store.open_with_topic(1, no_fsync().internal_segment_bytes(3000).cleanup_policy(CleanupPolicy::Compact));
-    let (producer, is_over) = (producer(&broker), AtomicBool::new(false));
+    let (producer, passes) = (producer(&broker), AtomicUsize::new(0));
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let writer = scope.spawn(|| {
             for round in 0..search_size(10, 30) {
+                let before = passes.load(Ordering::Relaxed);
                 for key in 0..200_u8 {
                     let (key, value) = ([key], [round; 50]);
                     producer.send(ProducerRecord::new("t", &value).key(&key)).unwrap().detach();
                 }
                 producer.flush().unwrap();
                 broker.compact_now().unwrap();
+                eventually("a verification during this round", || before < passes.load(Ordering::Relaxed));
             }
-            is_over.store(true, Ordering::Relaxed);
         });
-        loop {
-            let is_last = is_over.load(Ordering::Relaxed);
+        let mut segments = 0;
+        while !writer.is_finished() {
             let found = verify_live(store.dir.path()).unwrap();
             assert!(found.findings.is_empty(), "{found}");
-            if is_last {
-                break assert!(0 < found.segments);
-            }
+            segments += found.segments;
+            passes.fetch_add(1, Ordering::Relaxed);
         }
+        assert!(0 < segments);
     });
 }

@@ -3,9 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::elapsed;
 use thalweg::{AutoOffsetReset, Broker, Consumer, ConsumerConfig};
 
-use crate::support::{SimulatedBroker, TestDir, no_fsync, send_batch, tp};
+use crate::support::{SimulatedBroker, TestDir, assert_elapsed, in_virtual_time, no_fsync, send_batch, tp};
 
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
@@ -59,25 +60,30 @@ fn fetch_max_wait_expires_across_zero_timeout_polls() {
     assert_eq!(poll(&mut consumer), 10);
 }
 
-/// Each poll waits for a fifth of `fetch.max.wait.ms`. Reading the simulated clock also advances it slightly.
 #[test]
 fn fetch_max_wait_accumulates_across_short_polls() {
-    let simulated = SimulatedBroker::with_topic(1, no_fsync());
-    let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
-    send_batch(&simulated.broker, 0, 1000);
-    let polls = (1..20).find(|_| !consumer.poll(MAX_WAIT / 5).unwrap().is_empty());
-    assert!(polls.is_some_and(|polls| (4..=6).contains(&polls)), "{polls:?}");
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let mut consumer = assigned(&broker, 1, 3000, MAX_WAIT);
+        send_batch(&broker, 0, 1000);
+        let start = elapsed();
+        assert_eq!([(); 4].map(|()| consumer.poll(MAX_WAIT * 3 / 10).unwrap().len()), [0, 0, 0, 10]);
+        assert_elapsed(start, MAX_WAIT);
+    });
 }
 
 #[test]
 fn long_poll_returns_when_fetch_max_wait_expires() {
-    let simulated = SimulatedBroker::with_topic(1, no_fsync());
-    let mut consumer = assigned(&simulated.broker, 1, 3000, MAX_WAIT);
-    send_batch(&simulated.broker, 0, 1000);
-    let before = simulated.disk.clock().timestamp();
-    assert_eq!(consumer.poll(Duration::from_secs(3600)).unwrap().len(), 10);
-    let took = simulated.disk.clock().timestamp() - before;
-    assert!((490..520).contains(&took), "{took} ms");
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let mut consumer = assigned(&broker, 1, 3000, MAX_WAIT);
+        send_batch(&broker, 0, 1000);
+        let start = elapsed();
+        assert_eq!(consumer.poll(Duration::from_secs(3600)).unwrap().len(), 10);
+        assert_elapsed(start, MAX_WAIT);
+    });
 }
 
 /// The minimum applies to the fetch, not to each poll.

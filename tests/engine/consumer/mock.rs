@@ -1,18 +1,20 @@
 //! The controls of `MockConsumer`. The behaviour that it shares with real consumers is tested in `contract`.
 
-use std::sync::mpsc;
+use std::pin::pin;
+use std::sync::{Arc, Barrier, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
 use thalweg::serialization::StringDeserializer;
 use thalweg::simulation::MockConsumer;
 use thalweg::{
-    AssignmentStrategy, AutoOffsetReset, Consumer, ConsumerConfig, Error, ErrorKind, GroupProtocol, Offset,
-    OffsetAndMetadata, ProducerConfig, ProducerRecord, Result, TopicPartition, typed,
+    AssignmentStrategy, AutoOffsetReset, Consumer, ConsumerConfig, Error, ErrorKind, FetchOptions, GroupProtocol,
+    Offset, OffsetAndMetadata, ProducerConfig, ProducerRecord, Result, TopicPartition, typed,
 };
 
 use crate::groups::rebalance::{ListenerLog, config};
-use crate::support::tp;
+use crate::support::{HOUR, tp};
 
 fn poll(consumer: &mut Consumer) -> Vec<(i32, Offset)> {
     let records = consumer.poll(Duration::from_secs(1)).unwrap();
@@ -229,4 +231,35 @@ fn mock_consumer_group_operations_fail_without_group_id() {
     for outcome in [mock.rebalance(&[tp(0)]), mock.lose_partitions(), mock.committed(&tp(0)).map(drop)] {
         assert_eq!(outcome.unwrap_err().kind(), &ErrorKind::InvalidGroupId);
     }
+}
+
+/// Otherwise the record could exceed its delivery timeout.
+#[test]
+fn poll_does_not_advance_the_clock_while_another_thread_adds_a_record() {
+    /// Stops the thread that appends between two meetings with the test.
+    struct Pause(Barrier);
+    impl Wake for Pause {
+        fn wake(self: Arc<Self>) {
+            self.0.wait();
+            self.0.wait();
+        }
+    }
+    let (mut consumer, mock) = MockConsumer::new(config()).unwrap();
+    mock.update_end_offsets(&[(tp(0), 0), (tp(1), 0)]).unwrap();
+    consumer.assign(&[tp(1)]).unwrap();
+    let (pause, partition) = (Arc::new(Pause(Barrier::new(2))), mock.broker().partition(&tp(0)).unwrap());
+    let mut fetch = pin!(partition.fetch_async(0, &FetchOptions::new().max_wait(Duration::MAX)));
+    assert!(fetch.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&pause)))).is_pending());
+    let start = mock.clock().timestamp();
+    let passed_minutes = || (mock.clock().timestamp() - start) / 60_000;
+    thread::scope(|scope| {
+        scope.spawn(|| mock.add_record(ProducerRecord::new("t", "v").partition(0)).unwrap());
+        pause.0.wait();
+        scope.spawn(|| assert!(consumer.poll(HOUR).unwrap().is_empty()));
+        thread::sleep(Duration::from_millis(100)); // in real time, because the scheduler does not support the mock's lock
+        let during_send = passed_minutes();
+        pause.0.wait();
+        assert_eq!(during_send, 0);
+    });
+    assert_eq!(passed_minutes(), 60);
 }

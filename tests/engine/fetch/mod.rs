@@ -1,6 +1,7 @@
 //! The fetch API: reading partitions by offset, with and without waiting.
 
 mod by_offset;
+mod concurrent_waits;
 mod corrupt_kafka_logs;
 mod delayed;
 #[cfg(target_os = "linux")] // reads /proc/self/maps

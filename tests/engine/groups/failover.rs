@@ -1,24 +1,18 @@
-//! How quickly the partitions of a departed consumer are reassigned, on the system clock. `timeouts` covers members
+//! How quickly the partitions of a departed consumer are reassigned. `timeouts` covers members
 //! that merely stop sending heartbeats.
-
-#![expect(clippy::disallowed_methods, reason = "these tests measure real time")]
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use thalweg::scheduler::{elapsed, thread};
 use thalweg::{Broker, Consumer, ConsumerConfig, GroupProtocol};
 
 use crate::groups::rebalance::config;
-use crate::support::{TestDir, no_fsync, poll_values, send_each, tp};
-
-/// The default session timeout.
-const SESSION: Duration = Duration::from_secs(45);
-
-/// Much longer than a reassignment takes, and shorter than the session timeout.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(20);
+use crate::support::{
+    TestDir, assert_elapsed, in_virtual_time, no_fsync, panic_on_purpose, poll_values, send_each, tp,
+};
 
 const PROTOCOLS: [GroupProtocol; 2] = [GroupProtocol::Classic, GroupProtocol::Consumer];
 
@@ -34,33 +28,35 @@ const WAYS_TO_LEAVE: [fn(Consumer); 3] = [|consumer| consumer.close().unwrap(), 
 fn panic_with(consumer: Consumer) {
     let thread = thread::spawn(move || {
         let _consumer = consumer;
-        panic!("intentional panic in a test thread");
+        panic_on_purpose();
     });
     thread.join().unwrap_err();
 }
 
 #[test]
 fn partitions_of_departed_member_are_reassigned_immediately() {
-    let store = TestDir::new();
-    let broker = store.open_with_topic(2, no_fsync());
-    for protocol in PROTOCOLS {
-        let config = config().group_protocol(protocol);
-        let mut remaining = member(&broker, &config);
-        for (end, leave) in WAYS_TO_LEAVE.into_iter().enumerate() {
-            let mut leaving = member(&broker, &config);
-            while leaving.assignment().len() != 1 || remaining.assignment().len() != 1 {
-                for member in [&mut remaining, &mut leaving] {
-                    _ = member.poll(Duration::ZERO).unwrap();
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(2, no_fsync());
+        for protocol in PROTOCOLS {
+            let config = config().group_protocol(protocol);
+            let mut remaining = member(&broker, &config);
+            for leave in WAYS_TO_LEAVE {
+                let mut leaving = member(&broker, &config);
+                while leaving.assignment().len() != 1 || remaining.assignment().len() != 1 {
+                    for member in [&mut remaining, &mut leaving] {
+                        member.poll(Duration::from_millis(1)).unwrap();
+                    }
+                }
+                let start = elapsed();
+                leave(leaving);
+                while remaining.assignment().len() != 2 {
+                    remaining.poll(Duration::from_micros(10)).unwrap();
+                    assert_elapsed(start, Duration::ZERO);
                 }
             }
-            let start = Instant::now();
-            leave(leaving);
-            while remaining.assignment().len() != 2 {
-                remaining.poll(Duration::from_millis(1)).unwrap();
-                assert!(start.elapsed() < FAILOVER_LIMIT, "end {end}, {protocol:?}");
-            }
         }
-    }
+    });
 }
 
 /// The environment variable that gives the child process its data directory.
@@ -86,16 +82,18 @@ fn members_of_killed_process_do_not_delay_next_assignment() {
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().contains("consumed;")));
-    let start = Instant::now();
     child.kill().unwrap();
     child.wait().unwrap();
-    let broker = store.open();
-    for protocol in PROTOCOLS {
-        let mut next = member(&broker, &config().group_id(protocol.name()).group_protocol(protocol));
-        let records = next.poll(Duration::ZERO).unwrap();
-        assert_eq!(records.iter().map(|record| record.offset()).collect::<Vec<_>>(), [2], "{protocol:?}");
-    }
-    assert!(start.elapsed() < SESSION / 2, "after {:?}", start.elapsed());
+    in_virtual_time(move || {
+        let start = elapsed();
+        let broker = store.open();
+        for protocol in PROTOCOLS {
+            let mut next = member(&broker, &config().group_id(protocol.name()).group_protocol(protocol));
+            let records = next.poll(Duration::ZERO).unwrap();
+            assert_eq!(records.iter().map(|record| record.offset()).collect::<Vec<_>>(), [2], "{protocol:?}");
+        }
+        assert_elapsed(start, Duration::ZERO);
+    });
 }
 
 /// Joins one group of each protocol, commits two of the three records, and waits to be killed.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Barrier;
-use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{JobStatus, Priority, Pushed, QueueConfig, ShareConsumerConfig};
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Fault, OperationKind};
 use thalweg::{ErrorKind, ProducerRecord};
 
 use super::world::{DONE, HOUR, MINUTE, RESTARTS, Restart, SECOND, World};
-use crate::support::TestDir;
+use crate::support::{TestDir, in_virtual_time, with_schedules};
 
 fn unique(w: &World, key: &str) -> Pushed {
     w.q.job(key).unique(key).push().wait().unwrap()
@@ -223,25 +223,27 @@ fn redrive_keeps_a_dead_letter_whose_key_is_held() {
 
 #[test]
 fn push_during_a_redrive_that_fails_is_not_a_duplicate() {
-    const EMFILE: i32 = 24;
-    let w = World::new();
-    unique(&w, "key");
-    w.take().reject("no").detach();
-    w.advance(SECOND);
-    w.broker.discard("q", |_| false).unwrap(); // so that the redrive's first write is that of the job
-    let pushed = thread::scope(|scope| {
-        w.disk.fail(Fault::of(OperationKind::Write).errno(EMFILE).written(0));
-        let held = w.disk.hold_writes();
-        let redrive = scope.spawn(|| w.broker.redrive("q", |_| true, None));
-        held.wait_for(1);
-        let push = scope.spawn(|| unique(&w, "key"));
-        thread::sleep(Duration::from_millis(50)); // lets the push look up the key
-        drop(held);
-        redrive.join().unwrap().unwrap_err();
-        push.join().unwrap()
+    in_virtual_time(|| {
+        const EMFILE: i32 = 24;
+        let w = World::new();
+        unique(&w, "key");
+        w.take().reject("no").detach();
+        w.advance(SECOND);
+        w.broker.discard("q", |_| false).unwrap(); // so that the redrive's first write is that of the job
+        let pushed = thread::scope(|scope| {
+            w.disk.fail(Fault::of(OperationKind::Write).errno(EMFILE).written(0));
+            let held = w.disk.hold_writes();
+            let redrive = scope.spawn(|| w.broker.redrive("q", |_| true, None));
+            held.wait_for(1);
+            let push = scope.spawn(|| unique(&w, "key"));
+            thread::sleep(Duration::from_millis(50)); // lets the push look up the key
+            drop(held);
+            redrive.join().unwrap().unwrap_err();
+            push.join().unwrap()
+        });
+        assert!(!pushed.is_duplicate);
+        assert_eq!(w.run_all(), ["key"]);
     });
-    assert!(!pushed.is_duplicate);
-    assert_eq!(w.run_all(), ["key"]);
 }
 
 #[test]
@@ -295,4 +297,31 @@ fn malformed_job_headers_from_before_the_topic_was_a_queue_are_ignored() {
     }
     w.broker.queue("later").unwrap().job("job").unique("key").push().wait().unwrap();
     assert_eq!(w.restart(Restart::Kill).broker.queue("later").unwrap().run_due(|_| ()).unwrap(), 5);
+}
+
+#[test]
+fn cancelled_job_that_a_worker_acquires_keeps_its_key() {
+    with_schedules(12, || {
+        let w = World::new();
+        for _ in 0..100 {
+            let first = unique(&w, "key");
+            let (running, second) = thread::scope(|scope| {
+                // The cancellation becomes durable while the other two calls run.
+                let held = w.disk.hold_syncs();
+                scope.spawn(|| w.q.cancel(first).unwrap());
+                held.wait_for(1);
+                let worker = scope.spawn(|| w.try_take());
+                thread::yield_now();
+                drop(held);
+                thread::yield_now();
+                let second = unique(&w, "key");
+                (worker.join().unwrap(), second)
+            });
+            if let Some(job) = running {
+                assert_eq!(job.id(), second.id, "the key was freed although its job runs");
+                job.accept().wait().unwrap();
+            }
+            w.run_all();
+        }
+    });
 }

@@ -56,7 +56,7 @@ fn ack_waker_can_send_to_another_partition_without_deadlock() {
 /// runs. Then the broker closes.
 #[test]
 fn ack_waiters_never_hang_during_topic_changes_and_close() {
-    let _watchdog = Watchdog::new("ack_waiters_never_hang_during_topic_changes_and_close");
+    let _watchdog = Watchdog::for_search("ack_waiters_never_hang_during_topic_changes_and_close");
     // The sample runs each of the four changes once.
     for round in (0..8).filter(|round| is_full_search() || [0, 3, 5, 6].contains(round)) {
         let dir = tempfile::tempdir().unwrap();

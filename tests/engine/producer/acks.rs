@@ -1,9 +1,9 @@
 //! Acknowledgements: what each `acks` level waits for, the ways to wait, and which records a failure affects.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{Acks, Broker, Durability, Error, ErrorKind, Producer, ProducerConfig, ProducerRecord, TopicConfig};
 

@@ -113,12 +113,14 @@ fn round(seed: u64, counts: &Arc<Counts>) {
         is_over.store(true, Ordering::Release);
     });
     let _ = producer.close();
-    // After an early close, this one does not wait, and a background thread may still be completing a batch.
-    crate::support::assert_memory_released(&producer);
     let registered = counts.registered.load(Ordering::Acquire);
-    crate::support::eventually("all callbacks", || registered <= counts.called.load(Ordering::Acquire));
+    if closes_early {
+        // The second close does not wait, and a background thread may still be completing a batch.
+        crate::support::eventually("all callbacks", || registered <= counts.called.load(Ordering::Acquire));
+    }
     let called = counts.called.load(Ordering::Acquire);
     assert_eq!(registered, called, "seed {seed}: every registered callback must run");
+    crate::support::assert_memory_released(&producer);
 }
 
 /// Creates, alters and deletes topics until `is_over` is set.

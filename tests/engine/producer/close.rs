@@ -1,16 +1,17 @@
 //! Pending records when the producer or the broker closes, or the topic is deleted.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{
     Acks, Broker, Durability, ErrorKind, Partitioner, Producer, ProducerConfig, ProducerRecord, TopicConfig,
 };
 
 use crate::support::{
-    FOREVER, HOUR, SimulatedBroker, TestDir, all_values, eventually, no_fsync, stall_writer, value_for_batch_size,
+    FOREVER, HOUR, SimulatedBroker, TestDir, all_values, eventually, in_virtual_time, no_fsync, stall_writer,
+    value_for_batch_size,
 };
 
 /// More single-record batches than one `send` call writes on behalf of other threads.
@@ -207,18 +208,20 @@ fn flush_syncs_the_records_of_a_producer_that_a_callback_has_closed() {
 /// Closing fails the last batch, while an earlier one is still being written.
 #[test]
 fn flush_waits_for_a_write_that_outlasts_a_concurrent_close() {
-    let simulated = SimulatedBroker::with_topic(1, no_fsync());
-    let producer = simulated.broker.producer(unbatched()).unwrap();
-    thread::scope(|scope| {
-        let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(100));
-        producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
-        let flush = scope.spawn(|| producer.flush());
-        thread::sleep(Duration::from_millis(50)); // lets the flush start to wait for the last batch
-        producer.close_timeout(Duration::ZERO).unwrap_err();
-        thread::sleep(Duration::from_millis(50));
-        assert!(!flush.is_finished(), "the flush returned during the write");
-        drop(held);
-        flush.join().unwrap().unwrap();
-        drop(writer.join().unwrap());
+    in_virtual_time(|| {
+        let simulated = SimulatedBroker::with_topic(1, no_fsync());
+        let producer = simulated.broker.producer(unbatched()).unwrap();
+        thread::scope(|scope| {
+            let (held, writer) = stall_writer(scope, &simulated.disk, &producer, value_for_batch_size(100));
+            producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap().detach();
+            let flush = scope.spawn(|| producer.flush());
+            thread::sleep(Duration::from_millis(50)); // lets the flush start to wait for the last batch
+            producer.close_timeout(Duration::ZERO).unwrap_err();
+            thread::sleep(Duration::from_millis(50));
+            assert!(!flush.is_finished(), "the flush returned during the write");
+            drop(held);
+            flush.join().unwrap().unwrap();
+            drop(writer.join().unwrap());
+        });
     });
 }

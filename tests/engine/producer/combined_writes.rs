@@ -3,6 +3,7 @@
 //! The simulated clock stands still, so every batch fills quickly unless a test advances it.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
@@ -161,4 +162,21 @@ fn dropping_the_producer_writes_deferred_batches() {
     fixture.send(WARM_UP..WARM_UP + 4);
     drop(fixture.producer);
     assert_eq!(fixture.broker.partition(&tp(0)).unwrap().log_end().unwrap(), WARM_UP + 4);
+}
+
+/// `Closed` and `UnknownTopicOrPartition` would promise that the batch has not reached the log.
+#[test]
+fn batch_of_a_failed_combined_write_keeps_its_error_if_its_queue_closes() {
+    let ends: [fn(&Fixture); 2] =
+        [|fixture| fixture.producer.close().unwrap(), |fixture| fixture.broker.delete_topic("t").unwrap()];
+    for end in ends {
+        let fixture = Arc::new(Fixture::under_load(os(), ProducerConfig::new().enable_idempotence(false).retries(0)));
+        let [written, failed]: [Ack; 2] = fixture.send(WARM_UP..WARM_UP + 2).try_into().unwrap();
+        fixture.disk.fail(Fault::of(OperationKind::Write).after(1).errno(ENOSPC).written(1000));
+        // The callback runs after the write, and before the writer turns to the failed batch.
+        let shared = Arc::clone(&fixture);
+        written.on_complete(move |_| end(&shared));
+        _ = fixture.producer.flush();
+        assert_eq!(failed.wait().unwrap_err().kind(), &ErrorKind::StorageFull);
+    }
 }

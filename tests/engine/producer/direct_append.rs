@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use thalweg::scheduler::elapsed;
 use thalweg::{
     Broker, BrokerConfig, CleanupPolicy, Compression, Durability, ErrorKind, ProducerConfig, ProducerRecord,
     RecordMetadata, TimestampType, TopicCompression, TopicConfig, TopicPartition,
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, block_on, eventually, no_fsync, tp};
+use crate::support::{TestDir, assert_elapsed, block_on, eventually, in_virtual_time, no_fsync, tp};
 
 /// Returns the number of records in each batch of partition `number`.
 fn batches(broker: &Broker, number: i32) -> Vec<usize> {
@@ -111,17 +112,20 @@ fn record_with_fsync_durability_is_synced_without_waiting_for_flush_interval() {
 
 /// A mistyped topic name must not cost `max.block.ms` for each record.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the producer waits on the system clock")]
 fn send_all_waits_for_missing_topic_only_once() {
-    let store = TestDir::new();
-    let broker = store.open_with_topic(1, no_fsync());
-    let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_secs(1))).unwrap();
-    let start = std::time::Instant::now();
-    let names = ["typo", "t"].into_iter().cycle().take(60);
-    let sent = producer.send_all(names.map(|name| ProducerRecord::new(name, "v"))).unwrap().wait_each();
-    assert!(start.elapsed() < Duration::from_secs(15), "30 separate waits would take 30 seconds");
-    assert!(sent.iter().step_by(2).all(|sent| matches!(sent.as_ref().unwrap_err().kind(), ErrorKind::Timeout { .. })));
-    assert!(sent.iter().skip(1).step_by(2).map(|sent| sent.as_ref().unwrap().offset).eq(0..30));
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(1, no_fsync());
+        let producer = broker.producer(ProducerConfig::new().max_block(Duration::from_secs(1))).unwrap();
+        let start = elapsed();
+        let names = ["typo", "t"].into_iter().cycle().take(60);
+        let sent = producer.send_all(names.map(|name| ProducerRecord::new(name, "v"))).unwrap().wait_each();
+        assert_elapsed(start, Duration::from_secs(1));
+        assert!(
+            sent.iter().step_by(2).all(|sent| matches!(sent.as_ref().unwrap_err().kind(), ErrorKind::Timeout { .. }))
+        );
+        assert!(sent.iter().skip(1).step_by(2).map(|sent| sent.as_ref().unwrap().offset).eq(0..30));
+    });
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! `buffer.memory`: how batches reserve it, how senders wait for it, and when it is released.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{Ack, Acks, Broker, Error, ErrorKind, Producer, ProducerConfig, ProducerRecord};
 

@@ -2,36 +2,21 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Fault, OperationKind};
 use thalweg::{
     Ack, Broker, ErrorKind, OwnedRecord, Producer, ProducerConfig, ProducerInterceptor, ProducerRecord, RecordMetadata,
-    Result, SendFuture, TopicConfig,
+    Result, TopicConfig,
 };
 
-use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, eventually, no_fsync, ready};
+use crate::support::{SimulatedBroker, TestDir, WakeCounter, all_values, in_virtual_time, no_fsync, ready};
 
 /// The default `batch.size`, so that there is memory for exactly one batch.
 const MEMORY: u64 = 16_384;
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// Returns a send that waits for memory, and the acknowledgement of the record that held the memory.
-fn pending_send_for_memory(producer: &Producer) -> (SendFuture<'_>, Ack) {
-    let record = |partition| ProducerRecord::new("t", "v").partition(partition % 2);
-    let mut ack = producer.send(record(0)).unwrap();
-    for partition in 1..100 {
-        let mut future = producer.send_async(record(partition));
-        match WakeCounter::new().poll(&mut future) {
-            Poll::Pending => return (future, ack),
-            Poll::Ready(next) => ack = next.unwrap(), // the linger timer freed the memory during the poll
-        }
-    }
-    panic!("no send waited for memory");
-}
 
 /// Calls `close` while a future and a thread wait for memory, and asserts that both fail with `Closed`.
 fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Broker>) {
@@ -40,7 +25,9 @@ fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Br
     let config = ProducerConfig::new().buffer_memory(MEMORY).linger(HOUR).max_block(HOUR);
     let producer = Arc::new(broker.producer(config).unwrap());
     // The memory goes to a future that is never polled again.
-    let (_sleeping, ack) = pending_send_for_memory(&producer);
+    let ack = producer.send(ProducerRecord::new("t", "v").partition(0)).unwrap();
+    let (mut sleeping, woken) = (producer.send_async(ProducerRecord::new("t", "v").partition(1)), WakeCounter::new());
+    assert!(woken.poll(&mut sleeping).is_pending());
     ack.wait().unwrap();
     let (mut waiting, wakes) = (producer.send_async(ProducerRecord::new("t", "v").partition(2)), WakeCounter::new());
     assert!(wakes.poll(&mut waiting).is_pending());
@@ -48,6 +35,8 @@ fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Br
     let thread = thread::spawn(move || {
         send.send(ProducerRecord::new("t", "v").partition(3)).map(Ack::detach).map_err(|error| error.kind().clone())
     });
+    thread::sleep(Duration::from_millis(1));
+    assert!(!thread.is_finished());
     assert_eq!(wakes.count(), 0);
     let _still_open = close(broker, &producer);
     assert!(wakes.count() > 0, "the waiting future was not woken");
@@ -57,17 +46,21 @@ fn assert_close_fails_waiters(close: impl FnOnce(Broker, &Producer) -> Option<Br
 
 #[test]
 fn producer_close_fails_all_sends_waiting_for_buffer_memory() {
-    assert_close_fails_waiters(|broker, producer| {
-        producer.close().unwrap();
-        Some(broker)
+    in_virtual_time(|| {
+        assert_close_fails_waiters(|broker, producer| {
+            producer.close().unwrap();
+            Some(broker)
+        });
     });
 }
 
 #[test]
 fn broker_close_fails_all_sends_waiting_for_buffer_memory() {
-    assert_close_fails_waiters(|broker, _| {
-        broker.close().unwrap();
-        None
+    in_virtual_time(|| {
+        assert_close_fails_waiters(|broker, _| {
+            broker.close().unwrap();
+            None
+        });
     });
 }
 
@@ -123,20 +116,22 @@ fn calls(topic: &'static str, count: i32, partitions: i32) -> usize {
     let sending = Arc::clone(&calls);
     let send = move || send_chain(&producer, topic, count, partitions, &sending);
     thread::Builder::new().stack_size(1 << 18).spawn(send).unwrap().join().unwrap();
-    // The chain continues on the timer thread if that held a partition's lock.
-    eventually("the last callback", || count as usize <= calls.load(Ordering::SeqCst));
     broker.close().unwrap();
     calls.load(Ordering::SeqCst)
 }
 
 #[test]
 fn chained_callbacks_of_rejected_records_do_not_overflow_stack() {
-    assert_eq!(calls("no topic of that name", 10_000, 1), 10_000);
+    in_virtual_time(|| {
+        assert_eq!(calls("no topic of that name", 10_000, 1), 10_000);
+    });
 }
 
 #[test]
 fn chained_callbacks_across_partitions_do_not_overflow_stack() {
-    assert_eq!(calls("t", 1000, 150), 1000);
+    in_virtual_time(|| {
+        assert_eq!(calls("t", 1000, 150), 1000);
+    });
 }
 
 #[test]

@@ -2,19 +2,15 @@
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::{Broker, ErrorKind, Partitioner, Producer, ProducerConfig, ProducerRecord, RoundRobinPartitioner};
 
 use crate::support::{
-    FOREVER, HOUR, SimulatedBroker, TestDir, WakeCounter, assert_memory_released, block_on, no_fsync, ready,
-    stall_writer, tp, value_for_batch_size,
+    FOREVER, HOUR, SimulatedBroker, TestDir, WakeCounter, assert_memory_released, block_on, in_virtual_time, no_fsync,
+    ready, stall_writer, tp, value_for_batch_size,
 };
-
-/// The number of producers over which a test sums the choices of the sticky partitioner. Its seed is random, and one
-/// producer's choices leave the expected range about once in 1,000 runs.
-pub(crate) const STICKY_SAMPLES: usize = 4;
 
 /// A partitioner that returns a preset partition and records its calls.
 #[derive(Clone, Debug, Default)]
@@ -184,70 +180,77 @@ fn partitions_of(producer: &Producer, count: usize, key: Option<&str>) -> Vec<i3
 
 #[test]
 fn key_selects_partition_unless_keys_are_ignored() {
-    let store = TestDir::new();
-    let broker = store.open_with_topic(10, no_fsync());
-    let keyed = broker.producer(config().batch_size(1000)).unwrap();
-    assert_eq!(partitions_of(&keyed, 200, Some("user-1")), [8; 200], "murmur2 modulo 10");
-    let ignoring = |_| broker.producer(config().batch_size(1000).partitioner_ignore_keys(true)).unwrap();
-    let producers = (0..STICKY_SAMPLES).map(ignoring);
-    let mut partitions: Vec<_> =
-        producers.flat_map(|producer| partitions_of(&producer, 2000, Some("user-1"))).collect();
-    partitions.sort_unstable();
-    partitions.dedup();
-    assert_eq!(partitions.len(), 10, "the batches should reach every partition");
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(10, no_fsync());
+        let keyed = broker.producer(config().batch_size(1000)).unwrap();
+        assert_eq!(partitions_of(&keyed, 200, Some("user-1")), [8; 200], "murmur2 modulo 10");
+        let ignoring = broker.producer(config().batch_size(1000).partitioner_ignore_keys(true)).unwrap();
+        let mut partitions = partitions_of(&ignoring, 2000, Some("user-1"));
+        partitions.sort_unstable();
+        partitions.dedup();
+        assert_eq!(partitions.len(), 10, "200 batches should reach every partition");
+    });
 }
 
 /// Adaptive partitioning makes no difference when all partitions are equally fast.
 #[test]
 fn sticky_partitioning_fills_batches_and_uses_all_partitions() {
-    for adaptive in [true, false] {
-        let simulated = SimulatedBroker::with_topic(5, no_fsync());
-        for _ in 0..STICKY_SAMPLES {
+    in_virtual_time(|| {
+        for adaptive in [true, false] {
+            let simulated = SimulatedBroker::with_topic(5, no_fsync());
             let producer = simulated.broker.producer(config().batch_size(1000).partitioner_adaptive(adaptive)).unwrap();
             let partitions = partitions_of(&producer, 4000, None);
             let runs: Vec<_> = partitions.chunk_by(|left, right| left == right).map(<[i32]>::len).collect();
             assert!(runs[..runs.len() - 1].iter().all(|len| *len >= 8), "{adaptive}: {runs:?}");
+            for number in 0..5 {
+                let count = partitions.iter().filter(|partition| **partition == number).count();
+                assert!((400..1400).contains(&count), "{adaptive}: partition {number} got {count} of 4000");
+            }
             let stats = producer.stats();
             assert!(stats.records_per_request_avg > 7.5, "batches should be full: {stats}");
         }
-        let means: Vec<_> = ends(&simulated.broker, 5).iter().map(|end| end / STICKY_SAMPLES as i64).collect();
-        assert!(means.iter().all(|mean| (400..1400).contains(mean)), "{adaptive}: {means:?} of 4000");
-    }
+    });
 }
 
 /// A partition whose writes are blocked has a long queue, so it gets fewer records.
 #[test]
 fn adaptive_partitioning_avoids_backlogged_partition() {
-    let counted = |adaptive| {
-        let simulated = SimulatedBroker::with_topic(2, no_fsync());
-        let config =
-            config().batch_size(1000).partitioner_adaptive(adaptive).buffer_memory(10 << 20).enable_idempotence(false);
-        let producer = simulated.broker.producer(config).unwrap();
-        let mut backlogged = 0;
-        thread::scope(|scope| {
-            let (held, writer) = stall_writer(scope, &simulated.disk, &producer, b"stuck".to_vec());
-            for _ in 0..200 {
-                producer.send(ProducerRecord::new("t", &value_for_batch_size(900)).partition(0)).unwrap().detach();
-            }
-            // Writes to the other partition block too. A separate thread takes that blocked write, so the other
-            // partition also builds a backlog, but a much shorter one.
-            let other = scope.spawn(|| {
-                producer.send(ProducerRecord::new("t", &value_for_batch_size(1000)).partition(1)).unwrap().wait()
+    in_virtual_time(|| {
+        let counted = |adaptive| {
+            let simulated = SimulatedBroker::with_topic(2, no_fsync());
+            let config = config()
+                .batch_size(1000)
+                .partitioner_adaptive(adaptive)
+                .buffer_memory(10 << 20)
+                .enable_idempotence(false);
+            let producer = simulated.broker.producer(config).unwrap();
+            let mut backlogged = 0;
+            thread::scope(|scope| {
+                let (held, writer) = stall_writer(scope, &simulated.disk, &producer, b"stuck".to_vec());
+                for _ in 0..200 {
+                    producer.send(ProducerRecord::new("t", &value_for_batch_size(900)).partition(0)).unwrap().detach();
+                }
+                // Writes to the other partition block too. A separate thread takes that blocked write, so the other
+                // partition also builds a backlog, but a much shorter one.
+                let other = scope.spawn(|| {
+                    producer.send(ProducerRecord::new("t", &value_for_batch_size(1000)).partition(1)).unwrap().wait()
+                });
+                held.wait_for(2);
+                let acks: Vec<_> =
+                    (0..1000).map(|_| producer.send(ProducerRecord::new("t", &[7; 100])).unwrap()).collect();
+                drop(held);
+                writer.join().unwrap().unwrap();
+                other.join().unwrap().unwrap();
+                producer.flush_with_timer(&simulated);
+                backlogged = acks.into_iter().filter(|ack| ack.try_wait().unwrap().unwrap().partition == tp(0)).count();
             });
-            held.wait_for(2);
-            let acks: Vec<_> = (0..1000).map(|_| producer.send(ProducerRecord::new("t", &[7; 100])).unwrap()).collect();
-            drop(held);
-            writer.join().unwrap().unwrap();
-            other.join().unwrap().unwrap();
-            producer.flush_with_timer(&simulated);
-            backlogged = acks.into_iter().filter(|ack| ack.try_wait().unwrap().unwrap().partition == tp(0)).count();
-        });
-        backlogged
-    };
-    let mean = |adaptive| (0..STICKY_SAMPLES).map(|_| counted(adaptive)).sum::<usize>() / STICKY_SAMPLES;
-    let (adaptive, even) = (mean(true), mean(false));
-    assert!(adaptive < even, "{adaptive} of 1000 records with adaptive partitioning, {even} without");
-    assert!((250..750).contains(&even), "{even}");
+            backlogged
+        };
+        let (adaptive, even) = (counted(true), counted(false));
+        assert!(adaptive < even, "{adaptive} of 1000 records with adaptive partitioning, {even} without");
+        assert!((250..750).contains(&even), "{even}");
+    });
 }
 
 trait FlushWithTimer {

@@ -1,9 +1,9 @@
 //! Retries of batches that fail with a transient error.
 
 use std::error::Error as _;
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Fault, OperationKind};
 use thalweg::{Ack, Acks, Broker, Error, ErrorKind, Producer, ProducerConfig, ProducerRecord};
 

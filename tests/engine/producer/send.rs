@@ -11,7 +11,7 @@ use thalweg::{
     Broker, CleanupPolicy, Durability, ErrorKind, ProducerConfig, ProducerRecord, TimestampType, TopicConfig,
 };
 
-use crate::support::{TestDir, all_values, is_unknown_topic, no_fsync, producer, tp};
+use crate::support::{TestDir, all_values, in_virtual_time, is_unknown_topic, no_fsync, producer, tp};
 
 #[test]
 fn ack_reports_partition_offset_timestamp_and_durability() {
@@ -185,19 +185,18 @@ fn log_append_time_overrides_record_timestamp() {
 
 #[test]
 fn keyless_records_spread_over_all_partitions() {
-    let store = TestDir::new();
-    let broker = store.open_with_topic(4, no_fsync());
-    let samples = super::partitioning::STICKY_SAMPLES as i64;
-    for _ in 0..samples {
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(4, no_fsync());
         let producer = broker.producer(ProducerConfig::new().batch_size(1000)).unwrap();
         for _ in 0..2000 {
             producer.send(ProducerRecord::new("t", &[0; 100])).unwrap().detach();
         }
         producer.close().unwrap();
-    }
-    let counts: Vec<_> = (0..4).map(|number| broker.partition(&tp(number)).unwrap().log_end().unwrap()).collect();
-    assert_eq!(counts.iter().sum::<i64>(), samples * 2000);
-    assert!(counts.iter().all(|count| *count > samples * 200), "{counts:?}");
+        let counts: Vec<_> = (0..4).map(|number| broker.partition(&tp(number)).unwrap().log_end().unwrap()).collect();
+        assert_eq!(counts.iter().sum::<i64>(), 2000);
+        assert!(counts.iter().all(|count| *count > 200), "{counts:?}");
+    });
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Dead letters: complete copies, redrives, pages, and their disk space.
 
 use std::cell::Cell;
-use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{Queue, QueueConfig};
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, Survival};
 use thalweg::{
     Broker, Compression, ConsumedRecord, Durability, ErrorKind, ProducerConfig, ProducerRecord, ReadOnlyBroker,
@@ -12,6 +12,7 @@ use thalweg::{
 };
 
 use crate::share::delivery::SimulatedDir;
+use crate::support::in_virtual_time;
 
 /// Rejects every available job, and writes the dead letters.
 fn reject_all(broker: &Broker, queue: &Queue) {
@@ -217,21 +218,23 @@ fn discard_finds_matching_dead_letters_after_skipping_100_000_others() {
 
 #[test]
 fn discard_waits_for_the_sync_of_a_concurrent_discard() {
-    let world = SimulatedDir::new();
-    let broker = world.open();
-    let _queue = queue_with_letters(&broker, 1);
-    broker.discard("q", |_| false).unwrap(); // so that the first sync below is that of the discard
-    let at = thread::scope(|scope| {
-        let held = world.disk.hold_syncs();
-        scope.spawn(|| assert_eq!(broker.discard("q", |_| true).unwrap(), 1));
-        held.wait_for(1);
-        let second = scope.spawn(|| broker.discard("q", |_| true).map(|_| world.disk.operations()));
-        thread::sleep(Duration::from_millis(100)); // lets the second call return early
-        drop(held);
-        second.join().unwrap().unwrap()
+    in_virtual_time(|| {
+        let world = SimulatedDir::new();
+        let broker = world.open();
+        let _queue = queue_with_letters(&broker, 1);
+        broker.discard("q", |_| false).unwrap(); // so that the first sync below is that of the discard
+        let at = thread::scope(|scope| {
+            let held = world.disk.hold_syncs();
+            scope.spawn(|| assert_eq!(broker.discard("q", |_| true).unwrap(), 1));
+            held.wait_for(1);
+            let second = scope.spawn(|| broker.discard("q", |_| true).map(|_| world.disk.operations()));
+            thread::sleep(Duration::from_millis(100)); // lets the second call return early
+            drop(held);
+            second.join().unwrap().unwrap()
+        });
+        let after = tempfile::tempdir().unwrap();
+        let cut = Cut { at, survival: Survival::Nothing, seed: 0 };
+        world.disk.cut(&cut).write(world.dir.path(), after.path().join("data")).unwrap();
+        assert_eq!(offsets(&Broker::open(after.path().join("data")).unwrap()), [0; 0]);
     });
-    let after = tempfile::tempdir().unwrap();
-    let cut = Cut { at, survival: Survival::Nothing, seed: 0 };
-    world.disk.cut(&cut).write(world.dir.path(), after.path().join("data")).unwrap();
-    assert_eq!(offsets(&Broker::open(after.path().join("data")).unwrap()), [0; 0]);
 }

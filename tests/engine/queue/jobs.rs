@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{End, Queue, QueueConfig, ShareConsumerConfig};
+use thalweg::scheduler::{elapsed, thread};
 use thalweg::serialization::{DeserializerError, StringSerializer};
 use thalweg::{
     AutoOffsetReset, ConsumerConfig, ErrorKind, GroupProtocol, Headers, OffsetReset, ProducerRecord, TopicConfig,
@@ -14,7 +14,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, block_on, eventually};
+use crate::support::{TestDir, assert_elapsed, block_on, eventually, in_virtual_time};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -237,25 +237,27 @@ fn typed_queue_dead_letters_jobs_that_fail_to_deserialize() {
 
 #[test]
 fn job_dropped_by_cancelled_task_is_redelivered() {
-    let store = TestDir::new();
-    let broker = store.open();
-    let queue = broker.queue_with("mails", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            thread::sleep(Duration::from_millis(10));
-            queue.push("ann").unwrap().wait().unwrap();
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open();
+        let queue = broker.queue_with("mails", QueueConfig::new().first_retry_after(Duration::ZERO)).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                thread::sleep(Duration::from_millis(10));
+                queue.push("ann").unwrap().wait().unwrap();
+            });
+            let job = block_on(queue.take_async()).unwrap().unwrap();
+            drop(job); // as a cancelled task would
         });
         let job = block_on(queue.take_async()).unwrap().unwrap();
-        drop(job); // as a cancelled task would
-    });
-    let job = block_on(queue.take_async()).unwrap().unwrap();
-    assert_eq!(job.delivery_count(), 2);
-    block_on(job.accept()).unwrap();
-    thread::scope(|scope| {
-        let waiting = scope.spawn(|| block_on(queue.take_async()).unwrap().is_none());
-        thread::sleep(Duration::from_millis(10));
-        assert_eq!(block_on(queue.close_async(60 * SECOND)).unwrap(), 0);
-        assert!(waiting.join().unwrap());
+        assert_eq!(job.delivery_count(), 2);
+        block_on(job.accept()).unwrap();
+        thread::scope(|scope| {
+            let waiting = scope.spawn(|| block_on(queue.take_async()).unwrap().is_none());
+            thread::sleep(Duration::from_millis(10));
+            assert_eq!(block_on(queue.close_async(60 * SECOND)).unwrap(), 0);
+            assert!(waiting.join().unwrap());
+        });
     });
 }
 
@@ -330,17 +332,22 @@ fn queue_topic_can_be_consumed_deleted_and_recreated() {
 
 #[test]
 fn worker_blocked_by_record_lock_limit_resumes_after_accept() {
-    let store = TestDir::new();
-    let broker = store.open();
-    let config = QueueConfig::new().group(ShareConsumerConfig::new().share_partition_max_record_locks(1));
-    let queue = broker.queue_with("mails", config).unwrap();
-    queue.push_all(["1", "2"]).unwrap().wait().unwrap();
-    let first = queue.take(SECOND).unwrap().unwrap();
-    thread::scope(|scope| {
-        let second = scope.spawn(|| queue.take(60 * SECOND).unwrap().unwrap().offset());
-        thread::sleep(Duration::from_millis(20));
-        first.accept().wait().unwrap();
-        assert_eq!(second.join().unwrap(), 1);
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open();
+        let config = QueueConfig::new().group(ShareConsumerConfig::new().share_partition_max_record_locks(1));
+        let queue = broker.queue_with("mails", config).unwrap();
+        queue.push_all(["1", "2"]).unwrap().wait().unwrap();
+        let first = queue.take(SECOND).unwrap().unwrap();
+        thread::scope(|scope| {
+            let second = scope.spawn(|| queue.take(60 * SECOND).unwrap().unwrap().offset());
+            thread::sleep(Duration::from_millis(20));
+            assert!(!second.is_finished());
+            let start = elapsed();
+            first.accept().wait().unwrap();
+            assert_eq!(second.join().unwrap(), 1);
+            assert_elapsed(start, Duration::ZERO);
+        });
     });
 }
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use thalweg::producer::ScheduledId;
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Broker, BrokerConfig, CleanupPolicy, Compression, ErrorKind, Offset, ProducerConfig, ProducerRecord, TopicConfig,
@@ -16,7 +17,7 @@ use thalweg::{
 
 use crate::read_mode;
 use crate::search_size::search_size;
-use crate::support::{HOUR, TestDir, all_values, consumer, eventually, no_fsync, open, producer, tp};
+use crate::support::{HOUR, TestDir, all_values, consumer, eventually, no_fsync, open, producer, tp, with_schedules};
 
 const SCHEDULE_TOPIC: &str = "__schedule";
 
@@ -847,4 +848,23 @@ fn random_schedule(seed: u64, sets_clock: bool) {
         assert!(kills > 0 || found.len() == delivered.len(), "seed {seed}: records were duplicated without a kill");
         seen = found.len();
     }
+}
+
+#[test]
+fn cancel_does_not_fail_while_the_wheel_deletes_the_entry() {
+    with_schedules(3, || {
+        let world = ScheduleFixture::new(1, no_fsync());
+        for _ in 0..20 {
+            let id = schedule(world.broker(), "v", now(&world.disk));
+            run_due_timers(world.broker());
+            thread::sleep(HOUR); // in virtual time, `advance` does not move the wall clock
+            thread::scope(|scope| {
+                scope.spawn(|| world.advance(HOUR));
+                for _ in 0..4 {
+                    scope.spawn(|| (0..20).for_each(|_| assert!(!world.broker().cancel_scheduled(id).unwrap())));
+                }
+            });
+        }
+        assert_eq!(entries(world.broker()), (20, 0));
+    });
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{
     AcknowledgeType, AcknowledgementMode, Deliveries, Delivery, End, ShareConsumer, ShareConsumerConfig,
     SharePartitionDescription, ShareRecordState, ShareTopicOrder,
 };
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, SimulatedClock, SimulatedDisk};
 use thalweg::{
     Broker, BrokerConfig, Durability, ErrorKind, FetchOptions, Offset, ProducerConfig, ProducerRecord, TopicConfig,
@@ -17,7 +17,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{TestDir, eventually};
+use crate::support::{TestDir, eventually, in_virtual_time};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
@@ -108,7 +108,7 @@ fn eight_workers_process_each_record_once() {
     fill(&broker, count as usize);
     let jobs = jobs(&broker, config());
     let done = Mutex::new(Vec::new());
-    thread::scope(|scope| {
+    std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
                 jobs.work(|job| {
@@ -451,7 +451,7 @@ fn graceful_close_waits_for_running_jobs() {
     let started = AtomicUsize::new(0);
     let (go, wait) = std::sync::mpsc::channel::<()>();
     let wait = Mutex::new(wait);
-    thread::scope(|scope| {
+    std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 pool.work(|_| {
@@ -589,28 +589,30 @@ fn records_deleted_before_being_acknowledged_count_as_lost() {
 
 #[test]
 fn retention_keeps_records_until_they_are_accepted() {
-    let store = TestDir::new();
-    let broker = store.open();
-    let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
-    broker.create_topic("t", 1, topic.internal_segment_bytes(1000)).unwrap();
-    for _ in 0..10 {
-        fill(&broker, 20);
-    }
-    thread::sleep(Duration::from_millis(2)); // older than retention.ms
-    let log_start = || broker.partition(&partition()).unwrap().log_start().unwrap();
-    broker.enforce_retention().unwrap();
-    assert_eq!(log_start(), 0, "no record has been accepted yet");
-    let pool = jobs(&broker, config());
-    for offset in 0..200 {
-        let job = take(&pool);
-        if offset == 100 {
-            broker.enforce_retention().unwrap();
-            assert!((50..=100).contains(&log_start()), "{}", log_start());
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open();
+        let topic = TopicConfig::new().retention(Some(Duration::ZERO)).retention_share_hold(true);
+        broker.create_topic("t", 1, topic.internal_segment_bytes(1000)).unwrap();
+        for _ in 0..10 {
+            fill(&broker, 20);
         }
-        job.accept();
-    }
-    broker.enforce_retention().unwrap();
-    assert_eq!((log_start(), state(&broker).lost), (200, 0));
+        thread::sleep(Duration::from_millis(2)); // older than retention.ms
+        let log_start = || broker.partition(&partition()).unwrap().log_start().unwrap();
+        broker.enforce_retention().unwrap();
+        assert_eq!(log_start(), 0, "no record has been accepted yet");
+        let pool = jobs(&broker, config());
+        for offset in 0..200 {
+            let job = take(&pool);
+            if offset == 100 {
+                broker.enforce_retention().unwrap();
+                assert!((50..=100).contains(&log_start()), "{}", log_start());
+            }
+            job.accept();
+        }
+        broker.enforce_retention().unwrap();
+        assert_eq!((log_start(), state(&broker).lost), (200, 0));
+    });
 }
 
 #[test]

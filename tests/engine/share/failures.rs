@@ -1,10 +1,10 @@
 //! Share groups under faults: full or failing disks, deleted records and topics, and clock changes.
 
 use std::task::Poll;
-use std::thread;
 use std::time::Duration;
 
 use thalweg::queue::{AcknowledgeType, AcknowledgementMode, AcquireMode, ShareOrder};
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, Survival};
 use thalweg::{
     AutoOffsetReset, Broker, CleanupPolicy, Durability, ErrorKind, FetchOptions, OffsetReset, ProducerConfig,
@@ -14,7 +14,7 @@ use thalweg::{
 use crate::share::delivery::{
     SECOND, SimulatedDir, config, consumer, dead_letters, fill, jobs, partition, state, take,
 };
-use crate::support::{TestDir, WakeCounter, ready};
+use crate::support::{TestDir, WakeCounter, in_virtual_time, ready};
 
 const ENOSPC: i32 = 28;
 
@@ -461,33 +461,35 @@ fn concurrent_retention_spares_records_needed_after_share_offset_reset() {
 
 #[test]
 fn dead_letter_in_flight_during_shutdown_is_written_once() {
-    let world = SimulatedDir::new();
-    let broker = world.open();
-    fill(&broker, 2);
-    let pool = jobs(&broker, config());
-    take(&pool).reject("no").wait().unwrap();
-    world.advance(&broker, SECOND);
-    take(&pool).reject("no").wait().unwrap();
-    thread::scope(|scope| {
-        let held = world.disk.hold_syncs();
-        scope.spawn(|| Background::of(&broker).run_timers());
-        held.wait_for(1);
-        let closing = scope.spawn(|| broker.shutdown());
-        // The shutdown should start no sync of its own until the dead letter is durable.
-        for _ in 0..100 {
-            thread::sleep(Duration::from_millis(1));
-            if held.waiting() > 1 {
-                break;
-            }
-        }
-        drop(held);
-        closing.join().unwrap().unwrap();
+    in_virtual_time(|| {
+        let world = SimulatedDir::new();
+        let advance = |broker: &Broker| {
+            world.disk.clock().advance(SECOND);
+            Background::of(broker).run_due();
+        };
+        let broker = world.open();
+        fill(&broker, 2);
+        let pool = jobs(&broker, config());
+        take(&pool).reject("no").wait().unwrap();
+        advance(&broker);
+        take(&pool).reject("no").wait().unwrap();
+        thread::scope(|scope| {
+            let held = world.disk.hold_syncs();
+            scope.spawn(|| Background::of(&broker).run_timers());
+            held.wait_for(1);
+            let closing = scope.spawn(|| broker.shutdown());
+            // The shutdown should start no sync of its own until the dead letter is durable.
+            thread::sleep(Duration::from_millis(100));
+            assert_eq!(held.waiting(), 1);
+            drop(held);
+            closing.join().unwrap().unwrap();
+        });
+        drop((pool, broker));
+        let broker = world.open();
+        let _pool = jobs(&broker, config());
+        advance(&broker);
+        assert_eq!(dead_letters(&broker).len(), 2);
     });
-    drop((pool, broker));
-    let broker = world.open();
-    let _pool = jobs(&broker, config());
-    world.advance(&broker, SECOND);
-    assert_eq!(dead_letters(&broker).len(), 2);
 }
 
 /// The message must name the real cause, and not claim that the process ended.
@@ -579,33 +581,34 @@ fn concurrent_close_calls_all_return() {
 
 #[test]
 fn corrupt_record_is_dead_lettered_and_others_are_delivered() {
-    for order in [ShareOrder::None, ShareOrder::Key] {
-        let store = TestDir::new();
-        let broker = store.open();
-        broker.create_topic("t", 1, TopicConfig::new()).unwrap();
-        (0..5_u8).for_each(|number| send(&broker, ProducerRecord::new("t", &[number]).key(&[number])));
-        broker.close().unwrap();
-        let path = store.file("00000000000000000000.log");
-        let mut content = std::fs::read(&path).unwrap();
-        let batch = content.len() / 5;
-        content[3 * batch - 2] ^= 1; // in the batch of offset 2
-        std::fs::write(&path, content).unwrap();
+    in_virtual_time(|| {
+        for order in [ShareOrder::None, ShareOrder::Key] {
+            let store = TestDir::new();
+            let broker = store.open();
+            broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+            (0..5_u8).for_each(|number| send(&broker, ProducerRecord::new("t", &[number]).key(&[number])));
+            broker.close().unwrap();
+            let path = store.file("00000000000000000000.log");
+            let mut content = std::fs::read(&path).unwrap();
+            let batch = content.len() / 5;
+            content[3 * batch - 2] ^= 1; // in the batch of offset 2
+            std::fs::write(&path, content).unwrap();
 
-        let broker = store.open();
-        let pool = jobs(&broker, config().share_order(order));
-        let taken: Vec<_> = (0..4).map(|_| take(&pool)).collect();
-        assert_eq!(taken.iter().map(|job| job.offset()).collect::<Vec<_>>(), [0, 1, 3, 4]);
-        for job in taken {
-            job.accept().wait().unwrap();
+            let broker = store.open();
+            let pool = jobs(&broker, config().share_order(order));
+            let taken: Vec<_> = (0..4).map(|_| take(&pool)).collect();
+            assert_eq!(taken.iter().map(|job| job.offset()).collect::<Vec<_>>(), [0, 1, 3, 4]);
+            for job in taken {
+                job.accept().wait().unwrap();
+            }
+            assert!(pool.try_take().unwrap().is_none());
+            thread::sleep(SECOND); // lets the timer write the dead letter
+            assert_eq!(state(&broker).start, 5);
+            let letters = broker.dead_letters("g").unwrap();
+            assert_eq!((letters.len(), letters[0].offset, letters[0].delivery_count), (1, 2, 0));
+            assert!(letters[0].message.contains("checksum"), "{}", letters[0].message);
+            let redriven = broker.redrive("g", |_| true, None).unwrap();
+            assert_eq!((redriven.sent, redriven.missing), (0, 1));
         }
-        assert!(pool.try_take().unwrap().is_none());
-        while state(&broker).start < 5 {
-            thread::sleep(Duration::from_millis(1)); // waits for the dead letter
-        }
-        let letters = broker.dead_letters("g").unwrap();
-        assert_eq!((letters.len(), letters[0].offset, letters[0].delivery_count), (1, 2, 0));
-        assert!(letters[0].message.contains("checksum"), "{}", letters[0].message);
-        let redriven = broker.redrive("g", |_| true, None).unwrap();
-        assert_eq!((redriven.sent, redriven.missing), (0, 1));
-    }
+    });
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
+use thalweg::scheduler::{elapsed, thread};
 use thalweg::simulation::Background;
 use thalweg::{
     Broker, BrokerConfig, CleanupPolicy, Durability, ErrorKind, FetchOptions, Fetched, Offset, Partition, Producer,
@@ -14,7 +14,9 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
-use crate::support::{SimulatedBroker, TestDir, open, open_read_only, overwrite, tp};
+use crate::support::{
+    SimulatedBroker, TestDir, assert_elapsed, eventually, in_virtual_time, open, open_read_only, overwrite, tp,
+};
 
 /// Returns a configuration that disables background compaction.
 fn manual_compaction() -> BrokerConfig {
@@ -209,26 +211,29 @@ fn compaction_failure_is_cleared_when_topic_is_deleted() {
 /// Throttled compaction can sleep for minutes between two batches.
 #[test]
 fn topic_deletion_and_close_interrupt_throttled_compaction() {
-    let store = TestDir::new();
-    let broker = store.open_with(BrokerConfig::new().log_cleaner_io_max_bytes_per_second(Some(1)));
-    #[expect(clippy::disallowed_methods, reason = "the test measures real time")]
-    let start_time = Instant::now();
-    for topic in ["t", "u"] {
-        broker.create_topic(topic, 1, compacted()).unwrap();
-        send(&broker, topic, 100);
-        let is_in_progress = || {
-            let current = broker.stats().compaction.current;
-            current.is_some_and(|(partition, bytes)| partition.topic() == topic && bytes > 0)
-        };
-        while !is_in_progress() {
-            thread::yield_now();
+    in_virtual_time(|| {
+        let store = TestDir::new();
+        let broker = store.open_with(BrokerConfig::new().log_cleaner_io_max_bytes_per_second(Some(1)));
+        for topic in ["t", "u"] {
+            broker.create_topic(topic, 1, compacted()).unwrap();
+            send(&broker, topic, 100);
+            let is_in_progress = || {
+                let current = broker.stats().compaction.current;
+                current.is_some_and(|(partition, bytes)| partition.topic() == topic && bytes > 0)
+            };
+            while !is_in_progress() {
+                thread::sleep(Duration::from_millis(1));
+            }
+            if topic == "t" {
+                let start = elapsed();
+                broker.delete_topic(topic).unwrap();
+                assert_elapsed(start, Duration::ZERO);
+            }
         }
-        if topic == "t" {
-            broker.delete_topic(topic).unwrap();
-        }
-    }
-    broker.close().unwrap();
-    assert!(start_time.elapsed() < Duration::from_secs(60));
+        let start = elapsed();
+        broker.close().unwrap();
+        assert_elapsed(start, Duration::ZERO);
+    });
 }
 
 #[test]
@@ -258,13 +263,13 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
     broker.create_topic("t", 1, config.clone()).unwrap();
     send(&broker, "t", 300);
     let (ended, rounds) = (AtomicBool::new(false), search_size(15, 40));
-    // Each thread completes a pass, even if it is not scheduled before the end.
-    let is_running = |passes: usize| passes == 0 || !ended.load(Ordering::Relaxed);
+    let [reads, followed_reads, copies] = [0; 3].map(AtomicUsize::new);
+    let is_running = || !ended.load(Ordering::Relaxed);
     let partition = broker.partition(&tp(0)).unwrap();
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            let (mut held, mut reads): (Vec<Fetched>, usize) = (Vec::new(), 0);
-            while is_running(reads) {
+            let mut held: Vec<Fetched> = Vec::new();
+            while is_running() {
                 let start = partition.log_start().unwrap();
                 let Ok(fetched) = partition.fetch(start, &Default::default()) else { continue }; // deleted meanwhile
                 let from = fetched.next_offset().max(partition.log_start().unwrap());
@@ -274,23 +279,21 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
                 for fetched in held.drain(..held.len().saturating_sub(20)) {
                     drop(fetched.decode(true).unwrap());
                 }
-                reads += 1;
+                reads.fetch_add(1, Ordering::Relaxed);
             }
         });
         let follower = scope.spawn(|| {
             let read_only = open_read_only(store.dir.path()).unwrap().partition(&tp(0)).unwrap();
-            let mut reads = 0;
-            while is_running(reads) {
+            while is_running() {
                 let end = read_only.high_watermark().unwrap();
                 // Each key has ten values after this offset. Only a reader that stalls for several rounds finds it deleted.
                 let Some((found, _)) = latest_unless_deleted(&read_only, end - 100) else { continue };
                 assert_eq!(found.len(), 10, "reading from offset {}", end - 100);
-                reads += 1;
+                followed_reads.fetch_add(1, Ordering::Relaxed);
             }
         });
         let administrator = scope.spawn(|| {
-            let mut copies = 0;
-            while is_running(copies) {
+            while is_running() {
                 let copy = tempfile::tempdir().unwrap();
                 broker.checkpoint(copy.path().join("copy")).unwrap();
                 let opened = open(copy.path().join("copy")).unwrap();
@@ -299,10 +302,14 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
                 broker.create_topic("short", 1, config.clone()).unwrap();
                 send(&broker, "short", 100);
                 broker.delete_topic("short").unwrap();
-                copies += 1;
+                copies.fetch_add(1, Ordering::Relaxed);
             }
         });
         for round in 0..rounds {
+            // Every thread must keep up, so that its passes overlap the compactions.
+            for (thread, passes) in [(&reader, &reads), (&follower, &followed_reads), (&administrator, &copies)] {
+                eventually("another pass", || round / 5 <= passes.load(Ordering::Relaxed) || thread.is_finished());
+            }
             let expected = send(&broker, "t", 130);
             if round % 5 == 4 {
                 let end = partition.high_watermark().unwrap();
@@ -314,9 +321,6 @@ fn compaction_is_safe_under_concurrent_reads_deletions_and_backups() {
             assert_eq!(latest_from(&partition, partition.log_start().unwrap()).0, expected);
         }
         ended.store(true, Ordering::Relaxed);
-        for thread in [reader, follower, administrator] {
-            thread.join().unwrap();
-        }
     });
     assert!(latest_from(&partition, start_of(&broker)).1 < 400);
     broker.close().unwrap();

@@ -50,7 +50,7 @@ fn deleted_or_replaced_disk_space_reserve_file_does_not_prevent_open() {
 /// Repeatedly fills a disk that has a reserve, closes or kills the broker, reopens it and frees space.
 #[test]
 fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record() {
-    let _watchdog = Watchdog::new("repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record");
+    let _watchdog = Watchdog::for_search("repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record");
     for seed in 1..search_size(2, 8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -140,7 +140,7 @@ fn repeatedly_filling_disk_that_has_space_reserve_loses_no_acknowledged_record()
 /// Covers brokers with and without a disk reserve.
 #[test]
 fn durable_records_survive_power_cuts_on_full_disk() {
-    let _watchdog = Watchdog::new("durable_records_survive_power_cuts_on_full_disk");
+    let _watchdog = Watchdog::for_search("durable_records_survive_power_cuts_on_full_disk");
     for seed in search_size(2..4, 1..8u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let dir = tempfile::tempdir().unwrap();
@@ -243,7 +243,7 @@ fn durable_records_survive_power_cuts_on_full_disk() {
 
 #[test]
 fn oversized_disk_space_reserve_still_leaves_space_for_records() {
-    let _watchdog = Watchdog::new("oversized_disk_space_reserve_still_leaves_space_for_records");
+    let _watchdog = Watchdog::for_search("oversized_disk_space_reserve_still_leaves_space_for_records");
     struct Mounted(tempfile::TempDir);
     impl Drop for Mounted {
         fn drop(&mut self) {

@@ -4,9 +4,9 @@ use std::future::Future;
 use std::path::Path;
 use std::pin::pin;
 use std::task::{Context, Waker};
-use std::thread;
 use std::time::Duration;
 
+use thalweg::scheduler::thread;
 use thalweg::simulation::{Background, Cut, Fault, OperationKind, SimulatedDisk, Survival};
 use thalweg::{
     Broker, BrokerConfig, Durability, ErrorKind, FetchOptions, Offset, Producer, ProducerConfig, ProducerRecord,
@@ -14,6 +14,7 @@ use thalweg::{
 };
 
 use crate::search_size::search_size;
+use crate::support::in_virtual_time;
 
 fn send(producer: &Producer, durability: Durability) -> thalweg::Result<RecordMetadata> {
     producer.send(ProducerRecord::new("t", "v").durability(durability))?.wait()
@@ -56,22 +57,24 @@ fn fsync_record_survives_power_cut() {
 fn interval_mode_syncs_after_flush_interval_or_flush_messages() {
     let interval = || TopicConfig::new().durability(Durability::Interval);
     let never = Duration::from_secs(3600);
-    for (config, is_synced) in [
-        (interval().flush_interval(Duration::from_millis(5)), true),
-        (interval().flush_interval(never).flush_messages(3), true),
-        (interval().flush_interval(never).flush_messages(1_000_000), false),
-        (TopicConfig::new().durability(Durability::Os).flush_interval(Duration::from_millis(5)), false),
+    // One record is sent every 2 ms. Each case names the first one that finds an earlier record durable.
+    for (config, expected) in [
+        (interval().flush_interval(Duration::from_millis(5)), Some(3)),
+        (interval().flush_interval(never).flush_messages(3), Some(3)),
+        (interval().flush_interval(never).flush_messages(1_000_000), None),
+        (TopicConfig::new().durability(Durability::Os).flush_interval(Duration::from_millis(5)), None),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        let broker = Broker::open(dir.path()).unwrap();
-        broker.create_topic("t", 1, config).unwrap();
-        let producer = broker.producer(ProducerConfig::new()).unwrap();
-        let attempts = if is_synced { 1_000_000 } else { 5000 };
-        let is_durable = |_| {
-            thread::yield_now();
-            send(&producer, Durability::Os).unwrap().durable_offset > 0
-        };
-        assert_eq!((0..attempts).any(is_durable), is_synced);
+        in_virtual_time(move || {
+            let dir = tempfile::tempdir().unwrap();
+            let broker = Broker::open(dir.path()).unwrap();
+            broker.create_topic("t", 1, config).unwrap();
+            let producer = broker.producer(ProducerConfig::new()).unwrap();
+            let is_durable = |_| {
+                thread::sleep(Duration::from_millis(2));
+                send(&producer, Durability::Os).unwrap().durable_offset > 0
+            };
+            assert_eq!((0..5000).position(is_durable), expected);
+        });
     }
     // After the sync, the records survive a power cut, whether the topic or the record requested the interval.
     let os = TopicConfig::new().durability(Durability::Os);

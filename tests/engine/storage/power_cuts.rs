@@ -18,7 +18,7 @@ use crate::support::{Random, Watchdog, tp, values_before_error, values_by_offset
 /// cuts, and runs the offline tools and recovery on each result.
 #[test]
 fn records_acknowledged_as_durable_survive_random_power_cuts() {
-    let _watchdog = Watchdog::new("records_acknowledged_as_durable_survive_random_power_cuts");
+    let _watchdog = Watchdog::for_search("records_acknowledged_as_durable_survive_random_power_cuts");
     let mut error_counts: BTreeMap<String, usize> = BTreeMap::new();
     for seed in 1..search_size(3, 12u64) {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));

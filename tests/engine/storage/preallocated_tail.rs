@@ -10,7 +10,7 @@ use crate::support::{Random, Watchdog, tp, values_by_offset};
 /// A read-only broker follows the log while the writer extends and truncates the preallocated tail.
 #[test]
 fn concurrent_reader_never_sees_preallocated_tail() {
-    let _watchdog = Watchdog::new("concurrent_reader_never_sees_preallocated_tail");
+    let _watchdog = Watchdog::for_search("concurrent_reader_never_sees_preallocated_tail");
     let count = search_size(40, 150);
     for preallocate in [false, true] {
         let dir = tempfile::tempdir().unwrap();

@@ -220,3 +220,18 @@ fn read_only_fetch_below_new_log_start_is_out_of_range() {
     let outcome = partition.fetch(0, &FetchOptions::new()).map(|f| f.decode(true).unwrap().len());
     assert!(outcome.as_ref().is_err_and(|e| matches!(e.kind(), ErrorKind::OffsetOutOfRange { .. })), "{outcome:?}");
 }
+
+#[test]
+fn reader_refuses_partitions_if_it_cannot_tell_whether_the_journal_is_lost() {
+    let store = TestDir::new();
+    store.open_with_topic(1, TopicConfig::new()).close().unwrap();
+    let read = || open_read_only(store.dir.path())?.partition(&tp(0))?.fetch(0, &FetchOptions::new()).map(drop);
+    read().unwrap();
+    // A directory in place of this marker shows that a journal is needed.
+    let guard = store.dir.path().join(".kafka_cleanshutdown");
+    std::fs::remove_file(&guard).unwrap();
+    std::fs::create_dir(&guard).unwrap();
+    std::fs::write(store.dir.path().join("thalweg.journal"), "cannot be listed").unwrap();
+    let error = read().unwrap_err();
+    assert!(error.to_string().contains("journal"), "{error}");
+}
