@@ -406,9 +406,27 @@ impl ClusterAdmin {
         Ok(found)
     }
 
-    /// Returns the settings of a share group, which need not exist. The rdkafka crate cannot parse them.
-    pub(super) fn group_config(&self, name: &str) -> std::result::Result<HashMap<String, String>, NativeError> {
-        describe_group_settings(self.admin.inner(), name)
+    /// Returns the lock duration of a share group if it starts at the first record, as each queue of release `58814e4d` does.
+    pub(super) fn share_lock_duration(&self, group: &str) -> Result<Option<Duration>> {
+        use RDKafkaErrorCode::{InvalidRequest, UnsupportedFeature, UnsupportedVersion};
+        let settings = match describe_group_settings(self.admin.inner(), group) {
+            Ok(settings) => settings,
+            Err(NativeError { code: InvalidRequest | UnsupportedFeature | UnsupportedVersion, .. }) => return Ok(None), // before Kafka 4.0
+            Err(NativeError { code, text }) => {
+                let reason = format!(
+                    "could not check whether share group {group} has finished some of the jobs: {text}; this needs the \
+                     permission DescribeConfigs on that group"
+                );
+                return Err(cluster_error(reason, is_transient(code)));
+            }
+        };
+        if settings.get("share.auto.offset.reset").is_none_or(|reset| reset != "earliest") {
+            return Ok(None);
+        }
+        let millis = settings.get("share.record.lock.duration.ms").and_then(|millis| millis.parse().ok());
+        let missing =
+            || cluster_error(format!("the cluster has not returned the lock duration of share group {group}"), false);
+        millis.map(|millis| Some(Duration::from_millis(millis))).ok_or_else(missing)
     }
 
     /// Looks up offsets by their timestamps. If `is_stable`, a partition ends at its first open transaction.

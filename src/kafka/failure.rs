@@ -4,6 +4,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
 use super::corruption::is_unreadable_batch_error;
 use crate::error::{Error, ErrorKind};
+pub(super) use crate::queue::cluster_error;
 
 /// A failed cluster operation, classified by how the mirror should react.
 pub(super) enum ClusterFailure {
@@ -34,10 +35,6 @@ pub(super) enum RejectionCause {
 }
 
 pub(super) type ClusterResult<T> = Result<T, ClusterFailure>;
-
-pub(super) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Error {
-    Error::new(ErrorKind::Cluster { reason: reason.into(), is_retriable })
-}
 
 /// The error text for a transaction that was abandoned before the cluster reported any error.
 pub(super) const NO_RESPONSE: &str = "no response from the cluster";

@@ -101,7 +101,7 @@ pub(super) fn to_consumed_record(partition: &TopicPartition, record: &Record<'_>
     ConsumerRecord::new(partition, *record).into()
 }
 
-pub(super) fn owned_headers(headers: Headers<'_>) -> Vec<(String, Option<Vec<u8>>)> {
+pub(crate) fn owned_headers(headers: Headers<'_>) -> Vec<(String, Option<Vec<u8>>)> {
     headers.map(|header| (header.key().into_owned(), header.value().map(<[u8]>::to_vec))).collect()
 }
 

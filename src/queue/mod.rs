@@ -50,7 +50,7 @@ pub use builder::JobBuilder;
 pub(crate) use cluster::{
     Backlog, Boundary, ClusterQueue, ClusterQueueSettings, Commit, DeadLetters, FetchEvent, Fetcher, GroupEvent,
     GroupMember, PartitionId, PortableJob, QueueTopics, QueueTransport, ShareClient, SharedRecord, TopicInfo,
-    delayed_record, start_record_of_empty_queue,
+    cluster_error, delayed_record, is_retry_header, start_record_of_empty_queue,
 };
 pub use control::JobInfo;
 pub use dead_letters::{DeadLetter, Redriven};
@@ -58,6 +58,8 @@ pub use deliveries::Deliveries;
 pub use delivery::Delivery;
 pub use end::{End, IntoEnd};
 pub use job_record::JobRecord;
+#[cfg(feature = "kafka")]
+pub(crate) use job_record::owned_headers;
 pub use queue::{Queue, QueueConfig};
 pub(crate) use remote::LentJobs;
 pub use share_consumer::{AcknowledgeType, ShareConsumer};

@@ -71,6 +71,7 @@ mod control;
 mod crc;
 mod draft;
 mod filter;
+mod fingerprint;
 mod header;
 mod malformed;
 #[expect(clippy::module_inception, reason = "a file is named after its main type")]
@@ -92,6 +93,7 @@ pub(crate) use compress::{DecompressBuffer, Decompressor};
 pub(crate) use control::{ControlType, EndTransaction, ProducerIdAndEpoch};
 pub(crate) use crc::{crc32c, crc32c_append};
 pub(crate) use filter::{BatchFilter, FilterOptions, FilteredBatch};
+pub(crate) use fingerprint::RecordFingerprint;
 pub(crate) use header::{BatchHeader, Compression, HEADER_LEN};
 pub(crate) use malformed::Malformed;
 pub(crate) use record::RecordIter;

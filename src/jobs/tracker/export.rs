@@ -2,7 +2,7 @@
 
 use super::Tracker;
 use crate::config::IsolationLevel;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::jobs::id::JobId;
 use crate::record::Record;
 use crate::schedule::ScheduledId;
@@ -15,8 +15,10 @@ use crate::types::{Offset, Timestamp};
 pub(crate) struct ExportedJob<'a> {
     pub(crate) id: JobId,
     pub(crate) record: Record<'a>,
-    /// The attempts that it has used and the time of the next one, if it waits for a retry.
-    pub(crate) retry: Option<(i16, Timestamp)>,
+    /// The attempts that it has used, if it was ever delivered. One that is still running does not count.
+    pub(crate) used_attempts: Option<i16>,
+    /// The time of the next attempt, if it waits for a retry.
+    pub(crate) due_at: Option<Timestamp>,
 }
 
 impl Tracker {
@@ -24,7 +26,7 @@ impl Tracker {
         JobId::scheduled(self.tag(), scheduled)
     }
 
-    /// Syncs a partition, and visits its unfinished jobs from the location `from` on.
+    /// Syncs a partition, and visits its unfinished jobs from the location `from` on. Fails if a transaction is open in it.
     pub(crate) fn export(
         &self,
         partition: &Arc<Partition>,
@@ -33,6 +35,13 @@ impl Tracker {
     ) -> Result<()> {
         let end = partition.log_end()?;
         partition.sync_to(end)?;
+        let hidden = || {
+            let reason = "an open transaction hides jobs: commit or abort it, and migrate again";
+            Err(Error::illegal_state(reason).in_partition(partition.name()))
+        };
+        if partition.last_stable_offset()? < end {
+            return hidden();
+        }
         let share = self.context.shares.share_partition(self.name(), partition)?;
         let next_unfinished = |from: Offset| share.as_ref().map_or(from, |share| share.next_unfinished_offset(from));
         let mut offset = next_unfinished(from.offset.max(partition.log_start()?));
@@ -41,24 +50,25 @@ impl Tracker {
                 .fetch(offset, &FetchOptions::new().isolation_level(IsolationLevel::ReadCommitted))?
                 .decode(true)?;
             for record in records.iter().filter(|record| record.offset() < end) {
-                let retry = match share
+                let (used_attempts, due_at) = match share
                     .as_ref()
                     .map_or(Ok(RecordProgress::Waiting), |share| share.progress_of(record.offset()))?
                 {
                     RecordProgress::Finished | RecordProgress::Archiving { .. } => continue,
-                    RecordProgress::Waiting | RecordProgress::Acquired { .. } => None,
-                    RecordProgress::Retrying { attempts, due_at, .. } => Some((attempts, due_at)),
+                    RecordProgress::Waiting => (None, None),
+                    RecordProgress::Acquired { attempt, .. } => (Some(attempt - 1), None),
+                    RecordProgress::Retrying { attempts, due_at, .. } => (Some(attempts), Some(due_at)),
                 };
                 let id = JobId::of_record(self.topic_id(), JobLocation { offset: record.offset(), ..from }, &record);
                 let locked = self.lock();
                 let has_ended = locked.binding_outcome(id).is_some() || locked.state.keys.is_being_replaced(id);
                 drop(locked);
                 if !has_ended {
-                    visit(ExportedJob { id, record, retry })?;
+                    visit(ExportedJob { id, record, used_attempts, due_at })?;
                 }
             }
             if records.next_offset() <= offset {
-                break; // a transaction is open
+                return hidden();
             }
             offset = next_unfinished(records.next_offset());
         }

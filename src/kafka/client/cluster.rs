@@ -3,6 +3,7 @@
 use std::fmt;
 
 use rdkafka::config::ClientConfig;
+use rdkafka::error::RDKafkaErrorCode;
 use uuid::Uuid;
 
 use super::reader::KafkaReader;
@@ -13,7 +14,8 @@ use crate::config::{ConsumerConfig, ProducerConfig, TopicConfig};
 use crate::consumer::Consumer;
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::ClusterAdmin;
-use crate::kafka::failure::ClusterFailure;
+use crate::kafka::failure::{ClusterFailure, cluster_error, is_transient};
+use crate::kafka::native::NativeError;
 use crate::kafka::threads::{TimerThread, WorkerThread};
 use crate::producer::Producer;
 use crate::queue::QueueTopics;
@@ -193,17 +195,17 @@ impl Cluster {
     }
 
     /// Deletes a topic, like [`Broker::delete_topic`]. The topic may remain visible for a short time. The delayed jobs and
-    /// retries of a queue are deleted with its topic.
+    /// retries of a queue are deleted with its topic, unless the cluster denies this client all access to the retry topic.
     ///
     /// # Errors
     ///
     /// The same as for [`topic`](Cluster::topic).
     pub fn delete_topic(&self, name: &str) -> Result<()> {
         self.topic(name)?;
-        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)?;
-        // A program that has no queues may lack the permission to look for this topic.
+        // The lookup comes first, so that the call can be repeated if it fails.
         let retry = QueueTopics::of(name).retry;
-        let is_queue = matches!(self.0.admin.partition_count(&retry), Ok(Some(_)));
+        let is_queue = retry_topic_exists(&retry, self.0.admin.topic_id_and_partitions(&retry).map(drop))?;
+        self.0.admin.delete_topic(name).map_err(ClusterFailure::into_error)?;
         if is_queue { self.0.admin.delete_topic(&retry).map_err(ClusterFailure::into_error) } else { Ok(()) }
     }
 
@@ -217,6 +219,17 @@ impl Cluster {
         self.0.closed.store(true, Ordering::Release);
         Ok(())
     }
+}
+
+fn retry_topic_exists(topic: &str, lookup: std::result::Result<(), NativeError>) -> Result<bool> {
+    let Err(NativeError { code, text }) = lookup else { return Ok(true) };
+    match code {
+        RDKafkaErrorCode::UnknownTopicOrPartition => {}
+        // Kafka also denies the lookup of a topic that does not exist, and a program without queues needs no such permission.
+        RDKafkaErrorCode::TopicAuthorizationFailed => tracing::warn!("topic {topic} is kept if it exists: {text}"),
+        _ => return Err(cluster_error(format!("could not describe topic {topic}: {text}"), is_transient(code))),
+    }
+    Ok(false)
 }
 
 impl ClusterConnection {
@@ -292,5 +305,17 @@ impl Schemas for UnavailableSchemaStore {
     /// find it.
     fn add(&self, _: &[u8], _: &str, _: &Allow<'_>) -> std::result::Result<(), SerializerError> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_lookup_of_a_retry_topic_is_an_error() {
+        for code in [RDKafkaErrorCode::OperationTimedOut, RDKafkaErrorCode::LeaderNotAvailable] {
+            assert!(retry_topic_exists("retry", Err(code.into())).unwrap_err().is_retriable());
+        }
     }
 }

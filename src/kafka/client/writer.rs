@@ -21,7 +21,7 @@ use crate::kafka::failure::{ClusterFailure, config_failure};
 use crate::kafka::flush::flush;
 use crate::kafka::threads::spawn_poll_loop;
 use crate::producer::{DeliveryReport, PartitionCount, ProducerTransport, TxnOperation};
-use crate::queue::{QueueTopics, delayed_record};
+use crate::queue::{QueueTopics, delayed_record, is_retry_header};
 use crate::schedule::ScheduledId;
 use crate::serialization::Schemas;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, OnceLock, Ordering};
@@ -64,7 +64,9 @@ pub(super) enum ProducerRole {
         max_job_bytes: usize,
     },
     /// The producer of a queue's retries, dead letters and state.
-    Copies,
+    Copies {
+        is_compressed: bool,
+    },
 }
 
 pub(super) struct KafkaWriter {
@@ -177,12 +179,12 @@ impl KafkaWriter {
         if !matches!(role, ProducerRole::Application) {
             client.set("allow.auto.create.topics", "false"); // a deleted topic would come back with the cluster's retention
         }
-        if matches!(role, ProducerRole::Copies) {
+        if let ProducerRole::Copies { is_compressed } = role {
             // The original is given up once its copy is acknowledged, whatever the cluster's properties say.
             client.remove("request.required.acks").remove("transactional.id").set("acks", "all");
             client.set("topic.metadata.propagation.max.ms", "2000"); // or a deleted topic would only cause timeouts
-            if config.get_batch_size() == 1 {
-                client.set("compression.type", "gzip"); // this producer repeats refused copies, whose originals may be compressed
+            if is_compressed {
+                client.set("compression.type", "gzip");
             }
         }
         client.set("message.max.bytes", max_request_size.clamp(1000, 1_000_000_000).to_string());
@@ -285,7 +287,10 @@ impl ProducerTransport for KafkaWriter {
         let mut out = BaseRecord::<[u8], [u8], _>::with_opaque_to(record.topic, sent).partition(partition);
         (out.key, out.payload, out.timestamp) = (record.key, record.value, record.timestamp);
         if !record.headers.is_empty() {
-            let headers = record.headers.iter().map(|(key, value)| Header { key, value: *value });
+            // Workers would take these headers of a new job for its id and its attempts.
+            let is_push = matches!(&self.role, ProducerRole::Jobs { topics, .. } if record.topic == &*topics.jobs);
+            let headers = record.headers.iter().filter(|(key, _)| !(is_push && is_retry_header(key)));
+            let headers = headers.map(|(key, value)| Header { key, value: *value });
             out.headers = Some(headers.fold(OwnedHeaders::new(), OwnedHeaders::insert));
         }
         let enqueued = self.client.send(out);
@@ -383,7 +388,8 @@ impl ProducerTransport for KafkaWriter {
     }
 
     fn check_open(&self) -> Result<()> {
-        self.connection.check_open()
+        // A queue's member stores its last outcomes and its checkpoint after the connection was closed.
+        if matches!(self.role, ProducerRole::Copies { .. }) { Ok(()) } else { self.connection.check_open() }
     }
 }
 

@@ -28,6 +28,7 @@ use crate::kafka::threads::retry_until;
 use crate::log::Records;
 use crate::queue::QueueTopics;
 use crate::record::{BatchBuilder, Compression, Record};
+use crate::share::DEAD_LETTER_PREFIX;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Partition, Topic};
 use crate::types::{Durability, NO_TIMESTAMP, Offset, Timestamp, TopicPartition};
@@ -72,6 +73,8 @@ struct PartitionCopy {
     /// The error for an unreadable batch at `next_cluster_offset`, or for a record there that the local topic rejects.
     /// The partition is not read while this is set.
     blocking_error: Option<Error>,
+    /// The names of a migrated queue on the cluster and in the directory, if the records are its dead letters.
+    queue_names: Option<(String, String)>,
 }
 
 /// A record that has been received from the cluster but not appended yet.
@@ -120,18 +123,20 @@ impl<'a> InboundSession<'a> {
             if is_internal || !pattern.matches(name) || (0..count).all(is_known) {
                 continue;
             }
-            // A queue of release `58814e4d` has no retry topic. Its migration fails until it is upgraded.
-            let has_share_group = || {
-                let starts_early = |settings: HashMap<String, String>| {
-                    settings.get("share.auto.offset.reset").is_some_and(|reset| reset == "earliest")
-                };
-                found.contains_key(&format!("dlq.{name}")) && self.cluster.group_config(name).is_ok_and(starts_early)
-            };
-            if self.config.moves_queues && (found.contains_key(&*QueueTopics::of(name).retry) || has_share_group()) {
+            if self.is_migrated_queue(name, &found)? {
                 self.queues.push(name.to_owned());
                 continue;
             }
-            let local = self.local_topic(name, count)?;
+            // A queue finds its dead letters by its own name, so they follow it when it is renamed.
+            let queue = match name.strip_prefix("dlq.") {
+                Some(queue) if pattern.matches(queue) && self.is_migrated_queue(queue, &found)? => {
+                    Some((queue.to_owned(), self.config.target_topic(queue)))
+                }
+                _ => None,
+            };
+            let target =
+                queue.as_ref().map_or_else(|| self.config.target_topic(name), |(_, local)| format!("dlq.{local}"));
+            let local = self.local_topic(name, &target, count)?;
             for partition in local.partitions().iter().take(count as usize) {
                 let remote = TopicPartition::new(name, partition.name().partition());
                 if !self.copies.contains_key(&remote) {
@@ -146,6 +151,7 @@ impl<'a> InboundSession<'a> {
                         last_received_timestamp: None,
                         needs_checkpoint: true,
                         blocking_error: None,
+                        queue_names: queue.clone(),
                     };
                     self.copies.insert(remote, copy);
                     has_new = true;
@@ -155,13 +161,24 @@ impl<'a> InboundSession<'a> {
         Ok(has_new)
     }
 
+    /// Returns whether this is a migration, and `name` is a queue among the cluster's `topics`.
+    fn is_migrated_queue(&self, name: &str, topics: &HashMap<String, i32>) -> ClusterResult<bool> {
+        if !self.config.moves_queues || !topics.contains_key(name) {
+            return Ok(false);
+        }
+        // A queue of release `58814e4d` has no retry topic. Its migration fails until it is upgraded.
+        Ok(topics.contains_key(&*QueueTopics::of(name).retry)
+            || topics.contains_key(&format!("dlq.{name}"))
+                && self.cluster.share_lock_duration(name).map_err(ClusterFailure::of)?.is_some())
+    }
+
     /// Returns the local copy of a topic, creating the topic or missing partitions if necessary.
-    fn local_topic(&self, name: &str, partition_count: i32) -> ClusterResult<Arc<Topic>> {
-        let (target, topics) = (self.config.target_topic(name), &self.engine.topics);
-        let mut topic = match topics.get(&target) {
+    fn local_topic(&self, name: &str, target: &str, partition_count: i32) -> ClusterResult<Arc<Topic>> {
+        let topics = &self.engine.topics;
+        let mut topic = match topics.get(target) {
             Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
                 let created = topics
-                    .create(&target, partition_count, self.config_for_local_copy(name)?)
+                    .create(target, partition_count, self.config_for_local_copy(name)?)
                     .map_err(ClusterFailure::Permanent)?;
                 self.engine.coordinator.commit_start_offsets_for_new_partitions(&created);
                 created
@@ -169,7 +186,7 @@ impl<'a> InboundSession<'a> {
             topic => topic.map_err(ClusterFailure::Permanent)?,
         };
         if topic.partition_count() < partition_count {
-            topic = topics.create_partitions(&target, partition_count).map_err(ClusterFailure::Permanent)?;
+            topic = topics.create_partitions(target, partition_count).map_err(ClusterFailure::Permanent)?;
         }
         Ok(topic)
     }
@@ -508,12 +525,21 @@ impl PartitionCopy {
         self.buffered_bytes += message.payload_len() + message.key_len() + 64;
         // Kafka can store any negative timestamp, but a local log knows only -1, which means that there is none.
         self.last_received_timestamp = message.timestamp().to_millis().filter(|timestamp| 0 <= *timestamp);
+        let mut headers = headers_of(message);
+        if let Some((remote, local)) = &self.queue_names {
+            for (name, value) in &mut headers {
+                let is_origin = matches!(name.strip_prefix(DEAD_LETTER_PREFIX), Some("errors.topic" | "errors.group"));
+                if is_origin && value.as_deref() == Some(remote.as_bytes()) {
+                    *value = Some(local.clone().into_bytes());
+                }
+            }
+        }
         self.buffered.push(BufferedRecord {
             offset: message.offset(),
             timestamp: self.last_received_timestamp.unwrap_or(NO_TIMESTAMP),
             key: message.key().map(<[u8]>::to_vec),
             value: message.payload().map(<[u8]>::to_vec),
-            headers: headers_of(message),
+            headers,
         });
     }
 

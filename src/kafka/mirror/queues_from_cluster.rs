@@ -12,11 +12,13 @@ use crate::broker::Engine;
 use crate::client::ProducerRecord;
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
-use crate::jobs::{NewJob, PushAck, QueueView};
+use crate::jobs::{NewJob, QueueView};
 use crate::kafka::{Cluster, ClusterConfig};
 use crate::queue::{Backlog, PartitionId, QueueConfig};
 use crate::share::Priority;
-use crate::types::{Durability, Offset, TopicPartition};
+use crate::sync::Arc;
+use crate::topic::Partition;
+use crate::types::{Offset, TopicPartition};
 
 const JOBS_PER_CHECKPOINT: usize = 1000;
 
@@ -34,8 +36,7 @@ pub(super) fn move_queues_from_cluster(
     if queues.is_empty() {
         return Ok(());
     }
-    let (cluster, group) =
-        (Cluster::connect(ClusterConfig(config.properties.clone()))?, format!("{MIRROR_PREFIX}{id}"));
+    let cluster = Cluster::connect(ClusterConfig(config.properties.clone()))?;
     let stored = read_checkpoints(engine, id)?;
     for source in queues {
         let name = config.target_topic(source);
@@ -59,32 +60,43 @@ pub(super) fn move_queues_from_cluster(
                  directory, or delete that queue"
             )));
         }
-        engine.coordinator.commit_mirror_offsets(&group, &[(&begun, None, 0, "")])?;
-        let checkpoint = |pushes: &mut Vec<(PartitionId, Offset, PushAck)>| {
+        write_checkpoints(engine, id, &HashMap::from([(begun, 0)]))?;
+        let checkpoint = |pushes: &mut Vec<(PartitionId, Offset, Arc<Partition>)>| {
             let count = pushes.len() as u64;
-            let durable = pushes.drain(..).map(|(source, offset, push)| push.wait().map(|_| (key(source), offset + 1)));
-            let ends: HashMap<_, _> = durable.collect::<Result<_>>()?;
-            engine
-                .coordinator
-                .commit_mirror_offsets(&group, &Vec::from_iter(ends.iter().map(|(key, end)| (key, None, *end, ""))))?;
+            // An acknowledgement would only have the durability of the queue, which may have existed before.
+            let synced = pushes
+                .drain(..)
+                .map(|(source, offset, log)| log.sync_to(log.log_end()?).map(|()| (key(source), offset + 1)));
+            write_checkpoints(engine, id, &synced.collect::<Result<_>>()?)?;
             if on_moved(count) { Ok(()) } else { Err(Error::new(ErrorKind::Closed)) }
         };
         let (mut pushes, resume_at) = (Vec::new(), |source| stored.get(&key(source)).copied().unwrap_or(0));
         let read = Backlog::new(cluster.queue_named(source), IsolationLevel::ReadCommitted).for_each(
             resume_at,
             |source, offset, job| {
-                let record =
-                    ProducerRecord::forward(&name, &job.record).without_job_headers().durability(Durability::Fsync);
+                let record = ProducerRecord::forward(&name, &job.record).without_job_headers();
                 let record = ProducerRecord { timestamp: None, ..record };
                 let due_at = job.due_at.filter(|at| engine.clock.now() < *at);
                 let push = queue.push(NewJob { record, priority: Priority::Normal, due_at, key: None, stamp: None })?;
-                pushes.push((source, offset, PushAck::new(Ok(push))));
+                pushes.push((source, offset, Arc::clone(push.write().partition())));
                 if pushes.len() < JOBS_PER_CHECKPOINT { Ok(()) } else { checkpoint(&mut pushes) }
             },
         );
         read.and(if pushes.is_empty() { Ok(()) } else { checkpoint(&mut pushes) })?;
     }
     Ok(())
+}
+
+/// Commits checkpoints, and syncs them regardless of `offsets.topic.durability`.
+pub(super) fn write_checkpoints(
+    engine: &Engine,
+    id: &str,
+    checkpoints: &HashMap<TopicPartition, Offset>,
+) -> Result<()> {
+    let group = format!("{MIRROR_PREFIX}{id}");
+    let offsets = Vec::from_iter(checkpoints.iter().map(|(key, offset)| (key, None, *offset, "")));
+    engine.coordinator.commit_mirror_offsets(&group, &offsets)?;
+    engine.coordinator.offsets_partition(&group)?.sync_to(Offset::MAX)
 }
 
 pub(super) fn read_checkpoints(engine: &Engine, id: &str) -> Result<HashMap<TopicPartition, Offset>> {

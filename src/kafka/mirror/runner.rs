@@ -12,7 +12,7 @@ use super::queues_to_cluster::move_queues_to_cluster;
 use super::rejected::{RejectionTracker, write_dead_letter};
 use super::retention;
 use super::session::OutboundSession;
-use super::source::{MAX_FETCH_WAIT, MirrorSource, RecordFingerprint};
+use super::source::{MAX_FETCH_WAIT, MirrorSource};
 use crate::broker::{Broker, Engine, MirrorMetrics};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::failure::{
@@ -20,6 +20,7 @@ use crate::kafka::failure::{
 };
 use crate::log::Fetched;
 use crate::record::Record;
+use crate::record::RecordFingerprint;
 use crate::sync::{Arc, AtomicBool, Condvar, Mutex, Ordering};
 use crate::types::{Offset, Timestamp, TopicPartition};
 use crate::wait::Waker;

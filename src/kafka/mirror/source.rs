@@ -13,7 +13,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::admin::ClusterAdmin;
 use crate::kafka::failure::{ClusterFailure, ClusterResult, cluster_error};
 use crate::log::Fetched;
-use crate::record::Record;
+use crate::record::RecordFingerprint;
 use crate::sync::Arc;
 use crate::topic::{FetchOptions, Fetcher, Partition};
 use crate::types::{Offset, Timestamp, TopicPartition};
@@ -103,25 +103,6 @@ impl SourcePartition {
              name, for example with a prefix"
         );
         Ok(Some(Error::illegal_state(text).in_partition(name)))
-    }
-}
-
-/// A record's offset and checksum, used to detect that a log has a different record at that offset, as after a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecordFingerprint {
-    offset: Offset,
-    crc: u32,
-}
-
-impl RecordFingerprint {
-    pub(super) fn of(record: &Record<'_>) -> Self {
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(&record.timestamp().to_be_bytes());
-        for part in [record.key(), record.value()] {
-            crc.update(&part.map_or(-1, |part| part.len() as i64).to_be_bytes());
-            crc.update(part.unwrap_or_default());
-        }
-        RecordFingerprint { offset: record.offset(), crc: crc.finalize() }
     }
 }
 
@@ -360,10 +341,7 @@ impl MirrorSource {
             self.partitions.values().filter(|part| part.replicated_end_offset < part.sent_end_offset);
         let checkpoint = |part: &SourcePartition| {
             part.partition.sync_to(part.sent_end_offset)?;
-            let last = part
-                .last_sent_record
-                .map_or(String::new(), |RecordFingerprint { offset, crc }| format!(" {offset} {crc:08x}"));
-            Ok((part.checkpoint_key.clone(), format!("{}{last}", part.sent_end_offset)))
+            Ok((part.checkpoint_key.clone(), format_checkpoint(part.sent_end_offset, part.last_sent_record)))
         };
         advanced_partitions.map(checkpoint).collect()
     }
@@ -405,9 +383,13 @@ pub(super) fn checkpoint_key(topic_id: [u8; 16], partition: i32) -> String {
     format!("{:032x}-{partition}", u128::from_be_bytes(topic_id))
 }
 
+pub(super) fn format_checkpoint(next: Offset, last: Option<RecordFingerprint>) -> String {
+    last.map_or_else(|| next.to_string(), |RecordFingerprint { offset, crc }| format!("{next} {offset} {crc:08x}"))
+}
+
 /// Parses a checkpoint: `<next offset> <offset of the last record> <its checksum>`. The last two fields are absent if
 /// no record was sent.
-fn parse_checkpoint(text: &str) -> (Offset, Option<RecordFingerprint>) {
+pub(super) fn parse_checkpoint(text: &str) -> (Offset, Option<RecordFingerprint>) {
     let mut words = text.split(' ');
     let checkpoint = words.next().and_then(|word| word.parse().ok()).unwrap_or(0);
     let mark = || {

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::progress::Mark;
-use super::reader::{QueueReader, SEEK_DISTANCE, cluster_error};
+use super::reader::{QueueReader, SEEK_DISTANCE};
 use super::state::{QueueState, StateChange};
 use super::topics::{PartitionId, Position};
-use super::transport::{FetchEvent, GroupMember};
+use super::transport::{FetchEvent, GroupMember, cluster_error};
 use super::window::{Job, Window};
 use crate::clock::{Clock, SystemClock};
 use crate::error::Result;
+use crate::record::RecordFingerprint;
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 
@@ -22,6 +23,8 @@ struct AssignedPartition {
     window: Window,
     /// Whether the fetcher continues at the window's position.
     is_fetching: bool,
+    /// The record that a new fetch must return first, to show that the log was not truncated.
+    expected: Option<RecordFingerprint>,
     /// Whether the last fetch was corrupt. Only a second failure shows that the network is not the cause.
     was_corrupt: bool,
 }
@@ -40,7 +43,16 @@ impl Assignment {
         let open = |(name, commit): (&TopicPartition, _)| {
             let (id, progress) = (reader.id_of(name), reader.progress(name, commit)?);
             let window = Window::open(id, progress, reader.state(), &is_held, SystemClock.instant());
-            Ok((id, AssignedPartition { name: name.clone(), window, is_fetching: false, was_corrupt: false }))
+            Ok((
+                id,
+                AssignedPartition {
+                    name: name.clone(),
+                    window,
+                    is_fetching: false,
+                    expected: None,
+                    was_corrupt: false,
+                },
+            ))
         };
         names.iter().zip(commits).map(open).collect::<Result<_>>().map(Assignment)
     }
@@ -65,7 +77,11 @@ impl Assignment {
         corrupt: &mut Vec<CorruptRecord>,
     ) -> Result<()> {
         let mut result = Ok(());
+        // librdkafka detects a truncation during a fetch by the leader epoch, which a restart of the only broker may keep.
+        reader.fetcher().check_connection()?;
+        let has_had_outage = reader.fetcher().take_outage();
         for (id, partition) in &mut self.0 {
+            partition.is_fetching &= !has_had_outage;
             let filled = partition.fill(*id, reader, &is_held, corrupt);
             partition.is_fetching &= filled.is_ok();
             partition.window.apply_reports(reader.state(), reader.readable_period());
@@ -152,38 +168,43 @@ impl AssignedPartition {
             if !self.is_fetching || SEEK_DISTANCE < wanted - self.window.position() {
                 self.was_corrupt &= wanted == self.window.position();
                 self.window.skip_to(wanted);
-                reader.fetcher().start(&self.name, wanted)?;
+                self.expected = self.window.progress().last_read;
+                reader.fetcher().start(&self.name, self.expected.map_or(wanted, |last| last.offset))?;
                 self.is_fetching = true;
             }
-            match reader.fetcher().poll(&self.name)? {
-                None => break,
-                Some(FetchEvent::End) if self.window.position() < self.window.progress().untouched_from() => {
+            let Some(event) = reader.fetcher().poll(&self.name)? else { break };
+            if let Some(last) = self.expected.take() {
+                self.verify_and_resume(reader, last, &event)?;
+                continue;
+            }
+            match event {
+                FetchEvent::End if self.window.position() < self.window.progress().untouched_from() => {
                     self.return_into_log(reader)?
                 }
-                Some(FetchEvent::End) => {}
+                FetchEvent::End => {}
                 // After a truncation or a reset, the outcome of the earlier job at this offset must not finish the new one.
-                Some(FetchEvent::Record(ConsumedRecord { offset, .. }))
+                FetchEvent::Record(ConsumedRecord { offset, .. })
                     if self.window.progress().untouched_from() <= offset
                         && (is_held((id, offset)) || reader.state().report((id, offset)).is_some()) =>
                 {
                     self.is_fetching = false;
                     return Err(cluster_error(format!("offset {offset} is still in use by an earlier job"), true));
                 }
-                Some(FetchEvent::Record(record)) => {
+                FetchEvent::Record(record) => {
                     let is_unfinished = self.window.advance(record.offset);
                     (self.is_fetching, self.was_corrupt) = (is_unfinished.is_some(), false);
                     if is_unfinished == Some(true) && !is_held((id, record.offset)) {
                         self.window.add(&reader.queue().topics, record, now);
                     }
                 }
-                Some(FetchEvent::Corrupt(reason)) => {
+                FetchEvent::Corrupt(reason) => {
                     let offset = self.window.position();
                     if self.was_corrupt && self.window.advance(offset) == Some(true) && !is_held((id, offset)) {
                         corrupt.push(((id, offset), ConsumedRecord::new(self.name.clone(), offset), reason));
                     }
                     (self.is_fetching, self.was_corrupt) = (false, true);
                 }
-                Some(FetchEvent::OutOfRange) => {
+                FetchEvent::OutOfRange => {
                     self.is_fetching = false;
                     self.return_into_log(reader)?;
                 }
@@ -192,14 +213,24 @@ impl AssignedPartition {
         Ok(())
     }
 
-    /// Adapts the window to records that are missing at either end of the log.
-    fn return_into_log(&mut self, reader: &QueueReader) -> Result<()> {
-        let (extent, position) = (reader.extent(&self.name)?, self.window.position());
-        if reader.is_outdated()? {
-            return Err(cluster_error("a topic of the queue was created again".to_owned(), true));
+    /// Checks the first event of a fetch that has started at `last`, and continues at the window's position.
+    fn verify_and_resume(&self, reader: &mut QueueReader, last: RecordFingerprint, event: &FetchEvent) -> Result<()> {
+        if !matches!(event, FetchEvent::Record(record) if RecordFingerprint::of_consumed(record) == last) {
+            reader.check_not_truncated(&self.name, &reader.extent(&self.name)?, self.window.progress())?;
+        } else if self.window.position() == last.offset + 1 {
+            return Ok(());
         }
+        reader.fetcher().start(&self.name, self.window.position())
+    }
+
+    /// Adapts the window to records that are missing at either end of the log.
+    fn return_into_log(&mut self, reader: &mut QueueReader) -> Result<()> {
+        let (extent, position) = (reader.extent(&self.name)?, self.window.position());
+        reader.check_not_outdated()?;
         if extent.end < self.window.progress().untouched_from() {
-            tracing::error!(partition = %self.name, end = extent.end, position, "the cluster has lost records that it had acknowledged");
+            self.is_fetching = false;
+            reader.check_not_truncated(&self.name, &extent, self.window.progress())?;
+            tracing::error!(partition = %self.name, end = extent.end, position, "the committed offset is beyond the end of the log");
             self.window.truncate(extent.end); // new jobs reuse the offsets
         }
         if position < extent.start {

@@ -5,11 +5,12 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::job::{PortableJob, is_probe};
+use super::member::WARNING_INTERVAL;
 use super::progress::Progress;
-use super::reader::{QueueReader, cluster_error};
+use super::reader::QueueReader;
 use super::state::{Report, UpgradePhase};
 use super::topics::{ClusterQueue, PartitionId, QueueTopics, partitions_of};
-use super::transport::Boundary;
+use super::transport::{Boundary, cluster_error};
 use super::upgrade::offsets_of_share_group;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
@@ -48,9 +49,9 @@ impl Backlog {
     pub(in crate::queue) fn count(&self, enough: u64) -> Result<u64> {
         self.with_partitions(|reader, partitions| {
             let (mut count, now) = (0, SystemClock.now());
-            for PartitionBacklog { name, progress, extent, hidden } in partitions {
+            for PartitionBacklog { name, progress, extent, hidden } in &partitions {
                 count += hidden;
-                let is_retry = self.queue.topics.is_retry(&name);
+                let is_retry = self.queue.topics.is_retry(name);
                 let mut from = progress.next_unfinished(extent.start);
                 if !is_retry {
                     count += progress.marks().range(from..).count() as u64;
@@ -61,10 +62,9 @@ impl Backlog {
                 }
                 // Only reading tells jobs from transaction markers, and retries from scheduled jobs.
                 let mut bytes = 0;
-                reader.scan(&name, from..extent.end, |record| {
+                reader.scan(name, from..extent.end, |record| {
                     let offset = record.as_ref().map_or_else(|(offset, _)| *offset, |record| record.offset);
-                    let is_job = progress.next_unfinished(offset) == offset
-                        && !record.as_ref().is_ok_and(|record| is_probe(&self.queue.topics, record));
+                    let is_job = progress.next_unfinished(offset) == offset && !record.as_ref().is_ok_and(is_probe);
                     let job = record.map(|record| PortableJob::decode(&self.queue.topics, record));
                     count += u64::from(is_job && !job.as_ref().is_ok_and(|job| job.is_scheduled_after(now)));
                     bytes += job.map_or(COUNTED_BYTES_MAX, |job| job.size().max(RECORD_BYTES_MIN));
@@ -75,7 +75,10 @@ impl Backlog {
                     Ok(if enough <= count { extent.end } else { progress.next_unfinished(offset + 1) })
                 })?;
             }
-            if count == 0 { check_upgrade(reader, UpgradePhase::Settled).map(|()| 0) } else { Ok(count) }
+            for partition in partitions.iter().filter(|partition| count < enough && partition.hidden == 0) {
+                reader.check_not_truncated(&partition.name, &partition.extent, &partition.progress)?;
+            }
+            Ok(count)
         })
     }
 
@@ -86,16 +89,16 @@ impl Backlog {
         mut visit: impl FnMut(PartitionId, Offset, PortableJob) -> Result<()>,
     ) -> Result<()> {
         self.with_partitions(|reader, partitions| {
-            check_upgrade(reader, UpgradePhase::Settled)?;
             partitions.into_iter().try_for_each(|PartitionBacklog { name, progress, extent, hidden }| {
                 if 0 < hidden {
                     return Err(cluster_error(format!("an open transaction hides jobs in {name}"), true));
                 }
+                reader.check_not_truncated(&name, &extent, &progress)?;
                 let id = reader.id_of(&name);
                 reader.scan(&name, progress.next_unfinished(extent.start.max(resume_at(id)))..extent.end, |record| {
                     let record = record.map_err(|(_, error)| error)?;
                     let offset = record.offset;
-                    if progress.next_unfinished(offset) == offset && !is_probe(&self.queue.topics, &record) {
+                    if progress.next_unfinished(offset) == offset && !is_probe(&record) {
                         visit(id, offset, PortableJob::decode(&self.queue.topics, record))?;
                     }
                     Ok(progress.next_unfinished(offset + 1))
@@ -122,7 +125,7 @@ fn read_partitions(reader: &mut QueueReader, isolation: IsolationLevel) -> Resul
     let mut names = partitions_of(&topics.jobs, transport.describe(&topics.jobs)?.partitions);
     names.extend(partitions_of(&topics.retry, QueueTopics::RETRY_PARTITIONS));
     reader.catch_up()?; // before the commits, because a report is deleted once a commit covers it
-    check_upgrade(reader, UpgradePhase::Moved)?;
+    check_upgrade(reader)?;
     let commits = reader.fetcher().committed(&names)?;
     let extents = reader.extents(&names)?;
     let limits = match isolation {
@@ -140,10 +143,10 @@ fn read_partitions(reader: &mut QueueReader, isolation: IsolationLevel) -> Resul
     names.into_iter().zip(commits).zip(extents.into_iter().zip(limits)).map(backlog).collect()
 }
 
-/// Fails if the queue has a share group whose upgrade has not reached `phase`.
-fn check_upgrade(reader: &mut QueueReader, phase: UpgradePhase) -> Result<()> {
+/// Fails if the queue has a share group whose upgrade is not complete.
+fn check_upgrade(reader: &mut QueueReader) -> Result<()> {
     let tag = reader.jobs_tag();
-    if phase <= reader.state().upgrade_phase(tag)
+    if reader.state().upgrade_phase(tag) == UpgradePhase::Complete
         || reader.state().start_offsets(tag).is_none() && offsets_of_share_group(reader)?.is_empty()
     {
         return Ok(());
@@ -166,24 +169,38 @@ pub(in crate::queue) struct EmptyCheck<'a> {
     backlog: &'a Backlog,
     /// The time of the next request, or `None` once the queue was empty.
     next_request: Mutex<Option<Instant>>,
+    next_warning: Mutex<Instant>,
 }
 
 impl<'a> EmptyCheck<'a> {
     pub(in crate::queue) const INTERVAL: Duration = Duration::from_millis(100);
 
     pub(in crate::queue) fn new(backlog: &'a Backlog) -> Self {
-        EmptyCheck { backlog, next_request: Mutex::new(Some(SystemClock.instant())) }
+        let now = SystemClock.instant();
+        EmptyCheck { backlog, next_request: Mutex::new(Some(now)), next_warning: Mutex::new(now) }
     }
 
     pub(in crate::queue) fn is_empty(&self) -> Result<bool> {
         let Some(mut next_request) = self.next_request.try_lock() else { return Ok(false) };
-        if next_request.is_some_and(|time| time <= SystemClock.instant()) {
-            *next_request = match self.backlog.count(1) {
-                Ok(0) => None,
-                Err(error) if !error.is_retriable() => return Err(error),
-                Ok(_) | Err(_) => Some(SystemClock.instant() + Self::INTERVAL),
-            };
+        if next_request.is_none_or(|time| SystemClock.instant() < time) {
+            return Ok(next_request.is_none());
         }
-        Ok(next_request.is_none())
+        let (is_empty, now) = (self.backlog.count(1).map(|count| count == 0), SystemClock.instant());
+        *next_request = (!matches!(is_empty, Ok(true))).then_some(now + Self::INTERVAL);
+        drop(next_request);
+        match is_empty {
+            // An outage must not end the workers.
+            Err(error) if error.is_retriable() => {
+                if *self.next_warning.lock() <= now {
+                    *self.next_warning.lock() = now + WARNING_INTERVAL;
+                    tracing::warn!(
+                        queue = &*self.backlog.queue.topics.jobs,
+                        "cannot tell yet whether the queue is empty: {error}"
+                    );
+                }
+                Ok(false)
+            }
+            is_empty => is_empty,
+        }
     }
 }

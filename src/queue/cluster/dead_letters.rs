@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::queue::{DeadLetter, Redriven};
 use crate::share::DEAD_LETTER_PREFIX;
 use crate::topic::none_if_unknown;
-use crate::types::{ConsumedRecord, Offset};
+use crate::types::Offset;
 
 /// The number of letters, and their size in bytes, at which a batch is handled.
 const BATCH_LETTERS: usize = 1000;
@@ -46,38 +46,67 @@ impl DeadLetters {
         }
         transport.describe(target)?;
         let max_job_bytes = (target == &*topics.jobs).then(|| transport.max_message_bytes(target)).transpose()?;
+        let mut reader = None;
         let (sent, missing) = self.handle(filter, |dead| {
-            let (id, has_record) = (dead.job_id(), dead.contains_original_record());
-            let mut record = ConsumedRecord { timestamp: SystemClock.now(), ..dead.letter };
+            let (id, mut record) = if dead.contains_original_record() {
+                (dead.job_id(), dead.letter)
+            } else if let Some(job) = self.read_original(&mut reader, &dead)? {
+                (Some(job.id), job.record)
+            } else {
+                return Ok(None);
+            };
+            record.timestamp = SystemClock.now();
             record.headers.retain(|(name, _)| !name.starts_with(DEAD_LETTER_PREFIX));
-            has_record.then(|| match id.zip(max_job_bytes) {
+            Ok(Some(match id.zip(max_job_bytes) {
                 Some((id, limit)) => {
                     PortableJob { record, id, used_attempts: None, due_at: None }.arrival(topics, limit)
                 }
                 None => OwnedRecord::from(&ProducerRecord::forward(target, &record)),
-            })
+            }))
         })?;
         Ok(Redriven { sent, missing, conflicts: 0 })
     }
 
+    /// Reads the job of a letter that has only its position. Returns `None` if the record no longer exists.
+    fn read_original(&self, reader: &mut Option<QueueReader>, dead: &DeadLetter) -> Result<Option<PortableJob>> {
+        let reader = match reader {
+            Some(reader) => reader,
+            None => reader.insert(QueueReader::for_lookups(&self.0)?),
+        };
+        let topic = none_if_unknown(self.0.transport.describe(dead.origin.topic()))?;
+        let has_partition = topic.is_some_and(|topic| (0..topic.partitions).contains(&dead.origin.partition()));
+        if !has_partition || !reader.extent(&dead.origin)?.contains(&dead.offset) {
+            return Ok(None);
+        }
+        let record = reader.record_at(&dead.origin, dead.offset)?.transpose();
+        let record = record.map_err(|(_, error)| error.in_partition(&dead.origin))?;
+        let original = record.filter(|record| dead.may_match_original_timestamp(record.timestamp));
+        Ok(original.map(|record| PortableJob::decode(&self.0.topics, record)))
+    }
+
     pub(crate) fn discard(&self, filter: &dyn Fn(&DeadLetter) -> bool) -> Result<usize> {
-        self.handle(filter, |_| None).map(|(_, discarded)| discarded)
+        self.handle(filter, |_| Ok(None)).map(|(_, discarded)| discarded)
     }
 
     /// Handles the letters that `filter` selects. Returns the numbers of those with and without a `successor`.
     fn handle(
         &self,
         filter: &dyn Fn(&DeadLetter) -> bool,
-        successor: impl Fn(DeadLetter) -> Option<OwnedRecord>,
+        mut successor: impl FnMut(DeadLetter) -> Result<Option<OwnedRecord>>,
     ) -> Result<(usize, usize)> {
         let (mut writer, mut batch, mut bytes) = (Writer::new(&self.0)?, Vec::new(), 0);
         let (mut counts, mut first_error) = ((0, 0), None);
         let scanned = self.for_each(None, |id, dead| {
             if filter(&dead) {
-                bytes += dead.letter.value.as_ref().map_or(0, Vec::len);
-                let (offset, record) = (dead.letter.offset, successor(dead));
-                *(if record.is_some() { &mut counts.0 } else { &mut counts.1 }) += 1;
-                batch.push((id, offset, record));
+                match (dead.letter.offset, successor(dead)) {
+                    (offset, Ok(record)) => {
+                        bytes += record.as_ref().and_then(|record| record.value.as_ref()).map_or(0, Vec::len);
+                        *(if record.is_some() { &mut counts.0 } else { &mut counts.1 }) += 1;
+                        batch.push((id, offset, record));
+                    }
+                    (_, Err(error)) if error.is_retriable() => return Err(error), // each further letter would wait as long
+                    (_, Err(error)) => _ = first_error.get_or_insert(error),
+                }
             }
             if BATCH_LETTERS <= batch.len() || BATCH_BYTES <= bytes {
                 bytes = 0;

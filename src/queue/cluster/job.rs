@@ -23,6 +23,7 @@ const ATTEMPTS_HEADER: &str = "__retry.attempts";
 const DUE_HEADER: &str = "__retry.due";
 /// The timestamp of the job. That of a record in the retry topic is the start of its stay.
 const TIMESTAMP_HEADER: &str = "__retry.timestamp";
+const PROBE_HEADER: &str = "__retry.probe";
 
 /// The longest reason in a dead letter, in bytes.
 const REASON_BYTES_MAX: usize = 4096;
@@ -75,8 +76,7 @@ pub(crate) fn delayed_record(
     // The id is needed before the record has an offset, so it gets 48 random bits instead.
     let [slot, a, b, c, d, e, ..] = Uuid::new_v4().into_bytes();
     let scheduled = ScheduledId::new(at, slot.into(), Offset::from_be_bytes([0, 0, 0, a, b, c, d, e]));
-    let OwnedRecord { key, value, mut headers, .. } = OwnedRecord::from(job);
-    headers.retain(|(name, _)| !is_own_header(name));
+    let OwnedRecord { key, value, headers, .. } = OwnedRecord::from(job);
     let partition = TopicPartition::new(Arc::clone(&topics.jobs), 0);
     let record = ConsumedRecord { partition, offset: 0, timestamp: at, key, value, headers };
     let job =
@@ -87,17 +87,19 @@ pub(crate) fn delayed_record(
     Ok((scheduled, job.copy(topics, None, at)))
 }
 
-/// Returns a record that is no job, and only shows that the retry topic accepts writes.
-pub(super) fn probe_record(topics: &QueueTopics) -> OwnedRecord {
-    OwnedRecord::from(&ProducerRecord::new(&topics.retry, "").partition(0))
+/// Returns a record that is no job. The upgrade uses it to test a partition.
+pub(super) fn probe_record(topic: &str, partition: i32) -> OwnedRecord {
+    OwnedRecord::from(&ProducerRecord::new(topic, "").partition(partition).header(PROBE_HEADER, Some("")))
 }
 
-pub(super) fn is_probe(topics: &QueueTopics, record: &ConsumedRecord) -> bool {
-    record.headers.is_empty() && topics.is_retry(&record.partition)
+pub(super) fn is_probe(record: &ConsumedRecord) -> bool {
+    matches!(&record.headers[..], [(name, _)] if name == PROBE_HEADER)
+        && record.value.as_ref().is_none_or(Vec::is_empty)
 }
 
-fn is_own_header(name: &str) -> bool {
-    [ID_HEADER, ATTEMPTS_HEADER, DUE_HEADER, TIMESTAMP_HEADER].contains(&name)
+/// Returns whether the queue reserves this header.
+pub(crate) fn is_retry_header(name: &str) -> bool {
+    [ID_HEADER, ATTEMPTS_HEADER, DUE_HEADER, TIMESTAMP_HEADER, PROBE_HEADER].contains(&name)
 }
 
 fn add_header(record: &mut OwnedRecord, name: impl Into<String>, value: impl ToString) {
@@ -119,7 +121,7 @@ impl PortableJob {
             record.timestamp = number(TIMESTAMP_HEADER).unwrap_or(record.timestamp).max(-1);
             (record.partition, record.offset) = (TopicPartition::new(Arc::clone(&topics.jobs), partition), offset);
         }
-        record.headers.retain(|(name, _)| !is_own_header(name));
+        record.headers.retain(|(name, _)| !is_retry_header(name));
         PortableJob { record, id, used_attempts, due_at }
     }
 
@@ -137,6 +139,7 @@ impl PortableJob {
 
     fn with_id(&self, topic: &str, used_attempts: Option<i16>) -> OwnedRecord {
         let mut record = OwnedRecord::from(&ProducerRecord::forward(topic, &self.record));
+        record.headers.retain(|(name, _)| !is_retry_header(name));
         add_header(&mut record, ID_HEADER, self.id);
         if let Some(count) = used_attempts {
             add_header(&mut record, ATTEMPTS_HEADER, count);

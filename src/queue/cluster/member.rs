@@ -1,5 +1,6 @@
 //! The thread of a handle's workers. Each turn stores the outcomes of their last jobs, and claims their next ones.
 
+use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use super::assignment::Assignment;
@@ -23,7 +24,7 @@ const PERMANENT_ERROR_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long the member must work without an error before the workers are spared the last one.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a member without a free worker keeps due jobs from the other members.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -127,21 +128,21 @@ impl Member<'_> {
         match session.poll(&mut self.assignment, &mut self.held, &mut self.writer) {
             Err(error) if error.is_retriable() => Err(error),
             Ok(SessionEvent::Revoked) => {
-                let handed_over = self.hand_over();
+                let stored = self.store_for_next_owners();
                 let assignment = std::mem::take(&mut self.assignment);
                 if let Some(session) = &mut self.session {
                     session.confirm_revocation(assignment);
                 }
-                handed_over
+                stored
             }
             Ok(SessionEvent::None) if !(is_busy && session.has_other_members() && self.assignment.has_due_jobs()) => {
                 Ok(())
             }
             // librdkafka reports some errors only once, and does not recover from others, so they need a new session.
             polled => {
-                let handed_over = self.hand_over().and_then(|()| self.write_checkpoint());
+                let stored = self.store_for_next_owners().and_then(|()| self.write_checkpoint());
                 self.leave();
-                polled.and(handed_over)
+                polled.and(stored)
             }
         }
     }
@@ -177,7 +178,10 @@ impl Member<'_> {
 
     fn write_successors(&mut self) -> Result<()> {
         let (written, queue) = (self.held.write_successors(&mut self.writer), self.pool.queue());
-        if let Err(ErrorKind::UnknownTopicOrPartition { topic, .. }) = written.as_ref().map_err(Error::kind)
+        // A producer that has never used the topic reports its absence as the cause of a timeout.
+        let cause =
+            written.as_ref().err().map(|error| error.source().and_then(|cause| cause.downcast_ref()).unwrap_or(error));
+        if let Some(ErrorKind::UnknownTopicOrPartition { topic, .. }) = cause.map(Error::kind)
             && self.pool.settings().dead_letter_topic.as_ref() == Some(topic)
         {
             queue.transport.create_dead_letter_topic(&queue.topics.jobs, topic)?;
@@ -201,7 +205,7 @@ impl Member<'_> {
     }
 
     /// Stores everything that the next owners of the partitions need.
-    fn hand_over(&mut self) -> Result<()> {
+    fn store_for_next_owners(&mut self) -> Result<()> {
         self.collect_endings(true);
         let written = self.write_successors();
         let reported = self.held.report(&Assignment::default(), &mut self.reporter);
@@ -230,15 +234,15 @@ impl Member<'_> {
 
     fn close(mut self) -> Result<()> {
         let deadline = SystemClock.instant() + CLOSE_TIMEOUT;
-        let mut stored = self.hand_over();
+        let mut stored = self.store_for_next_owners();
         while stored.as_ref().is_err_and(Error::is_retriable) && SystemClock.instant() < deadline {
             sleep(ERROR_BACKOFF);
             // The commit may have failed because of a rebalance, after which the outcomes become reports.
             let demand = self.collect_endings(true);
             self.poll_session(demand).unwrap_or_else(|error| _ = self.on_error(error));
-            stored = self.hand_over();
+            stored = self.store_for_next_owners();
         }
-        if stored.is_ok() && self.pool.queue().transport.check_open().is_ok() {
+        if stored.is_ok() {
             self.write_checkpoint().unwrap_or_else(|error| _ = self.on_error(error)); // it matters only if the commits expire
         }
         self.leave();

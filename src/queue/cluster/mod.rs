@@ -23,6 +23,8 @@
 //! - A job is committed as claimed before a worker gets it. One commit stores all outcomes and claims since the previous one.
 //! - A running job stays with its worker when its partition moves. Its member then reports on it in the state topic.
 //! - Stored positions name the id of their topic, so they never apply to a topic that was created again.
+//! - A commit has the fingerprint of the last record that was read. A log that has lost that record is an error, because new jobs may
+//!   have the offsets of finished ones.
 
 #![cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only a cluster creates a pool"))]
 
@@ -56,12 +58,12 @@ pub(super) use pool::ClusterPool;
 pub(crate) use {
     backlog::Backlog,
     dead_letters::DeadLetters,
-    job::{PortableJob, delayed_record},
+    job::{PortableJob, delayed_record, is_retry_header},
     settings::ClusterQueueSettings,
     topics::{ClusterQueue, PartitionId, QueueTopics},
     transport::{
         Boundary, Commit, FetchEvent, Fetcher, GroupEvent, GroupMember, QueueTransport, ShareClient, SharedRecord,
-        TopicInfo,
+        TopicInfo, cluster_error,
     },
     upgrade::start_record_of_empty_queue,
 };

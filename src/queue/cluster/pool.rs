@@ -135,10 +135,11 @@ impl Taker<'_> {
             is_overdue: false,
         };
         state.running.insert(number, job);
-        if state.offered.is_empty() && !state.takers.is_empty() {
+        let needs_claims = state.offered.is_empty() && !state.takers.is_empty();
+        drop(state);
+        if needs_claims {
             core.member_waiter.wake();
         }
-        drop(state);
         ClusterDelivery::new(Arc::clone(self.pool), number, attempt, deadline)
             .map(|job| TakeAttempt::Job(Box::new(job)))
     }
@@ -317,15 +318,18 @@ impl PoolCore {
         for (_, job) in Vec::from_iter(state.running.extract_if(|_, job| job.deadline <= now && !job.is_for_handler)) {
             state.end(job.attempt, Outcome::Failed("the worker did not finish in time".to_owned()), None);
         }
+        let mut overdue = Vec::new();
         for job in state.running.values_mut().filter(|job| job.deadline <= now && !job.is_overdue) {
             job.is_overdue = true;
-            tracing::warn!(queue = &*self.queue.topics.jobs, job.id = %job.attempt.job.content.id, "a handler has exceeded the job timeout");
+            overdue.push(job.attempt.job.content.id);
         }
         let workers = if is_closing { 0 } else { state.takers.len().saturating_sub(state.offered.len()) };
-        (
-            std::mem::take(&mut state.endings),
-            Demand { workers, last_wanted, is_closing, is_released: state.is_released },
-        )
+        let (endings, is_released) = (std::mem::take(&mut state.endings), state.is_released);
+        drop(state); // a subscriber is the application's code
+        for id in overdue {
+            tracing::warn!(queue = &*self.queue.topics.jobs, job.id = %id, "a handler has exceeded the job timeout");
+        }
+        (endings, Demand { workers, last_wanted, is_closing, is_released })
     }
 
     /// Passes claimed jobs to the workers.

@@ -7,12 +7,16 @@
 //! After the version come the partition, the committed offset, and the offset from which on all records are untouched. Each further
 //! word is a run of unfinished records: the number of finished offsets before it, its [`Stage`], its length, and its [`Crashes`] if
 //! there were any. The size thus depends on the number of unfinished records, and not on how many have finished behind a slow one.
+//!
+//! Two optional words follow. `@1:00ff00ff` is the last record that was read: its distance below the untouched records, and its
+//! checksum. `<90` says that a share group may still have jobs below offset 90.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::topics::PartitionId;
 use super::transport::Commit;
+use crate::record::RecordFingerprint;
 use crate::types::Offset;
 
 const VERSION: &str = "thalweg1";
@@ -73,11 +77,15 @@ pub(super) struct Progress {
     untouched_from: Offset,
     /// The unfinished records below it.
     marks: BTreeMap<Offset, Mark>,
+    /// The highest record that was read. While the log has it, the earlier offsets are those of the same records too.
+    pub(super) last_read: Option<RecordFingerprint>,
+    /// The offset below which jobs belong to an incomplete [upgrade](super::upgrade), or 0. It outlasts a deleted state topic.
+    pub(super) upgrade_end: Offset,
 }
 
 impl Progress {
     pub(super) fn starting_at(offset: Offset) -> Self {
-        Progress { untouched_from: offset, marks: BTreeMap::new() }
+        Progress { untouched_from: offset, marks: BTreeMap::new(), last_read: None, upgrade_end: 0 }
     }
 
     pub(super) fn untouched_from(&self) -> Offset {
@@ -116,6 +124,7 @@ impl Progress {
 
     pub(super) fn truncate(&mut self, end: Offset) {
         self.marks.split_off(&end);
+        self.last_read.take_if(|last| end <= last.offset);
         self.untouched_from = self.untouched_from.min(end);
     }
 
@@ -140,6 +149,12 @@ impl Progress {
             }
             end = start + len;
         }
+        if let Some(RecordFingerprint { offset, crc }) = self.last_read {
+            let _ = write!(text, " @{}:{crc:08x}", self.untouched_from - offset);
+        }
+        if 0 < self.upgrade_end {
+            let _ = write!(text, " <{}", self.upgrade_end);
+        }
         (first, text)
     }
 
@@ -150,6 +165,16 @@ impl Progress {
         let (partition, first) = (PartitionId::parse(words.next()?)?, natural(words.next()?)?);
         let (mut progress, mut end) = (Progress::starting_at(natural(words.next()?)?), first);
         for word in words {
+            if let Some((distance, crc)) = word.strip_prefix('@').and_then(|rest| rest.split_once(':')) {
+                let distance = natural(distance).filter(|distance| (1..=progress.untouched_from).contains(distance))?;
+                let (offset, crc) = (progress.untouched_from - distance, u32::from_str_radix(crc, 16).ok()?);
+                progress.last_read = Some(RecordFingerprint { offset, crc });
+                continue;
+            }
+            if let Some(offset) = word.strip_prefix('<') {
+                progress.upgrade_end = natural(offset)?;
+                continue;
+            }
             let split_at = |stage: Stage| Some((stage, word.split_once(char::from(stage as u8))?));
             let (stage, (gap, rest)) = STAGES.into_iter().find_map(split_at)?;
             let numbers: Option<Vec<i16>> = rest.split(':').map(|text| natural(text)?.try_into().ok()).collect();
@@ -181,8 +206,12 @@ mod tests {
 
     #[test]
     fn stored_format_is_stable() {
-        let text = "thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167";
+        let text = "thalweg1 9f3c07d1-0 100 5240 0s1 4940c32:1:0 0w167 @1:00ff00ff <90";
         let (partition, progress) = Progress::decode(text).unwrap();
+        assert_eq!(
+            (progress.last_read, progress.upgrade_end),
+            (Some(RecordFingerprint { offset: 5239, crc: 0x00ff_00ff }), 90)
+        );
         assert_eq!([0, 101, 5240].map(|from| progress.next_unfinished(from)), [100, 5041, 5240]);
         assert_eq!(progress.marks[&5072], Mark { stage: Stage::Claimed, crashes: Crashes { all: 1, started: 0 } });
         assert_eq!(progress.encode(partition), (100, text.to_owned()));
@@ -190,9 +219,19 @@ mod tests {
 
     #[test]
     fn malformed_metadata_is_refused() {
-        for rest in
-            ["0 5", "0 1 0w2", "0 999 0w201", "0 9 0q1", "0 9 0w1:1", "-1 -1", "1 9 0w1 9223372036854775807w1", "0 0 "]
-        {
+        for rest in [
+            "0 5",
+            "0 1 0w2",
+            "0 999 0w201",
+            "0 9 0q1",
+            "0 9 0w1:1",
+            "-1 -1",
+            "1 9 0w1 9223372036854775807w1",
+            "0 0 ",
+            "1 1 @0:0",
+            "1 1 @2:0",
+            "1 1 <x",
+        ] {
             assert_eq!(Progress::decode(&format!("thalweg1 1-0 {rest}")), None, "{rest}");
         }
         assert_eq!(Progress::decode("thalweg11 1-0 0 0"), None);
@@ -202,7 +241,9 @@ mod tests {
     fn scattered_marks_fit_the_default_metadata_limit() {
         let mark = Mark { stage: Stage::Started, crashes: Crashes { all: 999, started: 999 } };
         let marks = (0..MARKS_MAX as i64).map(|number| ((1 << 60) + number * 999_999_999, mark)).collect();
-        assert!(Progress { untouched_from: Offset::MAX, marks }.encode(PARTITION).1.len() <= 4096);
+        let last_read = Some(RecordFingerprint { offset: Offset::MAX - 1, crc: 0 });
+        let progress = Progress { untouched_from: Offset::MAX, marks, last_read, upgrade_end: 1 << 60 };
+        assert!(progress.encode(PARTITION).1.len() <= 4096);
     }
 
     proptest! {

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use super::progress::Progress;
 use super::state::{QueueState, StateChange};
 use super::topics::{ClusterQueue, PartitionId};
-use super::transport::{Boundary, Commit, FetchEvent, Fetcher};
+use super::transport::{Boundary, Commit, FetchEvent, Fetcher, cluster_error};
 use super::writer::Writer;
 use crate::clock::{Clock, SystemClock};
 use crate::config::IsolationLevel;
 use crate::error::{Error, ErrorKind, Result};
+use crate::record::RecordFingerprint;
 use crate::sync::Arc;
 use crate::topic::{check_topic_name, none_if_unknown};
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
@@ -50,10 +51,6 @@ pub(super) struct QueueReader {
 /// A record, or the offset and the error of one that cannot be decoded.
 pub(super) type Scanned = std::result::Result<ConsumedRecord, (Offset, Error)>;
 
-pub(super) fn cluster_error(reason: String, is_retriable: bool) -> Error {
-    Error::new(ErrorKind::Cluster { reason, is_retriable })
-}
-
 fn read_tags(ClusterQueue { topics, transport }: &ClusterQueue) -> Result<[u64; 3]> {
     let tag = |topic| transport.describe(topic).map(|topic| topic.tag);
     let jobs = tag(&topics.jobs)?;
@@ -82,6 +79,11 @@ impl QueueReader {
         exists(&format!("dlq.{}", queue.topics.jobs))?
             .then(|| Self::for_scans(queue, IsolationLevel::ReadCommitted))
             .transpose()
+    }
+
+    /// Creates a reader for [`record_at`](Self::record_at), from which no transaction hides a record.
+    pub(super) fn for_lookups(queue: &ClusterQueue) -> Result<Self> {
+        Self::with_tags(queue, [0; 3], IsolationLevel::ReadUncommitted, SCAN_WAIT, &Arc::default())
     }
 
     /// Creates a reader, and reads the state topic.
@@ -149,6 +151,10 @@ impl QueueReader {
     /// Returns whether one of the topics was created again, which makes this reader useless.
     pub(super) fn is_outdated(&self) -> Result<bool> {
         Ok(read_tags(&self.queue)? != self.tags)
+    }
+
+    pub(super) fn check_not_outdated(&self) -> Result<()> {
+        if self.is_outdated()? { Err(cluster_error("a topic of the queue was created again", true)) } else { Ok(()) }
     }
 
     /// Returns the start and the end of each partition.
@@ -228,6 +234,47 @@ impl QueueReader {
         scanned.map_err(|error| error.in_partition(partition))
     }
 
+    /// Returns the record at an offset within the log, if there is one.
+    pub(super) fn record_at(&mut self, partition: &TopicPartition, offset: Offset) -> Result<Option<Scanned>> {
+        let mut found = None;
+        self.scan(partition, offset..offset + 1, |record| {
+            found = Some(record);
+            Ok(offset + 1)
+        })?;
+        Ok(found)
+    }
+
+    /// Fails if the log, whose offsets are `extent`, has lost the last record of `progress`. It stops the fetch of the partition.
+    ///
+    /// The point of the truncation is unknown. Only repeating the whole log would be safe, so an operator must choose the offset.
+    pub(super) fn check_not_truncated(
+        &mut self,
+        partition: &TopicPartition,
+        extent: &Range<Offset>,
+        progress: &Progress,
+    ) -> Result<()> {
+        let Some(last) = progress.last_read.filter(|last| extent.start <= last.offset) else { return Ok(()) };
+        if last.offset < extent.end {
+            let found = match self.record_at(partition, last.offset)? {
+                None => Self::for_lookups(&self.queue)?.record_at(partition, last.offset)?, // it may be aborted
+                found => found,
+            };
+            // A corrupt record is no sign of a truncation, and must not stop the other jobs.
+            if found.is_some_and(|found| !found.is_ok_and(|record| RecordFingerprint::of_consumed(&record) != last)) {
+                return Ok(());
+            }
+        }
+        self.check_not_outdated()?;
+        let reason = format!(
+            "the cluster has lost records up to offset {}, so new jobs may have the offsets of finished ones: stop the \
+             workers, and reset group {} in this partition to an offset before the loss, and no later than {}",
+            last.offset,
+            self.queue.topics.group,
+            progress.next_unfinished(0).min(last.offset).min(extent.end)
+        );
+        Err(cluster_error(reason, false).in_partition(partition))
+    }
+
     fn visit_records(
         &mut self,
         partition: &TopicPartition,
@@ -240,7 +287,7 @@ impl QueueReader {
                 self.fetcher.check_connection()?;
                 let now = SystemClock.instant();
                 if *deadline.get_or_insert(now + READ_TIMEOUT) <= now {
-                    return Err(cluster_error("timed out while reading".to_owned(), true));
+                    return Err(cluster_error("timed out while reading", true));
                 }
                 self.waiter.wait_until(Some(now + Duration::from_millis(50)));
                 continue;
@@ -251,7 +298,7 @@ impl QueueReader {
                 FetchEvent::Record(record) if record.offset < end => (record.offset, Ok(record)),
                 FetchEvent::Record(_) | FetchEvent::End => break,
                 FetchEvent::OutOfRange => {
-                    return Err(cluster_error("records were deleted while they were read".to_owned(), true));
+                    return Err(cluster_error("records were deleted while they were read", true));
                 }
                 FetchEvent::Corrupt(reason) => {
                     (position, Err((position, Error::new(ErrorKind::CorruptRecord { offset: position, reason }))))

@@ -3,7 +3,7 @@
 //! | key | value | meaning |
 //! |---|---|---|
 //! | `start <tag> <random>` | an offset for each partition | Earlier jobs belong to the [share group](super::upgrade). The first record wins. |
-//! | `moved <tag>`, `settled <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
+//! | `moved <tag>`, `upgraded <tag>` | empty | The upgrade has reached this [`UpgradePhase`]. |
 //! | `progress <partition>` | a [`Progress`] | This replaces a commit that has expired. |
 //! | `job <partition> <offset>` | `finished`, or `running` or `alone` and the number of crashes | A member reports on a job whose partition it no longer has. |
 //! | `probe` | empty | A member that waits for reports checks that the topic works. |
@@ -34,11 +34,9 @@ pub(super) enum Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum UpgradePhase {
     Pending,
-    /// The share group has handed over its available jobs, so handlers may start.
+    /// The available jobs of the share group were copied, so handlers may start.
     Moved,
-    /// It has been silent for longer than its locks last, so the backlog is known.
-    Settled,
-    /// Each partition has proved that it has no earlier job.
+    /// Each partition has proved that it has no earlier job, so the backlog is known.
     Complete,
 }
 
@@ -65,7 +63,6 @@ impl StateChange {
                 let word = match phase {
                     UpgradePhase::Pending => "pending",
                     UpgradePhase::Moved => "moved",
-                    UpgradePhase::Settled => "settled",
                     UpgradePhase::Complete => "upgraded",
                 };
                 (format!("{word} {tag:x}"), Some(String::new()))
@@ -107,7 +104,6 @@ impl StateChange {
                 StateChange::Start(tag(topic)?, offsets.split_whitespace().map(offset).collect::<Result<_, _>>()?)
             }
             (["moved", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Moved),
-            (["settled", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Settled),
             (["upgraded", topic], Some(_)) => StateChange::Phase(tag(topic)?, UpgradePhase::Complete),
             (["progress", _], Some(text)) => {
                 Progress::decode(text).map(|(id, progress)| StateChange::Progress(id, progress)).ok_or(())?
@@ -163,6 +159,12 @@ impl QueueState {
         } else {
             UpgradePhase::Complete
         })
+    }
+
+    /// Returns the offset below which the share group may still have jobs.
+    pub(super) fn upgrade_end(&self, id: PartitionId) -> Offset {
+        let offsets = self.start_offsets(id.tag).filter(|_| self.upgrade_phase(id.tag) < UpgradePhase::Complete);
+        start_of(offsets.unwrap_or_default(), id.number)
     }
 
     /// Returns the progress of a partition that has no commit.
@@ -236,7 +238,6 @@ mod tests {
         for (key, value, change) in [
             ("start ab ", Some("3 0"), StateChange::Start(0xab, vec![3, 0])),
             ("moved ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Moved)),
-            ("settled ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Settled)),
             ("upgraded ab", Some(""), StateChange::Phase(0xab, UpgradePhase::Complete)),
             ("progress ab-1", Some("thalweg1 ab-1 7 7"), StateChange::Progress(ID, Progress::starting_at(7))),
             ("job ab-1 7", Some("running 2"), StateChange::Job((ID, 7), running(false))),

@@ -7,11 +7,15 @@ use std::time::Duration;
 
 use super::topics::QueueTopics;
 use crate::config::{IsolationLevel, ProducerConfig};
-use crate::error::Result;
+use crate::error::{Error, ErrorKind, Result};
 use crate::producer::Producer;
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, TopicPartition};
 use crate::wait::{Deadlines, Waiter};
+
+pub(crate) fn cluster_error(reason: impl Into<String>, is_retriable: bool) -> Error {
+    Error::new(ErrorKind::Cluster { reason: reason.into(), is_retriable })
+}
 
 /// A connection to a cluster.
 pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
@@ -47,7 +51,8 @@ pub(crate) trait QueueTransport: fmt::Debug + Send + Sync {
     /// Creates a member of the share group `queue` that subscribes to the topic `queue`.
     fn join_share_group(&self, queue: &str) -> Result<Box<dyn ShareClient>>;
 
-    fn producer(&self, config: ProducerConfig) -> Result<Producer>;
+    /// Creates a producer that keeps working after the connection was closed.
+    fn producer(&self, config: ProducerConfig, is_compressed: bool) -> Result<Producer>;
 
     fn spawn(&self, run: Box<dyn FnOnce() + Send>) -> Result<()>;
 
@@ -107,6 +112,9 @@ pub(crate) trait Fetcher: Send {
 
     /// Handles the events that belong to no partition. They pile up unless this is called regularly.
     fn check_connection(&mut self) -> Result<()>;
+
+    /// Returns whether `check_connection` has found all brokers down since the last call.
+    fn take_outage(&mut self) -> bool;
 
     /// Returns the group's commits.
     fn committed(&mut self, partitions: &[TopicPartition]) -> Result<Vec<Option<Commit>>>;

@@ -4,17 +4,18 @@
 //! jobs from the share group. It copies each to the retry topic, and then accepts it.
 //!
 //! A share group never says that it is empty, but it delivers its lowest offsets first. The upgrade is therefore complete once each
-//! partition has delivered a record that was pushed after all earlier locks had expired.
+//! partition has delivered a record that was written after all earlier locks had expired. The member writes a probe for that, because
+//! silence can also mean that the share coordinator is unavailable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::job::{PortableJob, dead_letter_of_corrupt, probe_record};
+use super::job::{PortableJob, dead_letter_of_corrupt, is_probe, probe_record};
 use super::member::sleep;
-use super::reader::{QueueReader, cluster_error};
+use super::reader::QueueReader;
 use super::state::{StateChange, UpgradePhase, start_of};
 use super::topics::{ClusterQueue, partitions_of};
-use super::transport::Boundary;
+use super::transport::{Boundary, cluster_error};
 use super::writer::Writer;
 use crate::client::OwnedRecord;
 use crate::clock::{Clock, SystemClock};
@@ -50,10 +51,16 @@ pub(crate) fn start_record_of_empty_queue(queue: &ClusterQueue) -> Result<Option
 pub(super) fn offsets_of_share_group(reader: &mut QueueReader) -> Result<Vec<Offset>> {
     let queue = reader.queue().clone();
     let ends = end_offsets(&queue)?;
-    let commits = reader.fetcher().committed(&partitions_of(&queue.topics.jobs, ends.len() as i32))?;
-    let has_share_group = ends.iter().any(|end| 0 < *end)
-        && commits.iter().all(Option::is_none)
-        && queue.transport.share_lock_duration(&queue.topics.jobs)?.is_some();
+    let names = partitions_of(&queue.topics.jobs, ends.len() as i32);
+    let commits = reader.fetcher().committed(&names)?;
+    if commits.iter().any(Option::is_some) {
+        // The state topic was deleted, so only the commits know of an incomplete upgrade.
+        let upgrade_end = |(name, commit)| reader.progress(name, commit).map(|progress| progress.upgrade_end);
+        let ends: Vec<_> = names.iter().zip(commits).map(upgrade_end).collect::<Result<_>>()?;
+        return Ok(if ends.iter().any(|end| 0 < *end) { ends } else { Vec::new() });
+    }
+    let has_share_group =
+        ends.iter().any(|end| 0 < *end) && queue.transport.share_lock_duration(&queue.topics.jobs)?.is_some();
     Ok(if has_share_group { ends } else { Vec::new() })
 }
 
@@ -68,7 +75,7 @@ pub(super) fn decide_start_offsets(reader: &mut QueueReader, writer: &mut Writer
         .state()
         .start_offsets(tag)
         .map(drop)
-        .ok_or_else(|| cluster_error("the queue's state is not readable yet".to_owned(), true))
+        .ok_or_else(|| cluster_error("the queue's state is not readable yet", true))
 }
 
 /// The handle of the thread that moves the jobs. Dropping it stops the thread.
@@ -141,7 +148,7 @@ impl Mover {
         let lock_duration = transport.share_lock_duration(&topics.jobs)?.unwrap_or(LOCK_DURATION_MAX);
         // Kafka discards a record that was fetched too often, so nothing is fetched unless it can be copied.
         let mut writer = Writer::new(&self.queue)?;
-        writer.write_all(&[probe_record(topics)])?;
+        writer.write_all(&[probe_record(&topics.retry, 0)])?;
         let mut client = transport.join_share_group(&topics.jobs)?;
         let (mut silent_since, mut has_fetched, mut is_moved) = (SystemClock.instant(), false, false);
         // The offset that each partition must still reach to prove that it has no earlier job.
@@ -161,7 +168,7 @@ impl Mover {
                     record.offset < start_of(&self.start_offsets, record.partition.partition())
                 };
                 let (earlier, later): (Vec<_>, Vec<_>) = records.into_iter().partition(is_earlier);
-                let is_silent = has_fetched && earlier.is_empty();
+                let is_silent = (has_fetched || is_moved) && earlier.is_empty();
                 self.copy(&mut writer, earlier)?;
                 client.accept_all()?;
                 if !is_silent {
@@ -177,18 +184,19 @@ impl Mover {
                 writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Moved)])?;
                 is_moved = true;
             }
-            match &awaited {
-                None if lock_duration.saturating_add(SILENCE_AFTER_JOIN) <= silence => {
-                    let ends = (0..).zip(end_offsets(&self.queue)?);
-                    writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Settled)])?;
-                    awaited = Some(ends.filter(|(number, _)| 0 < start_of(&self.start_offsets, *number)).collect());
-                }
-                Some(awaited) if awaited.is_empty() && !self.is_stopped() => {
-                    writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Complete)])?;
-                    tracing::info!(queue = &*topics.jobs, "the queue no longer needs its share group");
-                    break;
-                }
-                _ => {}
+            if awaited.as_ref().is_some_and(BTreeMap::is_empty) && !self.is_stopped() {
+                writer.write_state(&[StateChange::Phase(self.tag, UpgradePhase::Complete)])?;
+                tracing::info!(queue = &*topics.jobs, "the queue no longer needs its share group");
+                break;
+            }
+            // The probes are repeated, because another member of the share group may have taken them.
+            if lock_duration.saturating_add(SILENCE_AFTER_JOIN) <= silence {
+                let ends = (0..)
+                    .zip(end_offsets(&self.queue)?)
+                    .filter(|(number, _)| 0 < start_of(&self.start_offsets, *number));
+                let partitions = awaited.get_or_insert_with(|| ends.collect()).keys();
+                writer.write_all(&Vec::from_iter(partitions.map(|number| probe_record(&topics.jobs, *number))))?;
+                silent_since = SystemClock.instant();
             }
         }
         Ok(())
@@ -202,12 +210,14 @@ impl Mover {
             Some(dead_letter_of_corrupt(at, &topics.jobs, self.dead_letter_topic.as_ref()?, reason))
         };
         let successor = |(record, corruption): (ConsumedRecord, Option<String>)| {
-            let position = ConsumedRecord::new(record.partition.clone(), record.offset);
+            let mut position = ConsumedRecord::new(record.partition.clone(), record.offset);
+            position.timestamp = record.timestamp; // a redrive recognizes the original by it
             let job = PortableJob::decode(topics, record);
             let copy = || Some(job.copy(topics, job.used_attempts, job.record.timestamp.min(now)));
             Some((corruption.map_or_else(copy, |reason| pointer(&position, &reason))?, position))
         };
-        let mut unwritten: Vec<_> = records.into_iter().filter_map(successor).collect();
+        let mut unwritten: Vec<_> =
+            records.into_iter().filter(|(record, _)| !is_probe(record)).filter_map(successor).collect();
         self.retry(|| {
             let (results, mut outcome) =
                 (writer.write(&Vec::from_iter(unwritten.iter().map(|(record, _)| record))), Ok(()));

@@ -9,6 +9,7 @@ use super::job::{PortableJob, is_probe};
 use super::progress::{MARKS_MAX, Mark, Progress, Stage};
 use super::state::{QueueState, Report};
 use super::topics::{PartitionId, Position, QueueTopics};
+use crate::record::RecordFingerprint;
 use crate::sync::Arc;
 use crate::types::{ConsumedRecord, Offset, Timestamp};
 
@@ -75,6 +76,7 @@ impl Window {
                 *mark = mark.after_crash(mark.stage);
             }
         }
+        progress.upgrade_end = state.upgrade_end(id);
         let position = progress.next_unfinished(0);
         Window {
             id,
@@ -131,7 +133,10 @@ impl Window {
 
     /// Adds the job of an unfinished record that [`advance`](Window::advance) has passed.
     pub(super) fn add(&mut self, topics: &QueueTopics, record: ConsumedRecord, now: Timestamp) {
-        if is_probe(topics, &record) {
+        if self.progress.last_read.is_none_or(|last| last.offset < record.offset) {
+            self.progress.last_read = Some(RecordFingerprint::of_consumed(&record));
+        }
+        if is_probe(&record) {
             self.finish(record.offset);
             return;
         }
@@ -190,6 +195,8 @@ impl Window {
 
     /// Applies what other members have reported, or have failed to report while the state was `readable`.
     pub(super) fn apply_reports(&mut self, state: &QueueState, readable: &Range<Instant>) {
+        let upgrade_end = state.upgrade_end(self.id);
+        self.needs_commit |= std::mem::replace(&mut self.progress.upgrade_end, upgrade_end) != upgrade_end;
         let marked = self.progress.next_unfinished(0)..self.progress.untouched_from();
         for (offset, _) in state.reports_of(self.id, marked).filter(|(_, report)| *report == Report::Finished) {
             self.finish(offset);
@@ -251,7 +258,9 @@ mod tests {
     }
 
     fn text(window: &Window) -> String {
-        window.progress.encode(ID).1.replace("thalweg1 1-2 ", "")
+        let mut offsets = window.progress.clone();
+        offsets.last_read = None;
+        offsets.encode(ID).1.replace("thalweg1 1-2 ", "")
     }
 
     #[test]

@@ -25,7 +25,9 @@ pub(super) struct Writer {
 fn create_producer(queue: &ClusterQueue, is_batching: bool) -> Result<Arc<Producer>> {
     let config = ClusterQueueSettings::producer_config(RECORD_BYTES_MAX);
     let config = config.max_block(WRITE_TIMEOUT).request_timeout(WRITE_TIMEOUT).delivery_timeout(WRITE_TIMEOUT);
-    queue.transport.producer(if is_batching { config } else { config.batch_size(1) }).map(Arc::new)
+    // A refused copy is repeated alone and compressed, because its original may have fit only in that form.
+    let (config, is_compressed) = if is_batching { (config, false) } else { (config.batch_size(1), true) };
+    queue.transport.producer(config, is_compressed).map(Arc::new)
 }
 
 impl Writer {
@@ -59,12 +61,18 @@ impl Writer {
         self.write_all(&Vec::from_iter(changes.iter().map(|change| change.encode(&self.queue.topics))))
     }
 
+    /// Sends a record, and returns an error that its acknowledgement already has.
+    fn send(&self, record: &OwnedRecord) -> Result<Ack> {
+        let ack = self.producer.send(record.as_record())?;
+        ack.try_wait().transpose().map(|_| ack)
+    }
+
     fn send_and_wait<'a>(&self, records: impl Iterator<Item = &'a OwnedRecord>) -> Vec<Result<()>> {
         // A send to an unreachable topic blocks for the whole timeout, so it is not repeated for each record.
         let mut unreachable: Vec<(&str, Error)> = Vec::new();
         let send = |record: &'a OwnedRecord| match unreachable.iter().find(|(topic, _)| *topic == record.topic) {
             Some((_, error)) => Err(error.clone()),
-            None => self.producer.send(record.as_record()).inspect_err(|error| {
+            None => self.send(record).inspect_err(|error| {
                 unreachable.extend(error.is_retriable().then(|| (&*record.topic, error.clone())));
             }),
         };

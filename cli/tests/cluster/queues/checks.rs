@@ -26,7 +26,7 @@ pub(super) const CHECKS: &[Check<dyn Store>] = &[
     ("delays", delayed_and_postponed_jobs_run_in_the_order_of_their_due_times),
     ("hidden", job_is_not_delayed_by_many_later_ones),
     ("slow", handler_that_exceeds_its_timeout_and_succeeds_runs_once),
-    ("renew", job_may_take_an_hour_and_renew_its_time),
+    ("renew", timeout_of_an_hour_is_accepted_and_renewals_outlast_a_short_one),
     ("behind", jobs_that_finish_behind_a_slow_one_stay_finished),
     ("committed", aborted_jobs_do_not_run_with_read_committed),
     ("backlog", backlog_counts_retries_but_not_scheduled_jobs),
@@ -234,7 +234,7 @@ fn handler_that_exceeds_its_timeout_and_succeeds_runs_once(store: &dyn Store, na
     assert_eq!(attempts.into_inner().unwrap(), [(1, true)]);
 }
 
-fn job_may_take_an_hour_and_renew_its_time(store: &dyn Store, name: &str) {
+fn timeout_of_an_hour_is_accepted_and_renewals_outlast_a_short_one(store: &dyn Store, name: &str) {
     store.queue_with(name, config().job_timeout(HOUR)).unwrap().push("long").unwrap().wait().unwrap();
     let queue = store.queue_with(name, config().job_timeout(10 * SECOND)).unwrap();
     let job = take(&queue);

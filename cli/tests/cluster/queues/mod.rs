@@ -1,5 +1,6 @@
-//! The queue contract. Every check in `checks` and `processes` runs on an embedded broker, on thalweg's server and, if it is
-//! installed, on Apache Kafka. The checks in `on_cluster` and `migration` run on the last two.
+//! The queue contract. Every check in `checks` runs on an embedded broker, on thalweg's server and, if it is installed, on Apache
+//! Kafka. The `CHECKS` of `on_cluster` and `migration` and the checks in `processes` run on the last two. Of `processes`, only the
+//! killed worker and the job that crashes its process also run on a directory.
 
 mod checks;
 mod migration;
@@ -7,8 +8,10 @@ mod on_cluster;
 mod on_server;
 mod processes;
 mod soak;
+mod truncation;
 mod upgrade;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use processes::WorkerTarget;
@@ -62,6 +65,21 @@ fn run_concurrently<S: Sync + ?Sized>(store: &S, checks: &[Check<S>]) {
         threads.into_iter().filter_map(|(name, thread)| thread.join().is_err().then_some(name)).collect()
     });
     assert!(failed.is_empty(), "{failed:?}");
+}
+
+/// Replaces the directory `to` with a copy of `from`.
+fn copy_directory(from: &Path, to: &Path) {
+    if to.exists() {
+        std::fs::remove_dir_all(to).unwrap();
+    }
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &to.join(entry.file_name()));
+        } else if entry.path().is_file() {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
+    }
 }
 
 fn config() -> QueueConfig {

@@ -17,6 +17,8 @@ pub(super) const CHECKS: &[Check<Cluster>] = &[
     ("pages", dead_letters_are_listed_in_pages),
     ("rare", rare_take_without_a_timeout_gets_every_job),
     ("partitions", every_job_of_a_topic_with_several_partitions_runs),
+    ("position-only", redrive_reads_the_original_of_a_letter_without_a_copy),
+    ("own-headers", pushed_headers_cannot_set_the_id_or_the_attempts),
 ];
 
 fn features_that_kafka_lacks_are_refused(cluster: &Cluster, name: &str) {
@@ -152,4 +154,31 @@ fn every_job_of_a_topic_with_several_partitions_runs(cluster: &Cluster, name: &s
     assert_eq!(BTreeSet::from(burst), BTreeSet::from([0, 1, 2, 3]));
     push();
     assert_eq!(BTreeSet::from([(); 4].map(|()| run_job())), BTreeSet::from([0, 1, 2, 3]));
+}
+
+fn redrive_reads_the_original_of_a_letter_without_a_copy(cluster: &Cluster, name: &str) {
+    let (queue, topic) = (cluster.queue(name).unwrap(), format!("dlq.{name}"));
+    let id = queue.job("original").push().wait().unwrap().id;
+    take(&queue).accept().wait().unwrap();
+    // The second record does not exist, and the third one was in an earlier topic with this name.
+    for (offset, timestamp) in [("0", "-1"), ("9", "-1"), ("0", "5")] {
+        let origin =
+            [("topic", name), ("group", name), ("partition", "0"), ("offset", offset), ("timestamp", timestamp)];
+        let mut letter = thalweg::ConsumedRecord::new(thalweg::TopicPartition::new(name, 0), 0);
+        letter.headers = origin.map(|(key, value)| (format!("__dlq.errors.{key}"), Some(value.into()))).into();
+        queue.producer().send(ProducerRecord::forward(&topic, &letter)).unwrap().wait().unwrap();
+    }
+    let redriven = cluster.redrive(name, |_| true, None).unwrap();
+    assert_eq!((redriven.sent, redriven.missing), (1, 2));
+    let job = take(&queue);
+    assert_eq!((&*job.text(), job.id()), ("original", id));
+}
+
+fn pushed_headers_cannot_set_the_id_or_the_attempts(cluster: &Cluster, name: &str) {
+    let queue = cluster.queue(name).unwrap();
+    for (key, value) in [("__retry.id", "1x3k9ab-lp0ql8w0-0-2"), ("__retry.attempts", "4"), ("__retry.probe", "")] {
+        let (pushed, job) = (queue.job("").header(key, value).push().wait().unwrap(), take(&queue));
+        assert_eq!((job.id(), job.delivery_count()), (pushed.id, 1));
+        job.accept().wait().unwrap();
+    }
 }

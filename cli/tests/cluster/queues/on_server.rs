@@ -1,12 +1,13 @@
 //! Queues on a cluster that denies requests or restarts. The cluster is thalweg's own server.
 
 use std::net::TcpListener;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use thalweg::kafka::{Cluster, ClusterConfig};
+use thalweg::kafka::{Cluster, ClusterConfig, MirrorConfig};
 use thalweg::server::{Server, ServerConfig};
 use thalweg::{Broker, BrokerConfig, ErrorKind, ProducerConfig, ProducerRecord, TopicConfig};
 
+use super::migration::{migrate, run_all};
 use super::{TIMEOUT, assert_drained, config, dead_letter, take, wait_until};
 
 /// The permissions that the manual lists.
@@ -174,11 +175,16 @@ fn finished_jobs_stay_finished_after_the_commits_have_expired() {
 fn worker_waits_for_room_in_a_full_group() {
     let config = BrokerConfig::from_properties([("group.max.size", "1")]).unwrap();
     let server = thalweg::testing::server_with(config, ServerConfig::new()).unwrap();
+    server.broker().create_topic("jobs", 2, TopicConfig::new()).unwrap(); // a second member would get one of them
     let [first, second] =
         [(); 2].map(|()| Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap());
-    first.push_all(["1", "2"]).unwrap().wait().unwrap();
+    first.push("1").unwrap().wait().unwrap();
     take(&first).accept().wait().unwrap();
+    for partition in 0..2 {
+        first.producer().send(ProducerRecord::new("jobs", "2").partition(partition)).unwrap().wait().unwrap();
+    }
     assert!(second.take(Duration::from_secs(3)).unwrap().is_none());
+    assert_eq!(server.broker().group("jobs.thalweg-workers").unwrap().members.len(), 1);
     first.close(Duration::ZERO).unwrap();
     assert_eq!(take(&second).text(), "2");
 }
@@ -220,6 +226,9 @@ fn corrupt_job_becomes_an_empty_dead_letter_and_deleted_jobs_are_skipped() {
     assert_eq!(ran.into_inner().unwrap(), ["before", "after"]);
     let letters = cluster.dead_letters("jobs").unwrap();
     assert_eq!(Vec::from_iter(letters.into_iter().map(|dead| (dead.offset, dead.letter.value))), [(2, None)]);
+    let error = cluster.redrive("jobs", |_| true, None).unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::CorruptRecord { .. }), "{error}");
+    assert_eq!(cluster.discard("jobs", |_| true).unwrap(), 1);
 }
 
 #[test]
@@ -274,4 +283,62 @@ fn queue_follows_added_partitions_and_a_deleted_dead_letter_topic() {
     take(&queue).reject("no").detach();
     assert_eq!(dead_letter(server.broker(), "jobs").value.unwrap(), b"second");
     wait_until("the commit", || queue.is_empty().unwrap());
+    queue.producer().send(ProducerRecord::new("jobs", "third").partition(2)).unwrap().wait().unwrap();
+    assert_eq!(queue.len().unwrap(), 1);
+    assert_eq!(run_all(&queue), ["third 1"]);
+}
+
+#[test]
+fn dead_letter_topic_is_created_again_for_the_first_letter() {
+    let server = thalweg::testing::server().unwrap();
+    let queue = Cluster::connect(server.bootstrap_servers()).unwrap().queue("jobs").unwrap();
+    server.broker().delete_topic("dlq.jobs").unwrap();
+    queue.push("dead").unwrap().wait().unwrap();
+    take(&queue).reject("no").wait().unwrap();
+}
+
+#[test]
+fn redrive_waits_only_once_for_a_missing_topic() {
+    let server = thalweg::testing::server().unwrap();
+    let cluster = Cluster::connect(server.bootstrap_servers()).unwrap();
+    let queue = cluster.queue("jobs").unwrap();
+    queue.push_all(["dead"; 5]).unwrap().wait().unwrap();
+    queue.work_until_empty(5, |_| thalweg::queue::End::Reject(String::new())).unwrap();
+    server.broker().create_topic("target", 1, TopicConfig::new()).unwrap();
+    let (began, deletion) = (Instant::now(), std::sync::Once::new());
+    let delete_target = |_: &_| {
+        deletion.call_once(|| server.broker().delete_topic("target").unwrap());
+        true
+    };
+    cluster.redrive("jobs", delete_target, Some("target")).unwrap_err();
+    assert!(began.elapsed() < Duration::from_secs(50), "each letter has waited for 10 s");
+    assert_eq!(cluster.dead_letters("jobs").unwrap().len(), 5);
+}
+
+#[test]
+fn closing_the_cluster_before_its_queue_writes_the_last_checkpoint() {
+    let server = thalweg::testing::server().unwrap();
+    let [closed, other] = [(); 2].map(|()| Cluster::connect(server.bootstrap_servers()).unwrap());
+    let queue = closed.queue("jobs").unwrap();
+    queue.push_all(["done", "waiting"]).unwrap().wait().unwrap();
+    take(&queue).accept().wait().unwrap();
+    closed.close().unwrap();
+    wait_until("the member to leave", || server.broker().delete_group("jobs.thalweg-workers").is_ok());
+    assert_eq!(take(&other.queue("jobs").unwrap()).text(), "waiting");
+}
+
+#[test]
+fn denied_lookup_of_a_queue_fails_a_migration_but_not_a_deletion() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = ["read topic jobs", "describe-configs topic jobs", "delete topic jobs", "read topic dlq.jobs"];
+    std::fs::write(dir.path().join("rules"), rules.map(|rule| format!("allow * {rule}\n")).concat()).unwrap();
+    let config = ServerConfig::new().acl_file(dir.path().join("rules"));
+    let server = thalweg::testing::server_with(BrokerConfig::new(), config).unwrap();
+    for topic in ["jobs", "dlq.jobs"] {
+        server.broker().create_topic(topic, 1, TopicConfig::new()).unwrap();
+    }
+    let broker = Broker::open(dir.path().join("data")).unwrap();
+    let error = migrate(&broker, MirrorConfig::from_cluster(server.bootstrap_servers()), "jobs").unwrap_err();
+    assert!(error.to_string().contains("DescribeConfigs on that group"), "{error}");
+    Cluster::connect(server.bootstrap_servers()).unwrap().delete_topic("jobs").unwrap();
 }

@@ -42,6 +42,7 @@ pub(super) struct KafkaFetcher {
     queues: HashMap<TopicPartition, PartitionQueue<EventCollector>, foldhash::fast::RandomState>,
     consumer: Arc<QueueConsumer>,
     group: String,
+    has_had_outage: bool,
     waiter: Arc<Waiter>,
 }
 
@@ -60,7 +61,13 @@ impl KafkaFetcher {
         config.remove("client.rack").remove("topic.auto.offset.reset").remove("session.timeout.ms");
         config.set("auto.offset.reset", "error").set("enable.partition.eof", "true");
         let consumer = Arc::new(create_consumer(&config, waiter)?);
-        Ok(KafkaFetcher { queues: HashMap::default(), consumer, group: group.to_owned(), waiter: Arc::clone(waiter) })
+        Ok(KafkaFetcher {
+            queues: HashMap::default(),
+            consumer,
+            group: group.to_owned(),
+            has_had_outage: false,
+            waiter: Arc::clone(waiter),
+        })
     }
 }
 
@@ -116,10 +123,14 @@ impl Fetcher for KafkaFetcher {
         // An idle fetcher has the errors of every outage since its last use.
         loop {
             match serve_events(&self.consumer, &self.group) {
-                Err(error) if error.is_retriable() => {}
+                Err(error) if error.is_retriable() => self.has_had_outage = true,
                 served => return served,
             }
         }
+    }
+
+    fn take_outage(&mut self) -> bool {
+        std::mem::take(&mut self.has_had_outage)
     }
 
     fn committed(&mut self, partitions: &[TopicPartition]) -> Result<Vec<Option<Commit>>> {

@@ -101,7 +101,8 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// The errors of [`dead_letters`](Cluster::dead_letters), and that of the first job that could not be sent. Its letter is kept.
+    /// The errors of [`dead_letters`](Cluster::dead_letters), and that of the first job that could not be read or sent. Its letter
+    /// is kept. A letter without a copy of its job needs the original record, so [`discard`](Cluster::discard) it if that stays corrupt.
     pub fn redrive(&self, queue: &str, filter: impl Fn(&DeadLetter) -> bool, to: Option<&str>) -> Result<Redriven> {
         DeadLetters::of(self.queue_named(queue)).redrive(&filter, to)
     }

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use rdkafka::error::RDKafkaErrorCode;
-
 use super::events::queue_error;
 use crate::error::{Error, Result};
 use crate::kafka::admin::REQUEST_TIMEOUT;
 use crate::kafka::client::cluster::ClusterConnection;
-use crate::kafka::failure::{cluster_error, config_failure, is_transient};
+use crate::kafka::failure::{config_failure, is_transient};
 use crate::kafka::native::{NativeError, NativeShareConsumer};
 use crate::queue::{ShareClient, SharedRecord};
 use crate::types::{Offset, TopicPartition};
@@ -36,25 +34,6 @@ const NOT_FOR_SHARE_CONSUMERS: [&str; 20] = [
     "socket.max.fails",
     "topic.blacklist",
 ];
-
-/// Returns the group's lock duration if the group starts at the first record, as that release has always made it do.
-pub(super) fn lock_duration(connection: &ClusterConnection, group: &str) -> Result<Option<Duration>> {
-    use RDKafkaErrorCode::{InvalidRequest, UnsupportedFeature, UnsupportedVersion};
-    let settings = match connection.admin.group_config(group) {
-        Ok(settings) => settings,
-        Err(NativeError { code: InvalidRequest | UnsupportedFeature | UnsupportedVersion, .. }) => return Ok(None), // before Kafka 4.0
-        Err(NativeError { code, text }) => {
-            let reason = format!(
-                "could not check whether share group {group} has finished some of the jobs: {text}; this needs the \
-                 permission DescribeConfigs on that group"
-            );
-            return Err(cluster_error(reason, is_transient(code)));
-        }
-    };
-    let is_used = settings.get("share.auto.offset.reset").is_some_and(|reset| reset == "earliest");
-    let millis = settings.get("share.record.lock.duration.ms").and_then(|millis| millis.parse().ok());
-    Ok(millis.filter(|_| is_used).map(Duration::from_millis))
-}
 
 pub(super) struct ShareGroupMember {
     consumer: NativeShareConsumer,

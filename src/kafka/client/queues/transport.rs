@@ -7,7 +7,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use super::events::{queue_error, request_error};
 use super::fetcher::KafkaFetcher;
 use super::group::KafkaGroupMember;
-use super::share_group::{ShareGroupMember, lock_duration};
+use super::share_group::ShareGroupMember;
 use crate::config::{CleanupPolicy, IsolationLevel, ProducerConfig};
 use crate::error::{Error, ErrorKind, Result};
 use crate::kafka::Cluster;
@@ -118,15 +118,15 @@ impl QueueTransport for KafkaQueueTransport {
     }
 
     fn share_lock_duration(&self, queue: &str) -> Result<Option<Duration>> {
-        lock_duration(self.0.connection(), queue)
+        self.0.connection().admin.share_lock_duration(queue)
     }
 
     fn join_share_group(&self, queue: &str) -> Result<Box<dyn ShareClient>> {
         Ok(Box::new(ShareGroupMember::join(self.0.connection(), queue)?))
     }
 
-    fn producer(&self, config: ProducerConfig) -> Result<Producer> {
-        self.0.producer_for(config, ProducerRole::Copies)
+    fn producer(&self, config: ProducerConfig, is_compressed: bool) -> Result<Producer> {
+        self.0.producer_for(config, ProducerRole::Copies { is_compressed })
     }
 
     fn spawn(&self, run: Box<dyn FnOnce() + Send>) -> Result<()> {
