@@ -225,6 +225,9 @@ impl<'a> ResourceWait<'a> {
             if !self.waiter.poll(context.waker()) {
                 return Poll::Pending;
             }
+            if matches!(self.resource, AwaitedResource::Topics(..)) {
+                return Poll::Ready(Ok(None)); // a wake-up ends the registration, so the next attempt must renew it
+            }
         }
     }
 }

@@ -619,6 +619,7 @@ impl ProducerCore {
             match partition.is_acknowledgeable(end) {
                 Ok(true) => {}
                 Ok(false) => targets.push((partition, end)),
+                Err(_) if partition.check_exists().is_err() => {}
                 Err(error) => outcome = outcome.and(Err(error)),
             }
         }

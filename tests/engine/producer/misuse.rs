@@ -171,3 +171,33 @@ fn split_batch_is_fully_written_despite_transient_disk_full_error() {
         );
     }
 }
+
+#[test]
+fn async_send_for_a_missing_topic_is_woken_again_after_an_unrelated_wake_up() {
+    let store = TestDir::new();
+    let broker = store.open();
+    let (producer, wakes) = (broker.producer(ProducerConfig::new().max_block(HOUR)).unwrap(), WakeCounter::new());
+    let mut send = producer.send_async(ProducerRecord::new("t", "v"));
+    assert!(wakes.poll(&mut send).is_pending());
+    broker.producer(ProducerConfig::new()).unwrap().close().unwrap(); // wakes all senders that wait for a topic
+    assert!(wakes.poll(&mut send).is_pending());
+    let before = wakes.count();
+    broker.create_topic("t", 1, no_fsync()).unwrap();
+    assert_eq!((before, wakes.count()), (1, 2));
+}
+
+#[test]
+fn flush_succeeds_while_its_topic_is_deleted() {
+    crate::support::with_schedules(60, || {
+        let store = TestDir::new();
+        let broker = store.open_with_topic(4, no_fsync());
+        let producer = broker.producer(ProducerConfig::new()).unwrap();
+        (0..4).for_each(|number| producer.send(ProducerRecord::new("t", "v").partition(number)).unwrap().detach());
+        thread::scope(|scope| {
+            let deletion = scope.spawn(|| broker.delete_topic("t").unwrap());
+            while !deletion.is_finished() {
+                producer.flush().unwrap();
+            }
+        });
+    });
+}
