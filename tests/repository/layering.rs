@@ -23,7 +23,7 @@ const LEVELS: &[&[&str]] = &[
 
 /// The dependencies that are allowed within layer 0: each module, with the modules that it may use.
 const BASE_LAYER: &[(&str, &[&str])] = &[
-    ("client", &["error", "sync", "types"]),
+    ("client", &["collections", "error", "sync", "types"]),
     ("clock", &["scheduler", "types"]),
     ("collections", &["random"]),
     ("config", &["client", "error", "sync", "types"]),

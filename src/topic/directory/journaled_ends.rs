@@ -40,8 +40,8 @@ impl JournaledEnds {
             return Ok(found);
         }
         let last = JournalDirectory::new(Arc::clone(disk), dir);
-        // A journal that cannot be listed is found below.
-        found.lost = last.is_lost().unwrap_or(false).then_some(last);
+        // A journal that cannot be listed is found below. After any other error, each log looks again.
+        found.lost = last.is_lost().unwrap_or_else(|_| !last.is_unidentified()).then_some(last);
         for journal in JournalDirectory::find_all(disk, dir)? {
             let Some(content) = JournalContent::read(&journal)? else { continue };
             if let Some(id) = content.id() {

@@ -60,7 +60,7 @@ impl DirectoryLayout {
 
     /// Reads a topic file. If it is corrupt, reads its redundant copy instead, and also returns a report of the
     /// corruption.
-    pub(super) fn read_topic_file(&self, name: &str) -> Result<(TopicFile, Option<DamagedFile>)> {
+    pub(in crate::topic) fn read_topic_file(&self, name: &str) -> Result<(TopicFile, Option<DamagedFile>)> {
         let path = self.topic_file_path(name);
         let text = self.read_text(&path).map_err(|error| Error::io("read the topic file", &path, error))?;
         let reason = match TopicFile::from_text(&text) {

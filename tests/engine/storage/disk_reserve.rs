@@ -292,3 +292,14 @@ fn oversized_disk_space_reserve_still_leaves_space_for_records() {
     }
     println!("{sizes:?}");
 }
+
+#[test]
+fn topic_stays_writable_after_a_full_disk_has_prevented_its_deletion() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    let broker = disk.open_broker(dir.path(), BrokerConfig::new().store_reserve_bytes(0)).unwrap();
+    broker.create_topic("t", 1, TopicConfig::new()).unwrap();
+    disk.set_capacity(Some(disk.used_bytes()));
+    broker.delete_topic("t").unwrap_err();
+    disk.set_capacity(None);
+    crate::support::producer(&broker).send(ProducerRecord::new("t", "v")).unwrap().wait().unwrap();
+}
