@@ -96,12 +96,12 @@ impl Tracker {
     /// Implements [`QueueObserver::record_death`](crate::share::QueueObserver::record_death).
     pub(in crate::jobs) fn record_death(&self, dead: &DeadJob<'_>) -> Result<DeathRecord> {
         let store = &self.context.store;
-        let created = store.create();
+        store.create()?;
         let mut locked = self.lock();
         let Some(job) = dead.record.map(|record| self.identify(dead.location, record)) else {
             locked.on_jobs_lost(); // the id of a corrupt job is unknown
-            let written = created.and_then(|()| locked.write_record(locked.state.record)).and_then(|()| store.end());
-            return Ok(DeathRecord { write: written.ok(), ..DeathRecord::default() });
+            locked.write_record(locked.state.record)?;
+            return Ok(DeathRecord { write: Some(store.end()?), ..DeathRecord::default() });
         };
         if locked.state.index.is_some() {
             locked.watch(dead.location, job);
@@ -109,23 +109,14 @@ impl Tracker {
         let has_other_outcome = locked.state.outcomes.get(&job.id).is_some_and(|outcome| outcome.kind.is_final());
         let is_repeated =
             locked.state.last_death == Some((job.id, dead.location)) && locked.state.outcomes.contains_key(&job.id);
-        let written = created.and_then(|()| {
-            if !has_other_outcome && !is_repeated {
-                locked.write_outcome(job.id, OutcomeKind::Dead, dead.attempts, Some(dead.reason.as_bytes()))?;
-                locked.state.last_death = Some((job.id, dead.location));
-            }
-            store.end()
-        });
-        let write = match written {
-            Err(error) if error.is_retriable() => return Err(error),
-            Err(error) => {
-                tracing::warn!(queue = &**self.name(), job.id = %job.id, "cannot store that a job is dead: {error}");
-                locked.forget_jobs_before(job.id.timestamp().saturating_add(1));
-                None
-            }
-            Ok(write) => Some(write),
-        };
-        Ok(DeathRecord { has_other_outcome, id: Some(job.id.to_string()), write })
+        // After an error the job stays in its queue. If it left without an outcome, it would count as done.
+        if has_other_outcome || is_repeated {
+            store.partition()?.log()?.check_not_failed()?;
+        } else {
+            locked.write_outcome(job.id, OutcomeKind::Dead, dead.attempts, Some(dead.reason.as_bytes()))?;
+            locked.state.last_death = Some((job.id, dead.location));
+        }
+        Ok(DeathRecord { has_other_outcome, id: Some(job.id.to_string()), write: Some(store.end()?) })
     }
 }
 

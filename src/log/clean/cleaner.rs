@@ -85,6 +85,11 @@ impl<'a> Cleaner<'a> {
         log.cleaner_state.lock_unless_stopped().map(|busy| Cleaner { log, _busy: busy })
     }
 
+    /// Like [`acquire`](Self::acquire), but returns `None` instead of waiting.
+    pub(super) fn try_acquire(log: &'a Log) -> Option<Self> {
+        log.cleaner_state.try_lock_unless_stopped().map(|busy| Cleaner { log, _busy: busy })
+    }
+
     /// Compacts the cleanable range at `now`, and removes expired tombstones from the part that is already clean.
     ///
     /// # Errors

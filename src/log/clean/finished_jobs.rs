@@ -150,7 +150,8 @@ pub(in crate::log) fn remove_finished_jobs(
     if !log.is_job_queue() || log.config().get_cleanup_policy().compacts() || !is_writable || !has_finished {
         return Ok(0);
     }
-    let Some(cleaner) = Cleaner::acquire(log) else { return Ok(0) };
+    // The cleaner thread also calls this in the middle of a compaction, when it must not wait for any cleaning lock.
+    let Some(cleaner) = Cleaner::try_acquire(log) else { return Ok(0) };
     let mut removal =
         FinishedJobRemoval { log, cleaner: &cleaner, unfinished, urgency, now, freed_bytes: 0, first_error: None };
     if let Err(abort) = removal.run() {

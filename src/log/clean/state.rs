@@ -46,7 +46,15 @@ impl CleanerState {
 
     /// Waits for the current run to finish and takes the cleaning lock. Returns `None` if compaction has been stopped.
     pub(super) fn lock_unless_stopped(&self) -> Option<RankedGuard<'_, ()>> {
-        let busy = self.busy.lock();
+        self.begin_run(self.busy.lock())
+    }
+
+    /// Like [`lock_unless_stopped`](Self::lock_unless_stopped), but also returns `None` during another run.
+    pub(super) fn try_lock_unless_stopped(&self) -> Option<RankedGuard<'_, ()>> {
+        self.begin_run(self.busy.try_lock()?)
+    }
+
+    fn begin_run<'a>(&self, busy: RankedGuard<'a, ()>) -> Option<RankedGuard<'a, ()>> {
         *self.cleaner_thread.lock() = Some(thread::current().id());
         (!self.is_stopped()).then_some(busy)
     }

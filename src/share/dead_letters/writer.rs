@@ -148,13 +148,10 @@ impl SharePartition {
         }
         let letters_write = target.as_ref().map(|target| (Arc::clone(target), target.log_end().unwrap_or(0)));
         let writes: Vec<_> = letters_write.into_iter().chain(outcome_write).collect();
-        for (index, synced) in topics.flusher().sync_thread.sync_to(&writes).into_iter().enumerate() {
-            match synced {
-                Err(error) if error.is_retriable() || target.is_some() && index == 0 => return (first, Err(error)),
-                _ => {} // a failed log of job outcomes must not keep dead jobs in their queue
-            }
+        match topics.flusher().sync_thread.sync_to(&writes).into_iter().find(Result::is_err) {
+            Some(failed) => (first, failed),
+            None => (end, outcome),
         }
-        (end, outcome)
     }
 
     /// Appends the outcome and the dead letter of one record. Returns the write of the outcome, if there is one.

@@ -66,3 +66,37 @@ fn corrupt_job_state_stops_deliveries_until_it_is_repaired() {
     assert_eq!((w.q.len().unwrap(), w.broker.dead_letters("q").unwrap().len()), (0, 2));
     assert_eq!(w.status(ids[1]).name(), "dead");
 }
+
+#[test]
+fn job_that_dies_while_the_job_store_has_failed_is_not_done() {
+    let w = World::with_broker(broker_config().journal_max_bytes(0), Default::default());
+    w.q.cancel(w.push("creates the store")).unwrap();
+    let (id, other) = (w.push("rejected"), w.push("other"));
+    w.disk.fail_writeback(w.data().join("__thalweg_jobs-0/00000000000000000000.log")).unwrap();
+    w.q.cancel(other).unwrap_err();
+    w.take().reject("no").detach();
+    (0..3).for_each(|_| w.advance(SECOND));
+    let w = w.restart(Restart::Kill);
+    w.advance(SECOND);
+    assert_eq!((w.status(id).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn retention_of_a_queue_keeps_the_lock_order_during_a_slow_compaction() {
+    crate::support::in_virtual_time(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            broker_config().log_retention_check_interval(SECOND).log_cleaner_io_max_bytes_per_second(Some(1000));
+        let broker = thalweg::Broker::open_with(dir.path(), config).unwrap();
+        let compacted = thalweg::TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact);
+        broker.create_topic("t", 1, compacted.internal_segment_bytes(4000)).unwrap();
+        let queue = broker.queue("q").unwrap();
+        for _ in 0..10 {
+            queue.push("job").unwrap().wait().unwrap();
+            queue.producer().send(thalweg::ProducerRecord::new("t", &[0; 1000]).key("k")).unwrap().wait().unwrap();
+        }
+        queue.take(SECOND).unwrap().unwrap().accept().wait().unwrap();
+        thalweg::scheduler::thread::sleep(30 * SECOND);
+        assert_eq!(broker.stats().background_panics, 0);
+    });
+}
