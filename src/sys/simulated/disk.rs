@@ -213,6 +213,11 @@ impl SimulatedDisk {
         self.state.lock().capacity = bytes;
     }
 
+    /// Returns the number of bytes that count against the [capacity](Self::set_capacity).
+    pub fn used_bytes(&self) -> u64 {
+        self.state.lock().used_bytes
+    }
+
     /// Sets whether a file that was mapped stays cached despite eviction requests, as on Linux, until
     /// [`restart`](SimulatedDisk::restart).
     pub fn set_cache_is_pinned(&self, is_pinned: bool) {

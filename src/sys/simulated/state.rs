@@ -52,7 +52,7 @@ pub(super) struct DiskState {
     pub(super) is_process_killed: bool,
     /// Limit on the total size of all files, in bytes.
     pub(super) capacity: Option<u64>,
-    used_bytes: u64,
+    pub(super) used_bytes: u64,
 }
 
 /// Omits the history and the content, which every open file would otherwise print again.

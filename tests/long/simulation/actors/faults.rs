@@ -1,0 +1,68 @@
+//! Faults of the disk and of the wall clock.
+
+use std::path::Path;
+
+use thalweg::scheduler::{move_wall_clock, thread};
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
+
+use super::Actors;
+use crate::plan::{Feature, Plan};
+use crate::process::{Phase, Process};
+use crate::random::{below, millis, one_in, pause, pick};
+
+const HOUR_MS: i64 = 3_600_000;
+
+impl Actors<'_> {
+    pub(super) fn inject_faults(&self, _: usize) {
+        let Process { plan, disk, .. } = &**self.process;
+        while let Some(fault) =
+            plan.pick(&[Feature::IoErrors, Feature::FullDisk, Feature::SlowSyncs, Feature::ClockJumps])
+        {
+            (0..below(12)).for_each(|_| pause());
+            let mut clock_error = 0;
+            match fault {
+                _ if self.process.phase() != Phase::Running => return,
+                Feature::IoErrors if self.has_successor => {
+                    let kinds =
+                        [OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir, OperationKind::Open];
+                    let fault = if one_in(2) { Fault::any() } else { Fault::of(pick(&kinds)) }.after(below(10));
+                    let fault = if one_in(4) { fault.for_ever() } else { fault };
+                    self.process.announce_fault(format!("{fault:?}"));
+                    disk.fail(fault);
+                }
+                Feature::FullDisk => {
+                    self.process.announce_fault("the disk is full".to_owned());
+                    disk.set_capacity(Some(disk.used_bytes() + pick(&[0, 100, 3000])));
+                }
+                Feature::SlowSyncs => disk.set_sync_time(millis(&[10, 50])),
+                Feature::ClockJumps => {
+                    clock_error = pick(&[-HOUR_MS, -5000, 5000, HOUR_MS, 72 * HOUR_MS]);
+                    self.process.note(format!("* the wall clock is wrong by {clock_error} ms"));
+                    move_wall_clock(clock_error);
+                }
+                _ => {}
+            }
+            thread::sleep(millis(&[20, 500, 3000]));
+            move_wall_clock(-clock_error);
+            stop(disk, plan);
+            self.process.note(format!("{fault:?} ends"));
+        }
+    }
+}
+
+pub(crate) fn stop(disk: &SimulatedDisk, plan: &Plan) {
+    disk.heal();
+    disk.set_capacity(None);
+    disk.set_sync_time(plan.sync_time);
+}
+
+pub(crate) fn make_partition_unreadable(process: &Process, data: &Path) {
+    let names = std::fs::read_dir(data).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<_> =
+        names.filter(|name| name.rsplit_once('-').is_some_and(|(_, end)| end.parse::<u8>().is_ok())).collect();
+    names.sort();
+    if let Some(name) = names.get(below(names.len().max(1))) {
+        process.announce_fault(format!("{name} is unreadable"));
+        process.disk.make_unreadable(data.join(name)).unwrap();
+    }
+}

@@ -1,0 +1,271 @@
+//! The calls that create, fill, question and administer the queue.
+
+use std::cell::RefCell;
+use std::fmt::Debug;
+use std::time::Duration;
+
+use thalweg::admin::OffsetReset;
+use thalweg::queue::{DeadLetter, JobId, JobStatus, Priority, Queue, QueueConfig, Recurrence};
+use thalweg::{CleanupPolicy, TopicPartition};
+
+use super::Actors;
+use super::operator::is_deleted;
+use super::schedule::timestamp;
+use crate::executor::{block_on, timeout};
+use crate::models::jobs::{JOB_TIMEOUT, JobKey, JobOptions, RATE_BURST, STARTS_PER_SECOND};
+use crate::plan::Feature::{self, *};
+use crate::random::{below, millis, one_in, pick, recent_index};
+
+const QUEUE: &str = "jobs";
+const ENTRY: &str = "tick";
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The recurring entry is due at each multiple of this many milliseconds.
+pub(super) const RECURRENCE_MS: i64 = 2000;
+
+pub(super) fn trace_of(job: usize) -> String {
+    format!("00-{:032x}-{:016x}-01", job + 1, 1)
+}
+
+impl Actors<'_> {
+    /// Makes a call that may also fail because the queue is being deleted.
+    #[track_caller]
+    pub(super) fn call_queue<T: Debug>(
+        &self,
+        what: impl Into<String>,
+        call: impl FnOnce() -> thalweg::Result<T>,
+    ) -> Option<T> {
+        self.process.try_call(what, |_| self.process.models().jobs.is_being_deleted(), call)?.ok()
+    }
+
+    fn queue_config(&self) -> QueueConfig {
+        let plan = &self.process.plan;
+        let topic = self.topic_config().retention(Some(Duration::ZERO)).cleanup_policy(if plan.has(CompactedQueue) {
+            CleanupPolicy::Compact
+        } else {
+            CleanupPolicy::Delete
+        });
+        let mut config =
+            QueueConfig::new().topic(topic).durability(plan.queue_durability).max_attempts(plan.max_attempts as i32);
+        config = config.retry_backoff(SECOND / 5).job_timeout(JOB_TIMEOUT).cancel_grace(SECOND / 2);
+        if plan.has(KeyLimit) {
+            config = config.concurrency_per_key(plan.jobs_per_key);
+        }
+        if plan.has(RateLimit) {
+            config = config.rate_limit(STARTS_PER_SECOND, SECOND).rate_limit_burst(RATE_BURST);
+        }
+        if plan.has(ShortRetention) { config.outcome_retention(3 * SECOND) } else { config }
+    }
+
+    pub(super) fn open_queue(&self) -> Option<Queue> {
+        let (process, plan) = (self.process, &self.process.plan);
+        if process.models().jobs.is_being_deleted() {
+            let delete = || {
+                self.broker
+                    .delete_topic(QUEUE)
+                    .or_else(|error| if is_deleted(error.kind()) { Ok(()) } else { Err(error) })
+            };
+            process.call("* complete the deletion of the queue", delete)?;
+            process.models().jobs.confirm_deletion();
+        } else if let Some(reset) = plan
+            .pick(&[Rewind, Purge])
+            .filter(|_| one_in(2) && self.broker.share_group(QUEUE).is_ok() && self.broker.topic(QUEUE).is_ok())
+        {
+            let to = if reset == Rewind { OffsetReset::Earliest } else { OffsetReset::Latest };
+            if reset == Rewind {
+                process.models().jobs.rewind(process.now())
+            } else {
+                process.models().jobs.purge()
+            }
+            let partitions = [TopicPartition::new(QUEUE, 0)];
+            process.open(&format!("* reset the queue to {to:?}"), || {
+                self.broker.reset_share_group_offsets(QUEUE, &partitions, to)
+            });
+        }
+        let queue = process.open("open the queue", || self.broker.queue_with(QUEUE, self.queue_config()))?;
+        if plan.has(Recurring) {
+            let payload = process.models().jobs.declare_recurring(timestamp());
+            process.call("declare the recurring job", || {
+                queue.recurring(ENTRY, Recurrence::cron("*/2 * * * * *"), payload)
+            });
+        }
+        let ids = process.models().jobs.ids();
+        ids.into_iter().filter(|_| one_in(2)).for_each(|job| _ = self.ask(&queue, job));
+        Some(queue)
+    }
+
+    pub(super) fn push_and_ask(&self, _: usize) {
+        let (process, queue) = (self.process, self.queue.as_ref().unwrap());
+        self.repeat(|| {
+            let ids = process.models().jobs.ids();
+            let Some((number, id)) = recent_index(ids.len()).filter(|_| !one_in(3)).map(|index| ids[index]) else {
+                return self.push(queue);
+            };
+            let start = process.now();
+            if process.plan.sometimes(Cancellation, 4) {
+                process.models().jobs.begin_cancel(number);
+                let cancel = || if one_in(3) { block_on(queue.cancel_async(id)) } else { queue.cancel(id) };
+                let status = self.call_queue(format!("cancel job#{number}"), cancel)?;
+                process.models().jobs.check_cancellation(number, &status, start, process.now());
+            } else if one_in(5) {
+                let wait = || block_on(timeout(SECOND, queue.finished(id))).transpose();
+                let status = self.call_queue(format!("await job#{number}"), wait)??;
+                assert!(status.is_finished(), "job#{number} is {status} after its end");
+                process.models().jobs.check_status(number, &status, start, process.now());
+            } else {
+                self.ask(queue, (number, id))?;
+            }
+            Some(())
+        });
+    }
+
+    fn ask(&self, queue: &Queue, (number, id): (usize, JobId)) -> Option<JobStatus> {
+        let start = self.process.now();
+        let status = self.call_queue(format!("ask for job#{number}"), || queue.status(id))?;
+        self.process.models().jobs.check_status(number, &status, start, self.process.now());
+        Some(status)
+    }
+
+    fn push(&self, queue: &Queue) -> Option<()> {
+        let (process, plan) = (self.process, &self.process.plan);
+        let options = JobOptions {
+            key: plan.pick(&[UniqueKeys, KeyWindows, Replacement]).filter(|_| !one_in(3)).map(
+                |feature| match feature {
+                    UniqueKeys => JobKey::Unique(below(2)),
+                    KeyWindows => JobKey::Window(below(6)),
+                    _ => JobKey::Replace(below(2)),
+                },
+            ),
+            record_key: (plan.has(CompactedQueue) || one_in(2)).then(|| below(2)),
+            priority: if plan.has(Priorities) {
+                pick(&[Priority::High, Priority::Normal, Priority::Low])
+            } else {
+                Priority::Normal
+            },
+            due: plan.sometimes(Delays, 2).then(|| timestamp() + pick(&[-3000, 0, 100, 1000, 5000])),
+        };
+        let number = process.models().jobs.begin_push(options, process.now());
+        let mut job = queue.job(number.to_string()).priority(options.priority);
+        if plan.sometimes(ForwardedTraces, 8) {
+            job = job.header("traceparent", trace_of(number + 1));
+        }
+        job = options.record_key.into_iter().fold(job, |job, key| job.key(key.to_string()));
+        job = options.due.into_iter().fold(job, |job, due| job.at(due)).traceparent(trace_of(number));
+        job = match options.key {
+            Some(key @ JobKey::Unique(_)) => job.unique(format!("{key:?}")),
+            Some(key @ JobKey::Window(_)) => job.unique_for(format!("{key:?}"), 3 * 3600 * SECOND),
+            Some(key @ JobKey::Replace(_)) => job.replace(format!("{key:?}")),
+            None => job,
+        };
+        let push = || if one_in(3) { block_on(job.push()) } else { job.push().wait() };
+        let pushed = self.call_queue(format!("push job#{number}{options}"), push)?;
+        if pushed.is_duplicate {
+            process.models().jobs.check_duplicate_push(number, pushed.id, process.now());
+        } else {
+            process.models().jobs.check_stored_push(number, pushed.id, process.now());
+        }
+        Some(())
+    }
+
+    pub(super) fn operate_queue(&self, queue: &Queue, task: Feature) -> Option<()> {
+        let process = self.process;
+        match task {
+            _ if process.models().jobs.is_being_deleted() => {}
+            Redrive => self.redrive()?,
+            Pause => self.set_paused(queue, one_in(3))?,
+            Triggers if process.plan.has(Recurring) => {
+                thalweg::scheduler::thread::sleep(millis(&[3, 30])); // so that its time tells it apart from an occurrence
+                let id = process.call("trigger the recurring job", || queue.trigger_recurring(ENTRY))?;
+                process.models().jobs.identify_occurrence(id, None, process.now());
+            }
+            NewTimeouts => {
+                process.open("* raise the job timeout", || {
+                    self.broker.queue_with(QUEUE, self.queue_config().job_timeout(60 * SECOND))
+                })?;
+                process.models().jobs.confirm_raised_timeout(process.now());
+            }
+            Purge if one_in(3) => {
+                let log = self.broker.partition(&TopicPartition::new(QUEUE, 0)).ok()?;
+                let before = (log.high_watermark().ok()? - below(3) as i64).max(0);
+                process.models().jobs.purge();
+                process.call(format!("* purge the jobs before {before}"), || log.delete_records(before))?;
+            }
+            DeletedQueue if self.has_successor && one_in(8) => {
+                process.models().jobs.begin_deletion();
+                process.call("* delete the queue", || self.broker.delete_topic(QUEUE))?;
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn set_paused(&self, queue: &Queue, is_paused: bool) -> Option<()> {
+        let (process, start) = (self.process, self.process.now());
+        process.models().jobs.pauses().begin_write(is_paused, start);
+        if is_paused { process.call("pause", || queue.pause()) } else { process.call("resume", || queue.resume()) }?;
+        process.models().jobs.pauses().confirm_write(start, process.now());
+        Some(())
+    }
+
+    fn redrive(&self) -> Option<()> {
+        let (process, start, selected) = (self.process, self.process.now(), RefCell::new(Vec::new()));
+        let select = |letter: &DeadLetter| {
+            let number = process.models().jobs.number_of(letter.job_id().unwrap());
+            let Some(number) = number else { return false };
+            process.note(format!("select job#{number} for the redrive"));
+            process.models().jobs.select_for_redrive(number);
+            selected.borrow_mut().push(number);
+            true
+        };
+        process.call("redrive", || self.broker.redrive(QUEUE, select, None))?;
+        process.models().jobs.confirm_redrive(&selected.borrow(), start, process.now());
+        Some(())
+    }
+
+    pub(super) fn settle_queue(&self) {
+        let (process, plan, queue) = (self.process, &self.process.plan, self.queue.as_ref().unwrap());
+        self.set_paused(queue, false).unwrap();
+        if plan.has(Recurring) {
+            let since = timestamp();
+            self.wait_until_none(|| {
+                (!process.models().jobs.has_recurred(since..timestamp())).then(|| "the job does not recur".to_owned())
+            });
+            assert!(queue.remove_recurring(ENTRY).unwrap());
+        }
+        // A job that was pushed while the clock was ahead is not due yet.
+        let is_far =
+            |status: &JobStatus| matches!(status, JobStatus::Scheduled { due_at } if timestamp() + 60_000 < *due_at);
+        let ids = process.models().jobs.ids();
+        for &job in &ids {
+            self.wait_until_none(|| {
+                let status = self.ask(queue, job).unwrap();
+                (!status.is_finished() && !is_far(&status)).then(|| format!("D21: job#{} is {status}", job.0))
+            });
+        }
+        self.check_state_shrinks(queue);
+        let letters: Vec<_> = self.broker.dead_letters(QUEUE).unwrap().iter().filter_map(DeadLetter::job_id).collect();
+        process.models().jobs.check_settled(&letters);
+        if plan.has(ShortRetention) && !plan.has(ClockJumps) {
+            let is_remembered = |(_, id): &&(usize, JobId)| queue.status(*id).unwrap() != JobStatus::Unknown;
+            self.wait_until_none(|| {
+                ids.iter().find(is_remembered).map(|job| format!("job#{} is still remembered", job.0))
+            });
+        }
+    }
+
+    /// Checks that the queue tracks no job, and frees the space of those that have finished.
+    fn check_state_shrinks(&self, queue: &Queue) {
+        self.wait_until_none(|| {
+            self.broker.enforce_retention().unwrap();
+            let len = queue.len().unwrap();
+            let holds_jobs = |state: &thalweg::queue::SharePartitionDescription| {
+                let log = self.broker.partition(&state.partition).unwrap();
+                // The active segment may stay.
+                let has_old_segment = self.process.plan.segment_bytes < log.size().unwrap();
+                0 < len || state.start != state.end || has_old_segment
+            };
+            let partitions = queue.describe().unwrap().partitions;
+            partitions.into_iter().find(holds_jobs).map(|state| format!("the queue still holds {len} jobs: {state:?}"))
+        });
+    }
+}

@@ -1,0 +1,117 @@
+//! The threads of the simulated application. They use only the public API.
+
+mod consumers;
+pub(crate) mod faults;
+mod jobs;
+mod operator;
+mod producers;
+mod readers;
+mod schedule;
+mod workers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::queue::Queue;
+use thalweg::scheduler::thread::{self, Builder, Scope, ScopedJoinHandle};
+use thalweg::{Broker, Producer};
+
+use crate::plan::Feature;
+use crate::process::{Phase, Process};
+use crate::random::{self, below, millis, one_in};
+
+/// The virtual time in which all work must finish after the faults have stopped.
+const SETTLING_TIME: Duration = Duration::from_secs(400);
+
+/// The handles that the actors of one process share. A fault can keep any of them from opening.
+pub(crate) struct Actors<'a> {
+    process: &'a Arc<Process>,
+    broker: &'a Broker,
+    producer: Option<Producer>,
+    queue: Option<Queue>,
+    /// Whether another process follows, so that this one may be damaged for good.
+    has_successor: bool,
+}
+
+impl<'a> Actors<'a> {
+    /// Creates what is missing, and audits what earlier processes have left.
+    pub(crate) fn prepare(process: &'a Arc<Process>, broker: &'a Broker, has_successor: bool) -> Self {
+        let mut actors = Actors { process, broker, producer: None, queue: None, has_successor };
+        if process.plan.has_logs {
+            actors.create_topics();
+            actors.audit_logs();
+            actors.producer = actors.open_producer(None);
+        }
+        if process.plan.has_jobs {
+            actors.queue = actors.open_queue();
+        }
+        actors
+    }
+
+    /// Starts all actors. Returns those that make the load, and end when the process begins to settle.
+    pub(crate) fn start<'s>(&'s self, scope: &Scope<'s, '_>) -> Vec<ScopedJoinHandle<'s, ()>> {
+        let plan = &self.process.plan;
+        let spawn = |name: &str, count_max: usize, is_used: bool, act: fn(&Self, usize)| -> Vec<_> {
+            let spawn =
+                |number| Builder::new().name(format!("{name}-{number}")).spawn_scoped(scope, move || act(self, number));
+            (0..if is_used { 1 + below(count_max) } else { 0 }).map(|number| spawn(number).unwrap()).collect()
+        };
+        let (can_send, has_queue) = (self.producer.is_some(), self.queue.is_some());
+        spawn("consumer", 3, plan.has(Feature::Groups), Self::consume);
+        spawn("worker", 2, has_queue, Self::work);
+        let load = [
+            spawn("producer", 4, can_send, Self::produce),
+            spawn("txn", 2, plan.has(Feature::Transactions), Self::transact),
+            spawn("fetcher", 2, plan.has(Feature::Fetches), Self::fetch),
+            spawn("scheduler", 2, can_send && plan.has(Feature::ScheduledRecords), Self::schedule),
+            spawn("pusher", 3, has_queue, Self::push_and_ask),
+            spawn("operator", 1, true, Self::operate),
+            spawn("faults", 1, true, Self::inject_faults),
+        ];
+        load.into_iter().flatten().collect()
+    }
+
+    /// Takes `step` again and again while the load lasts. A step returns `None` to give up after a failed call.
+    fn repeat(&self, mut step: impl FnMut() -> Option<()>) {
+        while self.process.phase() == Phase::Running {
+            if step().is_none() {
+                thread::sleep(Duration::from_millis(100));
+            }
+            random::pause();
+        }
+    }
+
+    /// Waits until `remaining` finds no more work.
+    fn wait_until_none(&self, mut remaining: impl FnMut() -> Option<String>) {
+        let mut waited = Duration::ZERO;
+        while let Some(work) = remaining() {
+            assert!(waited < SETTLING_TIME, "{work}, {waited:?} after the faults have stopped");
+            let time = Duration::from_secs(1) + waited / 2;
+            thread::sleep(time);
+            waited += time;
+        }
+    }
+
+    /// Checks that all work finishes.
+    pub(crate) fn settle(&self) {
+        if let Some(producer) = &self.producer {
+            producer.flush().unwrap();
+            self.create_topics();
+            self.audit_logs();
+            self.settle_group();
+            self.settle_schedule();
+        }
+        if self.queue.is_some() {
+            self.settle_queue();
+        }
+    }
+
+    /// Closes the broker while the actors use it. Returns whether that has succeeded.
+    pub(crate) fn close(&self) -> bool {
+        self.process.enter(Phase::Closing);
+        if let Some(queue) = self.queue.as_ref().filter(|_| one_in(2)) {
+            self.process.call("* close the queue", || queue.close(millis(&[0, 100, 5000])));
+        }
+        self.process.call("* close the broker", || self.broker.shutdown()).is_some()
+    }
+}

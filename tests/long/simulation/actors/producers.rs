@@ -1,0 +1,182 @@
+//! Threads that share a producer, and threads with transactions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use thalweg::{
+    Ack, ConsumerConfig, Durability, ErrorKind, OffsetAndMetadata, Producer, ProducerConfig, ProducerRecord,
+    RecordMetadata,
+};
+
+use super::Actors;
+use super::operator::{TOPICS, is_deleted, partition_name};
+use crate::executor::block_on;
+use crate::history::Moment;
+use crate::models::logs::{Sent, Transaction};
+use crate::plan::Feature;
+use crate::process::Process;
+use crate::random::{below, one_in, pause, pick};
+
+/// A record whose result has not been seen yet.
+#[derive(Clone, Copy)]
+struct Unconfirmed {
+    number: usize,
+    durability: Durability,
+    may_be_refused: bool,
+}
+
+impl Unconfirmed {
+    fn confirm(self, process: &Process, result: impl FnOnce() -> thalweg::Result<RecordMetadata>) -> Option<()> {
+        let Unconfirmed { number, durability, may_be_refused } = self;
+        let result = || result().map(|metadata| (metadata.offset, metadata.durability));
+        match process.try_call(format!("await record#{number}"), |kind| may_be_refused && is_deleted(kind), result)? {
+            Ok((offset, reported)) => {
+                assert!(durability <= reported, "D5: record#{number} is only as durable as {reported}");
+                process.models().logs.confirm(number, offset, reported == Durability::Fsync, process.now());
+            }
+            Err(error) if *error.kind() == ErrorKind::StorageFull => process.models().logs.reject(number),
+            Err(_) => {}
+        }
+        Some(())
+    }
+}
+
+impl Actors<'_> {
+    pub(super) fn open_producer(&self, transactional_id: Option<&str>) -> Option<Producer> {
+        let mut properties = vec![
+            ("linger.ms", pick(&["0", "5", "200"])),
+            ("batch.size", pick(&["100", "500"])),
+            ("buffer.memory", pick(&["2000", "1000000"])),
+            ("compression.type", pick(&["none", "none", "lz4", "snappy"])),
+            ("request.timeout.ms", "5000"),
+            ("delivery.timeout.ms", "10000"),
+            ("max.block.ms", "10000"),
+        ];
+        properties.extend(transactional_id.map(|id| ("transactional.id", id)));
+        let config = ProducerConfig::from_properties(properties.iter().copied()).unwrap();
+        self.process.open(&format!("open a producer with {properties:?}"), || self.broker.producer(config))
+    }
+
+    /// As in Kafka, a transaction times out by the wall clock.
+    fn may_abort_transactions(&self) -> bool {
+        self.process.plan.has_any(&[Feature::DeletedTopics, Feature::ClockJumps])
+    }
+
+    fn send(&self, producer: &Producer, sender: Moment, transaction: Option<usize>) -> Option<(Unconfirmed, Ack)> {
+        let (process, place) = (self.process, self.random_place());
+        let (key, padding) = (format!("k{}", below(4)), pick(&[0, 40, 300]));
+        let sent = Sent { place, key, padding, sender, transaction, at: process.now() };
+        let number = process.models().logs.send(sent.clone());
+        let (value, requested) = (sent.value(number), if one_in(8) { Durability::Fsync } else { Durability::Os });
+        let record =
+            ProducerRecord::new(TOPICS[place.0], &value).key(&sent.key).partition(place.1).durability(requested);
+        let may_be_refused = if transaction.is_some() {
+            self.may_abort_transactions()
+        } else {
+            place.0 == 1 && process.plan.has(Feature::DeletedTopics)
+        };
+        let mut ack = None;
+        let send = || if one_in(4) { block_on(producer.send_async(record)) } else { producer.send(record) };
+        let what = format!("send record#{number} with {} to {place:?}", sent.key);
+        process
+            .try_call(what, |kind| may_be_refused && is_deleted(kind), || send().map(|sent| ack = Some(sent)))?
+            .ok()?;
+        let durability =
+            if transaction.is_some() { requested } else { requested.max(process.plan.topic_durability[place.0]) };
+        Some((Unconfirmed { number, durability, may_be_refused }, ack?))
+    }
+
+    pub(super) fn produce(&self, _: usize) {
+        let (process, producer) = (self.process, self.producer.as_ref().unwrap());
+        let (sender, pending_callbacks) = (process.now(), Arc::new(AtomicUsize::new(0)));
+        self.repeat(|| {
+            let sent: Vec<_> = (0..pick(&[1, 1, 2, 5])).filter_map(|_| self.send(producer, sender, None)).collect();
+            for (record, ack) in sent {
+                match below(6) {
+                    0 => ack.detach(),
+                    1 => record.confirm(process, || block_on(ack))?,
+                    2 | 3 => record.confirm(process, || ack.wait())?,
+                    _ => {
+                        let (process, pending) = (Arc::clone(process), Arc::clone(&pending_callbacks));
+                        pending.fetch_add(1, Ordering::Relaxed);
+                        ack.on_complete(move |result| {
+                            record.confirm(&process, || result);
+                            pending.fetch_sub(1, Ordering::Relaxed);
+                        });
+                    }
+                }
+            }
+            if one_in(3) {
+                process.call("flush", || producer.flush())?;
+                assert!(pending_callbacks.load(Ordering::Relaxed) == 0, "flush has returned before a callback has run");
+            }
+            Some(())
+        });
+    }
+
+    /// Runs transactions. After an error, a new producer with the same id takes over.
+    pub(super) fn transact(&self, actor: usize) {
+        let (process, id) = (self.process, format!("txn-{actor}"));
+        let take_over = || {
+            let producer = self.open_producer(Some(&id))?;
+            process.call("initialize transactions", || producer.init_transactions()).map(|()| producer)
+        };
+        let mut current = None;
+        self.repeat(|| {
+            let producer = current.take().or_else(take_over)?;
+            self.run_transaction(&producer, &id)?;
+            current = Some(producer);
+            Some(())
+        });
+    }
+
+    fn run_transaction(&self, producer: &Producer, group: &str) -> Option<()> {
+        let (process, sender) = (self.process, self.process.now());
+        let number = process.models().logs.begin_transaction();
+        let call = |what: &str, call: &dyn Fn() -> thalweg::Result<()>| {
+            let is_expected = |kind: &ErrorKind| self.may_abort_transactions() && is_deleted(kind);
+            process.try_call(format!("{what} txn#{number}"), is_expected, call)?.ok()
+        };
+        call("begin", &|| producer.begin_transaction())?;
+        for _ in 0..=below(4) {
+            let (record, ack) = self.send(producer, sender, Some(number))?;
+            if one_in(3) {
+                record.confirm(process, || ack.wait())?;
+                pause();
+            }
+        }
+        if one_in(2) {
+            let offsets = [(partition_name((0, 0)), OffsetAndMetadata::new(0).with_metadata(number.to_string()))];
+            process.models().logs.add_offsets(number, group);
+            call("add offsets to", &|| {
+                let group = self.broker.consumer(ConsumerConfig::new().group_id(group))?.group_metadata()?;
+                producer.send_offsets_to_transaction(&offsets, &group)
+            })?;
+        }
+        match below(8) {
+            0 => None,
+            1 | 2 => call("abort", &|| producer.abort_transaction()),
+            _ => {
+                process.models().logs.set_transaction(number, Transaction::InDoubt);
+                call("commit", &|| producer.commit_transaction())?;
+                process.models().logs.set_transaction(number, Transaction::Committed(process.now()));
+                Some(())
+            }
+        }
+    }
+
+    /// Checks that the offsets of transactions were committed together with their records.
+    pub(super) fn audit_transactional_offsets(&self) -> Option<()> {
+        for group in ["txn-0", "txn-1"] {
+            let committed = self.process.call(format!("read the offset of {group}"), || {
+                let committed = self
+                    .broker
+                    .consumer(ConsumerConfig::new().group_id(group))?
+                    .committed(&[partition_name((0, 0))])?;
+                Ok(committed[0].1.as_ref().map(|offset| offset.metadata().parse().unwrap()))
+            })?;
+            self.process.models().logs.check_transactional_offset(group, committed, self.process.now());
+        }
+        Some(())
+    }
+}

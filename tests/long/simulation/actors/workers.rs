@@ -1,0 +1,139 @@
+//! Threaded and async workers, and their handler.
+
+use std::future::pending;
+use std::time::Duration;
+
+use thalweg::ErrorKind;
+use thalweg::queue::{Delivery, End, Queue};
+use thalweg::scheduler::{reach, thread};
+
+use super::Actors;
+use super::jobs::{RECURRENCE_MS, trace_of};
+use crate::executor::{block_on, timeout};
+use crate::history::Moment;
+use crate::models::jobs::{Ending, JOB_TIMEOUT};
+use crate::plan::Feature::*;
+use crate::process::{Phase, Process};
+use crate::random::{below, millis, one_in, pick};
+
+/// One execution of the handler. Dropping it reports its end, even if the handler's future is dropped.
+struct Execution<'a> {
+    process: &'a Process,
+    number: usize,
+    start: Moment,
+    ending: Ending,
+}
+
+impl Drop for Execution<'_> {
+    fn drop(&mut self) {
+        let Execution { process, number, start, ending } = *self;
+        if process.phase() != Phase::Dead {
+            if ending == Ending::Interrupted {
+                reach("an async handler is dropped");
+            }
+            process.note(format!("job#{number} ends: {ending:?}"));
+            process.models().jobs.end_run(number, start, ending, process.now());
+        }
+    }
+}
+
+impl Actors<'_> {
+    pub(super) fn work(&self, _: usize) {
+        let (process, queue) = (self.process, self.queue.as_ref().unwrap());
+        // `take` does not wait for a handler that overruns.
+        let (is_async, takes) = (
+            process.plan.pick(&[ThreadedWorkers, AsyncWorkers]) == Some(AsyncWorkers),
+            !process.plan.has(Overruns) && one_in(3),
+        );
+        while process.phase() < Phase::Closing {
+            let worked = if takes {
+                self.take(queue)
+            } else if is_async {
+                self.call_queue("work_async", || {
+                    block_on(queue.work_async(1 + below(3), async |job| self.handle(job).await))
+                })
+            } else {
+                self.call_queue("work", || queue.work(1 + below(3), |job| block_on(self.handle(job))))
+            };
+            if worked.is_none() || !takes {
+                thread::sleep(Duration::from_millis(500));
+            }
+        }
+    }
+
+    fn take(&self, queue: &Queue) -> Option<()> {
+        let (process, mut job) = (self.process, None);
+        self.call_queue("take", || queue.take(Duration::from_secs(20)).map(|taken| job = taken))?;
+        let job = job?;
+        let (id, end) = (job.id(), block_on(self.handle(&job)));
+        let number = process.models().jobs.number_of(id)?;
+        let is_success = end == End::Accept;
+        let is_expected = |kind: &ErrorKind| {
+            matches!(kind, ErrorKind::InvalidRecordState { .. })
+                && (process.plan.has(Purge) || process.phase() == Phase::Closing)
+                || process.models().jobs.is_being_deleted()
+        };
+        process.try_call(format!("acknowledge job#{number}"), is_expected, || job.end(end).wait())?.ok()?;
+        if is_success {
+            process.models().jobs.confirm_success(number, process.now());
+        }
+        Some(())
+    }
+
+    fn begin_execution(&self, job: &Delivery) -> Option<Execution<'_>> {
+        let (process, id) = (&**self.process, job.id());
+        let place = format!("delivery {} from {}@{}", job.delivery_count(), job.topic(), job.offset());
+        let (payload, trace, timestamp) = (job.text(), job.traceparent(), job.timestamp());
+        let (start, jobs) =
+            (process.now(), &mut Some(process.models()).filter(|_| process.phase() != Phase::Dead)?.jobs);
+        let number = if let Ok(number) = payload.parse() {
+            assert!(trace == Some(&trace_of(number)), "job#{number} has the trace context of another job");
+            number
+        } else {
+            let due = Some(timestamp).filter(|due| due % RECURRENCE_MS == 0);
+            let number = jobs.identify_occurrence(id, due, start);
+            jobs.check_recurring_payload(number, timestamp, &payload);
+            number
+        };
+        process.note(format!("job#{number} starts {place}"));
+        jobs.start_run(number, id, start);
+        Some(Execution { process, number, start, ending: Ending::Interrupted })
+    }
+
+    async fn handle(&self, job: &Delivery) -> End {
+        let (process, plan) = (self.process, &self.process.plan);
+        let Some(mut execution) = self.begin_execution(job) else { return End::Postpone(JOB_TIMEOUT) };
+        let is_settling = process.phase() == Phase::Settling;
+        let mut time = millis(if is_settling { &[0, 10] } else { &[0, 0, 1, 100, 500, 2000] });
+        if !is_settling && plan.sometimes(Overruns, 6) {
+            reach("a handler overruns");
+            time = JOB_TIMEOUT + millis(&[0, 100, 2000]);
+        }
+        let obeys = plan.has(StopSignal);
+        let is_stopped =
+            timeout(time, async { if obeys { job.cancelled().await } else { pending().await } }).await.is_some();
+        if job.is_cancelled() && process.phase() < Phase::Closing {
+            process.models().jobs.check_signal(execution.number, execution.start, process.now());
+        }
+        execution.ending = if is_stopped {
+            pick(&[if process.phase() == Phase::Closing { Ending::Closed } else { Ending::Failed }, Ending::Postponed])
+        } else if !is_settling && plan.has_any(&[Failures, Redrive]) && one_in(2) {
+            pick(&[
+                Ending::Failed,
+                Ending::Failed,
+                Ending::Rejected,
+                if time < JOB_TIMEOUT { Ending::Postponed } else { Ending::Failed },
+            ])
+        } else {
+            Ending::Succeeded {
+                has_result: plan.sometimes(Results, 2) && job.set_result(execution.number.to_string()).is_ok(),
+            }
+        };
+        match execution.ending {
+            Ending::Succeeded { .. } => End::Accept,
+            Ending::Rejected => End::Reject("rejected".to_owned()),
+            Ending::Postponed => End::Postpone(millis(&[0, 500])),
+            _ => End::Fail("failed".to_owned()),
+        }
+    }
+}

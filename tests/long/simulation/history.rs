@@ -1,0 +1,91 @@
+//! The record of what the actors did, for the report of a failure.
+
+use std::fmt::Write;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+/// The length of the short history.
+const LINES_SHOWN: usize = 40;
+
+/// A point in a run. The order of moments is exact, even if their times are equal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Moment {
+    number: usize,
+    pub(crate) time: Duration,
+}
+
+impl Moment {
+    pub(crate) const NEVER: Moment = Moment { number: usize::MAX, time: Duration::from_secs(1 << 40) };
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    events: Vec<Event>,
+    moments: usize,
+}
+
+#[derive(Hash)]
+struct Event {
+    start: Duration,
+    actor: String,
+    what: String,
+    /// The time and the result of a call that has returned.
+    end: Option<(Duration, String)>,
+}
+
+impl History {
+    pub(crate) fn now(&mut self) -> Moment {
+        self.moments += 1;
+        Moment { number: self.moments, time: thalweg::scheduler::elapsed() }
+    }
+
+    pub(crate) fn begin(&mut self, what: String) -> usize {
+        let actor = std::thread::current().name().filter(|name| !name.contains("::")).unwrap_or_default().to_owned();
+        self.events.push(Event { start: thalweg::scheduler::elapsed(), actor, what, end: None });
+        self.events.len() - 1
+    }
+
+    pub(crate) fn end(&mut self, event: usize, result: String) {
+        self.events[event].end = Some((thalweg::scheduler::elapsed(), result));
+    }
+
+    pub(crate) fn note(&mut self, what: String) {
+        let event = self.begin(what);
+        self.end(event, String::new());
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.events.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Returns all events, or only those that probably explain `failure`: the ones with a name like `job#7` that it mentions, crashes
+    /// and faults, calls that have not returned, and the last few.
+    pub(crate) fn describe(&self, failure: Option<&str>) -> String {
+        fn names(text: &str) -> impl Iterator<Item = &str> {
+            text.split(|c: char| !c.is_alphanumeric() && c != '#').filter(|word| word.contains('#'))
+        }
+        let is_relevant = |(index, event): &(usize, &Event)| {
+            failure.is_none_or(|failure| names(&event.what).any(|name| names(failure).any(|named| named == name)))
+                || event.what.starts_with('*')
+                || event.end.is_none()
+                || self.events.len() <= index + 5
+        };
+        let relevant: Vec<_> = self.events.iter().enumerate().filter(is_relevant).collect();
+        let mut text = String::new();
+        for (_, event) in &relevant[failure.map_or(0, |_| relevant.len().saturating_sub(LINES_SHOWN))..] {
+            let result = match &event.end {
+                None => " has not returned".to_owned(),
+                Some((_, result)) if result.is_empty() => String::new(),
+                Some((end, result)) => format!(" -> {result} after {:.1?}", *end - event.start),
+            };
+            writeln!(text, "{:11.6} {:12} {}{result}", event.start.as_secs_f64(), event.actor, event.what).unwrap();
+        }
+        text
+    }
+}

@@ -1,0 +1,168 @@
+//! The course of a run: processes that end in random ways, and a last one in which all work must finish.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::scheduler::{self, thread};
+use thalweg::simulation::{Cut, SimulatedDisk, Survival, SyncPoint};
+use thalweg::{Broker, BrokerConfig};
+
+use crate::actors::{Actors, faults};
+use crate::history::Moment;
+use crate::models::Restart;
+use crate::plan::{ENDINGS, Feature};
+use crate::process::{Phase, Process, World};
+use crate::random::{below, millis, one_in, pick};
+
+/// The number of calls that the actors make in a run, apart from audits.
+const CALLS: usize = 200;
+
+/// The syncs that show that a run has reached a rare path.
+pub(crate) const RARE_SYNCS: [(SyncPoint, &str); 6] = [
+    (SyncPoint::ReplayedSegment, "a journal is replayed"),
+    (SyncPoint::DeferredJournal, "the replay of a journal is deferred"),
+    (SyncPoint::CutSegment, "recovery truncates a log"),
+    (SyncPoint::CleanedSegment, "a segment is rewritten"),
+    (SyncPoint::EvictedSegment, "an unsynced segment is evicted"),
+    (SyncPoint::RecoveredEnds, "a group is unavailable after a crash"),
+];
+
+/// The disk, and the place of the data directory on it.
+struct Machine {
+    world: Arc<World>,
+    disk: SimulatedDisk,
+    data: PathBuf,
+    /// Whether the page cache may have lost data since the last boot.
+    has_had_io_errors: bool,
+    disabled_syncs: &'static [SyncPoint],
+}
+
+pub(crate) fn run(world: Arc<World>, disabled_syncs: &'static [SyncPoint]) {
+    let endings: Vec<_> = (0..=below(3)).filter_map(|_| world.plan.pick(ENDINGS)).collect();
+    let data = world.root.join("data");
+    let mut machine = Machine { world, disk: SimulatedDisk::new(), data, has_had_io_errors: false, disabled_syncs };
+    // The schedule moves its entries at the end of an hour, which is 2,800 seconds away.
+    scheduler::move_wall_clock(pick(&[0, 2_795_000, 2_798_000]));
+    for (index, ending) in endings.iter().enumerate() {
+        machine.run_process(Some(*ending), 1 + below(2 * CALLS / endings.len()), 0 < index);
+        thread::sleep(millis(&[0, 0, 500, 20_000]));
+        if one_in(4) && matches!(ending, Feature::Kills | Feature::PowerCuts) {
+            machine.crash_during_recovery(*ending);
+        }
+    }
+    machine.run_process(None, if endings.is_empty() { CALLS } else { 1 + below(40) }, false);
+    machine.replace_disk(SimulatedDisk::new());
+}
+
+impl Machine {
+    fn start_process(&self) -> Arc<Process> {
+        self.disk.restart();
+        faults::stop(&self.disk, &self.world.plan);
+        self.disabled_syncs.iter().for_each(|point| self.disk.switch_off(*point));
+        Process::new(&self.world, &self.disk)
+    }
+
+    fn open(&self, process: &Process) -> Option<Broker> {
+        let config = BrokerConfig::from_properties(process.plan.broker.iter().copied()).unwrap();
+        process.open("* open the broker", || self.disk.open_broker_with_threads(&self.data, config))
+    }
+
+    /// Runs a process that ends as `ending` says after `calls` calls. Without an ending, it finishes all work and closes.
+    fn run_process(&mut self, ending: Option<Feature>, calls: usize, may_lack_partition: bool) {
+        let process = self.start_process();
+        let lacks_partition = may_lack_partition && process.plan.sometimes(Feature::UnavailablePartitions, 2);
+        if lacks_partition {
+            faults::make_partition_unreadable(&process, &self.data);
+        }
+        let broker = self.open(&process).expect("D14, D16: the directory does not open");
+        let recovery = broker.recovery();
+        assert!(lacks_partition || recovery.failed.is_empty(), "D14: a partition does not open: {recovery}");
+        assert!(recovery.possible_losses.is_empty(), "D14: a crash is reported as a possible loss: {recovery}");
+        let actors = Actors::prepare(&process, &broker, ending.is_some());
+        let is_closed = thread::scope(|scope| {
+            let load = actors.start(scope);
+            process.wait_for_calls(calls);
+            thread::sleep(process.plan.sync_time * pick(&[0, 1, 2, 3, 5, 8, 20]) / 2);
+            match ending {
+                Some(Feature::Closes) => return actors.close(),
+                Some(_) => crash(&process),
+                None => {
+                    process.note("* the load and the faults stop");
+                    process.enter(Phase::Settling);
+                    load.into_iter().for_each(|actor| actor.join().unwrap());
+                    actors.settle();
+                    assert!(actors.close(), "the last close fails");
+                }
+            }
+            let _ = broker.shutdown(); // ends the threads of a dead process
+            false
+        });
+        drop(actors);
+        drop(broker);
+        self.has_had_io_errors |= process.plan.has(Feature::IoErrors) && process.is_faulty();
+        if let Some(ending) = ending {
+            self.end_process(&process, ending, is_closed, lacks_partition);
+        }
+    }
+
+    fn crash_during_recovery(&mut self, ending: Feature) {
+        let process = self.start_process();
+        self.disk.set_sync_time(Duration::from_millis(1));
+        thread::scope(|scope| {
+            let opening = scope.spawn(|| self.open(&process));
+            thread::sleep(Duration::from_micros(below(20_000) as u64));
+            crash(&process);
+            if opening.join().unwrap().is_none() {
+                scheduler::reach("a crash interrupts recovery");
+            }
+        });
+        self.end_process(&process, ending, false, false);
+    }
+
+    /// Leaves the directory as `ending` does, and tells the models what may have been lost.
+    fn end_process(&mut self, process: &Process, ending: Feature, is_closed: bool, needs_new_disk: bool) {
+        let mut restart = Restart {
+            at: process.now(),
+            stopped: process.phase_start(),
+            keeps_changes_before: Moment::NEVER,
+            undoes_changes_after: Moment::NEVER,
+            may_lose_unsynced: self.has_had_io_errors,
+            is_after_close: is_closed,
+        };
+        if let Some((path, taken)) = process.backup().filter(|_| ending == Feature::Restores) {
+            process.note("* restore the last backup");
+            scheduler::reach("a backup is restored");
+            (self.data, restart.keeps_changes_before, restart.undoes_changes_after) = (path, taken.start, taken.end);
+            self.cut_power(process, Survival::Nothing);
+        } else if ending == Feature::PowerCuts || is_closed && !needs_new_disk && one_in(2) {
+            restart.may_lose_unsynced |= !is_closed;
+            self.cut_power(process, pick(Survival::ALL));
+        } else if needs_new_disk {
+            self.cut_power(process, Survival::Everything);
+        }
+        process.models().restart(&restart);
+    }
+
+    fn cut_power(&mut self, process: &Process, survival: Survival) {
+        let cut = Cut { at: self.disk.operations(), survival, seed: below(1 << 20) as u64 };
+        process.note(format!("* power {cut}"));
+        let (mut survived, data) = (self.disk.cut(&cut), process.new_directory("data"));
+        assert!(survived.write(&self.data, &data).unwrap(), "the directory has not survived");
+        (self.data, self.has_had_io_errors) = (data, false);
+        self.replace_disk(SimulatedDisk::after(&survived));
+    }
+
+    fn replace_disk(&mut self, disk: SimulatedDisk) {
+        for (_, path) in RARE_SYNCS.iter().filter(|(point, _)| 0 < self.disk.count(*point)) {
+            scheduler::reach(path);
+        }
+        self.disk = disk;
+    }
+}
+
+fn crash(process: &Process) {
+    process.disk.kill();
+    process.enter(Phase::Dead);
+    process.note("* crash");
+}

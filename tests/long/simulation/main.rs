@@ -1,0 +1,20 @@
+//! The whole broker, with its threads, under a seeded scheduler with virtual time and a simulated disk.
+//!
+//! A seed chooses a [`plan`]. The [`lifecycle`] then starts one [`process`] after another on the same directory. In each, [`actors`]
+//! call the public API and tell the [`models`] what they see. CONTRIBUTING.md explains how to replay a seed and how to add an actor.
+
+#![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
+#![expect(clippy::print_stdout, reason = "the search prints its results")]
+
+mod actors;
+mod executor;
+mod history;
+mod known_faults;
+mod lifecycle;
+mod models;
+mod plan;
+mod process;
+mod random;
+mod search;
+#[path = "../../../src/search_size.rs"]
+mod search_size;

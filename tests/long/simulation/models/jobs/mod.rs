@@ -1,0 +1,303 @@
+//! The jobs of one queue. This file keeps the facts; [`starts`] and [`answers`] have the rules.
+
+mod answers;
+mod starts;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::Durability;
+use thalweg::queue::{JobId, Priority};
+use thalweg::scheduler::{reach, wall_clock};
+
+use super::Restart;
+use super::register::Register;
+use crate::history::Moment;
+use crate::plan::Plan;
+
+pub(crate) const JOB_TIMEOUT: Duration = Duration::from_secs(4);
+pub(crate) const RATE_BURST: usize = 8;
+pub(crate) const STARTS_PER_SECOND: usize = 2;
+
+/// The longest time between the acquisition of a job and the start of its handler, or between its end and the queue's reaction.
+const SLACK: Duration = Duration::from_millis(1500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JobKey {
+    Unique(usize),
+    /// A unique key with a window that is longer than any run.
+    Window(usize),
+    Replace(usize),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct JobOptions {
+    pub(crate) key: Option<JobKey>,
+    pub(crate) record_key: Option<usize>,
+    pub(crate) priority: Priority,
+    pub(crate) due: Option<i64>,
+}
+
+impl fmt::Display for JobOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.iter().try_for_each(|key| write!(f, " {key:?}"))?;
+        self.record_key.iter().try_for_each(|key| write!(f, " with key {key}"))?;
+        self.due.iter().try_for_each(|due| write!(f, " at {due}"))?;
+        write!(f, " {:?}", self.priority)
+    }
+}
+
+/// How a handler has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Succeeded {
+        has_result: bool,
+    },
+    Failed,
+    Rejected,
+    Postponed,
+    /// It has failed because the queue is closing.
+    Closed,
+    /// A crash has ended it, or it was dropped.
+    Interrupted,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    start: Moment,
+    end: Option<(Moment, Ending)>,
+}
+
+#[derive(Default)]
+struct Job {
+    options: JobOptions,
+    is_recurring: bool,
+    is_overdue: bool,
+    id: Option<JobId>,
+    pushed: Moment,
+    /// When the job was known to be stored, unless it may have been lost or purged since.
+    stored: Option<Moment>,
+    may_be_purged: bool,
+    /// Why the job must not exist.
+    absence: Option<&'static str>,
+    runs: Vec<Run>,
+    may_be_cancelled: bool,
+    /// When a cancellation was known to be durable.
+    cancelled: Option<Moment>,
+    /// When the job was known to have ended, and its status then.
+    ended: Option<(Moment, &'static str)>,
+    is_end_durable: bool,
+    /// When its dead letter was last selected for a redrive.
+    redriven: Option<Moment>,
+    /// The crashes, closes and faults that may have used an attempt without a failed run.
+    disruptions: usize,
+}
+
+pub(crate) struct Jobs {
+    plan: Arc<Plan>,
+    jobs: Vec<Job>,
+    is_paused: Register<bool>,
+    /// The job of each occurrence of the recurring entry, by its due time.
+    occurrences: BTreeMap<i64, usize>,
+    /// For each declaration of that entry, the times before it at which no process was running.
+    downtimes: Vec<Range<i64>>,
+    last_process_end: i64,
+    /// The pairs of an older and a newer job with one `replace` key that were redriven together.
+    redriven_versions: Vec<(usize, usize, Moment)>,
+    is_redriving: bool,
+    /// When the job timeout was raised beyond any handler's time.
+    timeout_raised: Option<Moment>,
+    /// The end of the last reset to the start of the queue, which makes finished jobs run again.
+    rewound: Moment,
+    process_start: Moment,
+    is_faulty: bool,
+    is_being_deleted: bool,
+}
+
+impl Run {
+    fn ending(&self) -> Option<Ending> {
+        self.end.map(|(_, ending)| ending)
+    }
+
+    fn has_succeeded(&self) -> bool {
+        matches!(self.ending(), Some(Ending::Succeeded { .. }))
+    }
+
+    fn duration(&self, now: Moment) -> Duration {
+        self.end.map_or(now, |(end, _)| end).time - self.start.time
+    }
+
+    fn may_have_timed_out(&self, now: Moment) -> bool {
+        JOB_TIMEOUT < self.duration(now) + SLACK
+    }
+}
+
+impl Job {
+    fn running(&self) -> Option<&Run> {
+        self.runs.iter().find(|run| run.end.is_none())
+    }
+
+    fn is_stored_before(&self, moment: Moment) -> bool {
+        !self.may_be_purged && self.stored.is_some_and(|stored| stored < moment)
+    }
+
+    fn status_before(&self, moment: Moment) -> Option<&'static str> {
+        self.ended.filter(|(seen, _)| *seen < moment).map(|(_, status)| status)
+    }
+}
+
+impl Jobs {
+    pub(super) fn new(plan: &Arc<Plan>) -> Self {
+        Jobs {
+            plan: Arc::clone(plan),
+            jobs: Vec::new(),
+            is_paused: Register::default(),
+            occurrences: BTreeMap::new(),
+            downtimes: Vec::new(),
+            last_process_end: i64::MAX,
+            redriven_versions: Vec::new(),
+            is_redriving: false,
+            timeout_raised: None,
+            rewound: Moment::default(),
+            process_start: Moment::default(),
+            is_faulty: false,
+            is_being_deleted: false,
+        }
+    }
+
+    pub(crate) fn begin_push(&mut self, options: JobOptions, now: Moment) -> usize {
+        let mut new = Job { options, pushed: now, disruptions: usize::from(self.is_faulty) * 100, ..Job::default() };
+        new.is_overdue = options.due.is_some_and(|due| due <= (wall_clock() + SLACK).as_millis() as i64);
+        if matches!(options.key, Some(JobKey::Replace(_))) {
+            for other in self.jobs.iter_mut().filter(|other| other.options.key == options.key) {
+                other.may_be_cancelled = true;
+                new.may_be_cancelled |= other.stored.is_none(); // that push may still overtake this one
+            }
+        }
+        self.jobs.push(new);
+        self.jobs.len() - 1
+    }
+
+    /// Returns the jobs whose ids are known.
+    pub(crate) fn ids(&self) -> Vec<(usize, JobId)> {
+        self.jobs.iter().enumerate().filter_map(|(number, job)| Some((number, job.id?))).collect()
+    }
+
+    pub(crate) fn number_of(&self, id: JobId) -> Option<usize> {
+        self.jobs.iter().position(|job| job.id == Some(id))
+    }
+
+    fn confirm(&mut self, number: usize, id: JobId, now: Moment) {
+        let owner = self.number_of(id).unwrap_or(number);
+        assert!(owner == number, "D27: job#{number} has the id of job#{owner}");
+        let job = &mut self.jobs[number];
+        assert!(job.absence.is_none(), "job#{number} exists, but {}", job.absence.unwrap());
+        assert!(*job.id.get_or_insert(id) == id, "D27: the id of job#{number} has changed");
+        job.stored.get_or_insert(now);
+    }
+
+    pub(crate) fn end_run(&mut self, number: usize, start: Moment, ending: Ending, now: Moment) {
+        self.jobs[number].runs.iter_mut().find(|run| run.start == start).unwrap().end = Some((now, ending));
+    }
+
+    /// Records that a worker has waited for the acknowledgement of a success (D23).
+    pub(crate) fn confirm_success(&mut self, number: usize, now: Moment) {
+        if !self.jobs[number].may_be_purged {
+            (self.jobs[number].ended, self.jobs[number].is_end_durable) = (Some((now, "done")), true);
+        }
+    }
+
+    pub(crate) fn begin_cancel(&mut self, number: usize) {
+        self.jobs[number].may_be_cancelled = true;
+        if self.is_redriving {
+            reach("a job is cancelled during a redrive");
+        }
+    }
+
+    pub(crate) fn pauses(&mut self) -> &mut Register<bool> {
+        &mut self.is_paused
+    }
+
+    pub(crate) fn select_for_redrive(&mut self, number: usize) {
+        self.is_redriving = true;
+        self.jobs[number].redriven = Some(Moment::NEVER);
+        self.jobs[number].ended.take_if(|(_, status)| *status == "dead");
+    }
+
+    pub(crate) fn confirm_redrive(&mut self, selected: &[usize], start: Moment, now: Moment) {
+        self.is_redriving = false;
+        for &old in selected {
+            self.jobs[old].redriven = Some(now);
+            let key = self.jobs[old].options.key.filter(|key| matches!(key, JobKey::Replace(_)));
+            let is_newer =
+                |new: &Job| key.is_some() && new.options.key == key && self.jobs[old].is_stored_before(new.pushed);
+            let newer = selected.iter().filter(|new| is_newer(&self.jobs[**new]));
+            self.redriven_versions.extend(newer.map(|new| (old, *new, start)));
+        }
+    }
+
+    /// Records that the jobs which have been pushed so far may be removed without running.
+    pub(crate) fn purge(&mut self) {
+        self.jobs.iter_mut().for_each(|job| job.may_be_purged = true);
+    }
+
+    pub(crate) fn rewind(&mut self, now: Moment) {
+        self.rewound = now;
+        for job in &mut self.jobs {
+            job.ended.take_if(|(_, status)| *status != "cancelled");
+            job.cancelled.take_if(|_| job.runs.iter().any(Run::has_succeeded));
+        }
+    }
+
+    pub(crate) fn confirm_raised_timeout(&mut self, now: Moment) {
+        self.timeout_raised.get_or_insert(now);
+    }
+
+    /// Suspends most rules, until the next process has completed the deletion of the queue.
+    pub(crate) fn begin_deletion(&mut self) {
+        self.is_being_deleted = true;
+    }
+
+    pub(crate) fn is_being_deleted(&self) -> bool {
+        self.is_being_deleted
+    }
+
+    pub(crate) fn confirm_deletion(&mut self) {
+        let deleted = |_| Job { absence: Some("its queue was deleted"), ..Job::default() };
+        let jobs = self.jobs.iter().map(deleted).collect();
+        *self = Jobs { jobs, process_start: self.process_start, is_faulty: self.is_faulty, ..Jobs::new(&self.plan) };
+    }
+
+    pub(crate) fn on_fault(&mut self) {
+        self.is_faulty = true;
+        self.jobs.iter_mut().for_each(|job| job.disruptions += 100);
+    }
+
+    pub(super) fn restart(&mut self, restart: &Restart) {
+        let may_lose_jobs = restart.may_lose_unsynced && self.plan.queue_durability != Durability::Fsync;
+        for job in &mut self.jobs {
+            for run in &mut job.runs {
+                run.end.get_or_insert((restart.stopped.max(run.start), Ending::Interrupted));
+            }
+            job.stored = restart.keep(job.stored).filter(|_| !may_lose_jobs);
+            job.cancelled = restart.keep(job.cancelled);
+            let is_end_kept = job.is_end_durable || !restart.may_lose_unsynced && !self.is_faulty;
+            job.ended = job.ended.filter(|(seen, _)| is_end_kept && restart.keep(Some(*seen)).is_some());
+            job.redriven = job.redriven.map(|redriven| redriven.min(restart.at));
+            job.disruptions += usize::from(!restart.is_after_close);
+            if restart.undoes_changes_after < job.pushed && !job.is_recurring {
+                job.absence = Some("it was pushed after the backup (D17)");
+            }
+        }
+        if restart.is_restore() || may_lose_jobs {
+            self.occurrences.clear();
+        }
+        self.is_paused.restart(restart);
+        self.redriven_versions.clear();
+        self.last_process_end = wall_clock().as_millis() as i64;
+        (self.process_start, self.timeout_raised, self.is_redriving, self.is_faulty) = (restart.at, None, false, false);
+    }
+}

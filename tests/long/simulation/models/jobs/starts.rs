@@ -1,0 +1,161 @@
+//! The rules for when a handler may start, and when it may be told to stop.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use thalweg::queue::{JobId, Priority};
+use thalweg::scheduler::wall_clock;
+
+use super::{Ending, JOB_TIMEOUT, Job, JobOptions, Jobs, RATE_BURST, Run, SLACK, STARTS_PER_SECOND};
+use crate::history::Moment;
+use crate::plan::Feature;
+
+impl Jobs {
+    /// Returns the number of a job of the recurring entry. `due` is `None` if it may have been triggered by hand.
+    pub(crate) fn identify_occurrence(&mut self, id: JobId, due: Option<i64>, now: Moment) -> usize {
+        if let Some(number) = self.number_of(id) {
+            return number;
+        }
+        let number = self.begin_push(JobOptions::default(), now);
+        // The model has not seen what has happened to this job so far.
+        let job = &mut self.jobs[number];
+        (job.is_recurring, job.disruptions, job.may_be_purged) = (true, 100, self.plan.has(Feature::Purge));
+        self.confirm(number, id, now);
+        if let Some(due) = due {
+            let first = *self.occurrences.entry(due).or_insert(number);
+            assert!(first == number, "D31: job#{first} and job#{number} are the same occurrence");
+            let age = wall_clock().saturating_sub(Duration::from_millis(due as u64));
+            let spans_due_time = |run: &Run| age < run.duration(now) && !run.may_have_timed_out(now);
+            let is_first_try =
+                |job: &Job| job.redriven.is_none() && self.rewound < job.pushed && self.process_start < job.pushed;
+            let earlier =
+                self.find(|job| job.is_recurring && is_first_try(job) && job.running().is_some_and(spans_due_time));
+            assert!(
+                earlier.is_none() || self.plan.has(Feature::ClockJumps),
+                "job#{number} recurs during job#{}",
+                earlier.unwrap()
+            );
+        }
+        number
+    }
+
+    /// Returns the payload with which a process declares the recurring entry at the time `now`.
+    pub(crate) fn declare_recurring(&mut self, now: i64) -> String {
+        if self.plan.has(Feature::NewPayloads) {
+            self.downtimes.push(self.last_process_end..now);
+        }
+        format!("version {}", self.downtimes.len())
+    }
+
+    pub(crate) fn check_recurring_payload(&self, number: usize, due: i64, payload: &str) {
+        let is_missed = self.downtimes.last().is_some_and(|downtime| downtime.contains(&due)) && !self.is_faulty;
+        assert!(
+            !is_missed || payload == format!("version {}", self.downtimes.len()),
+            "the missed job#{number} has an old payload"
+        );
+    }
+
+    pub(crate) fn has_recurred(&self, times: Range<i64>) -> bool {
+        self.occurrences.range(times).next().is_some()
+    }
+
+    pub(super) fn find(&self, matches: impl Fn(&Job) -> bool) -> Option<usize> {
+        self.jobs.iter().position(matches)
+    }
+
+    pub(crate) fn start_run(&mut self, number: usize, id: JobId, now: Moment) {
+        if !self.is_being_deleted {
+            self.confirm(number, id, now);
+            self.check_job_may_start(number, now);
+            self.check_keys_are_free(number, now);
+            self.check_queue_may_start_job(number, now);
+        }
+        self.jobs[number].runs.push(Run { start: now, end: None });
+    }
+
+    fn check_job_may_start(&self, number: usize, now: Moment) {
+        let job = &self.jobs[number];
+        assert!(job.ended.is_none(), "D23, D28: job#{number} starts although it is {}", job.ended.unwrap().1);
+        let is_cancelled = job.cancelled.is_some_and(|cancelled| self.is_before_acquisition(cancelled, now));
+        assert!(!is_cancelled, "D28: job#{number} starts after its cancellation");
+        assert!(job.running().is_none(), "D22: job#{number} runs twice at the same time");
+        let is_due = job.options.due <= Some(wall_clock().as_millis() as i64);
+        assert!(is_due || self.plan.has(Feature::ClockJumps), "D20: job#{number} starts before it is due");
+
+        let since = self.process_start.max(job.redriven.unwrap_or_default());
+        let runs = || job.runs.iter().filter(|run| since < run.start && !self.is_faulty);
+        let is_final = |run: &Run| run.has_succeeded() || run.ending() == Some(Ending::Rejected);
+        assert!(
+            !runs().any(|run| is_final(run) && !run.may_have_timed_out(now)),
+            "job#{number} starts after its last run"
+        );
+        let has_timed_out = |run: &Run| JOB_TIMEOUT - Duration::from_millis(50) < run.duration(now);
+        let attempts = runs().filter(|run| {
+            run.ending() == Some(Ending::Failed) || has_timed_out(run) && !self.plan.has(Feature::NewTimeouts)
+        });
+        assert!(attempts.count() < self.plan.max_attempts, "job#{number} starts although it has used all attempts");
+    }
+
+    fn check_keys_are_free(&self, number: usize, now: Moment) {
+        let JobOptions { key, record_key, priority, .. } = self.jobs[number].options;
+        let holder =
+            self.find(|job| key.is_some() && job.options.key == key && job.running().is_some() && !job.may_be_purged);
+        assert!(holder.is_none(), "D30: job#{number} starts while job#{} runs with its key", holder.unwrap());
+        if record_key.is_none() || !self.plan.has(Feature::KeyLimit) {
+            return;
+        }
+        let with_key = || self.jobs.iter().enumerate().filter(|(_, job)| job.options.record_key == record_key);
+        let running: Vec<_> = with_key().filter(|(_, job)| job.running().is_some() && !job.may_be_purged).collect();
+        assert!(
+            running.len() < self.plan.jobs_per_key,
+            "job#{number} exceeds the limit of its key with job#{}",
+            running[0].0
+        );
+
+        // Only the first High job is sure not to be waiting behind a retry.
+        let freed =
+            with_key().flat_map(|(_, job)| &job.runs).filter_map(|run| Some(run.end?.0)).max().unwrap_or_default();
+        let is_open = |job: &Job| job.options.priority == Priority::High && !job.runs.iter().any(Run::has_succeeded);
+        if let Some((high, job)) = with_key().find(|(_, job)| is_open(job)).filter(|_| priority == Priority::Low) {
+            let is_plain =
+                job.options.due.is_none() && job.options.key.is_none() && !job.may_be_cancelled && job.disruptions == 0;
+            let has_waited =
+                is_plain && job.runs.is_empty() && job.is_stored_before(freed) && now.time < freed.time + SLACK / 100;
+            assert!(
+                !has_waited || 1 < self.plan.jobs_per_key,
+                "job#{number} gets a key for which the High job#{high} waits"
+            );
+        }
+    }
+
+    fn check_queue_may_start_job(&self, number: usize, now: Moment) {
+        let is_paused =
+            self.is_paused.possible_values(|at| self.is_before_acquisition(at, now)).all(|is_paused| is_paused);
+        assert!(!is_paused, "D32: job#{number} starts during a pause");
+        if self.plan.has(Feature::RateLimit) {
+            let mut ages: Vec<_> =
+                self.jobs.iter().flat_map(|job| &job.runs).map(|run| now.time - run.start.time).collect();
+            ages.sort_unstable();
+            let allowed = |age: Duration| RATE_BURST + (age + SLACK).as_millis() as usize * STARTS_PER_SECOND / 1000;
+            assert!(
+                ages.iter().zip(2..).all(|(age, starts)| starts <= allowed(*age)),
+                "job#{number} exceeds the rate limit"
+            );
+        }
+    }
+
+    /// Returns whether `moment` is sure to precede the acquisition of a job whose handler starts at `start`.
+    fn is_before_acquisition(&self, moment: Moment, start: Moment) -> bool {
+        moment <= self.process_start
+            || moment.time + if self.plan.is_punctual() { SLACK / 30 } else { SLACK } < start.time
+    }
+
+    /// Checks that a handler has a reason to be signalled, other than a close.
+    pub(crate) fn check_signal(&self, number: usize, start: Moment, now: Moment) {
+        let job = &self.jobs[number];
+        let has_timeout = self.timeout_raised.is_none_or(|raised| !self.is_before_acquisition(raised, start));
+        let is_late = has_timeout && Run { start, end: None }.may_have_timed_out(now);
+        let has_cause = is_late || job.may_be_cancelled || job.may_be_purged || self.is_being_deleted || self.is_faulty;
+        assert!(has_cause, "job#{number} is told to stop without a cause");
+    }
+}

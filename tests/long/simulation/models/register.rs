@@ -1,0 +1,45 @@
+//! A durable value that concurrent calls overwrite, such as a committed offset or a pause.
+
+use super::Restart;
+use crate::history::Moment;
+
+pub(crate) struct Register<T>(Vec<Write<T>>);
+
+struct Write<T> {
+    value: T,
+    start: Moment,
+    confirmed: Option<Moment>,
+}
+
+impl<T: Default> Default for Register<T> {
+    fn default() -> Self {
+        Register(vec![Write { value: T::default(), start: Moment::default(), confirmed: Some(Moment::default()) }])
+    }
+}
+
+impl<T: Copy> Register<T> {
+    pub(crate) fn begin_write(&mut self, value: T, start: Moment) {
+        self.0.push(Write { value, start, confirmed: None });
+    }
+
+    pub(crate) fn confirm_write(&mut self, start: Moment, end: Moment) {
+        self.0.iter_mut().rfind(|write| write.start == start).unwrap().confirmed = Some(end);
+    }
+
+    pub(crate) fn cancel_write(&mut self, start: Moment) {
+        self.0.retain(|write| write.start != start);
+    }
+
+    /// Returns the values that a read may see. `is_before_read` says whether a moment precedes the start of that read.
+    pub(crate) fn possible_values(&self, is_before_read: impl Fn(Moment) -> bool) -> impl Iterator<Item = T> {
+        let certain = self.0.iter().filter(|write| write.confirmed.is_some_and(&is_before_read));
+        let overwritten_before = certain.map(|write| write.start).max().unwrap_or_default();
+        let possible = self.0.iter().filter(move |write| write.confirmed.is_none_or(|end| overwritten_before <= end));
+        possible.map(|write| write.value)
+    }
+
+    pub(super) fn restart(&mut self, restart: &Restart) {
+        self.0.retain(|write| write.start < restart.undoes_changes_after);
+        self.0.iter_mut().for_each(|write| write.confirmed = restart.keep(write.confirmed));
+    }
+}

@@ -1,0 +1,134 @@
+//! The tests, which run ranges of seeds and report their failures.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
+//! | `THALWEG_ALLOW` | the names of [known faults](crate::known_faults) not to avoid, separated by commas |
+//! | `THALWEG_SHOW` | `history` prints all events of each run, and `digest` a hash of them and of the schedule |
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thalweg::scheduler::{Outcome, Simulation};
+use thalweg::simulation::SyncPoint;
+
+use crate::history::History;
+use crate::known_faults::KNOWN_FAULTS;
+use crate::lifecycle::{self, RARE_SYNCS};
+use crate::models::Models;
+use crate::plan::Plan;
+use crate::process::{World, lock};
+use crate::search_size::search_size;
+
+/// A search of this many seeds fails unless it reaches all rare paths.
+const LONG_SEARCH_SEEDS: u64 = 5000;
+
+/// A search stops after this many failures, because each leaves its threads behind.
+const FAILURES_MAX: usize = 30;
+
+const RARE_PATHS: &[&str] = &[
+    "a segment rolls during a sync",
+    "a sync is taken over",
+    "a topic is deleted during a sync",
+    "a crash interrupts recovery",
+    "a backup is restored",
+    "a power cut loses an unsynced record",
+    "recovery decides an interrupted commit",
+    "a partition moves to another consumer",
+    "a job is cancelled during a redrive",
+    "a running job is cancelled",
+    "a handler overruns",
+    "an async handler is dropped",
+    "a push is a duplicate",
+];
+
+fn run(seed: u64, allowed: &str, disabled_syncs: &'static [SyncPoint]) -> (Outcome, History) {
+    let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let simulation = Simulation {
+        seed,
+        time_slice: [10, 30, 100, 300, 1000][seed as usize % 5],
+        stall_max: Duration::from_millis([0, 0, 4][seed as usize % 3]),
+        time_limit: Duration::from_secs(3600),
+    };
+    let history = Arc::<Mutex<History>>::default();
+    let (path, shared_history, allowed) = (root.path().to_owned(), Arc::clone(&history), allowed.to_owned());
+    let mut outcome = simulation.run(move || {
+        let plan = Plan::choose(!simulation.stall_max.is_zero(), |fault| allowed.split(',').any(|name| name == fault));
+        lock(&shared_history).note(format!("{plan:?}"));
+        let plan = Arc::new(plan);
+        let world = World { models: Mutex::new(Models::new(&plan)), plan, root: path, history: shared_history };
+        lifecycle::run(Arc::new(world), disabled_syncs);
+    });
+    let history = std::mem::take(&mut *lock(&history));
+    outcome.digest ^= history.digest();
+    (outcome, history)
+}
+
+fn parse_seeds(text: &str) -> Option<Range<u64>> {
+    let seeds = match text.split_once("..") {
+        Some((start, end)) => start.parse().ok()?..end.parse().ok()?,
+        None => text.parse().ok().and_then(|seed: u64| Some(seed..seed.checked_add(1)?))?,
+    };
+    (!seeds.is_empty()).then_some(seeds)
+}
+
+#[test]
+fn random_workloads_keep_all_promises() {
+    let seeds = env::var("THALWEG_SEEDS").map_or(Some(0..search_size(20, 400)), |text| parse_seeds(&text));
+    let seeds = seeds.expect("THALWEG_SEEDS must be a seed, or a range such as 0..1000");
+    let [allowed, shown] = ["THALWEG_ALLOW", "THALWEG_SHOW"].map(|name| env::var(name).unwrap_or_default());
+    for name in allowed.split_terminator(',') {
+        assert!(KNOWN_FAULTS.iter().any(|(known, _)| *known == name), "known_faults.rs has no entry {name:?}");
+    }
+    let paths = RARE_PATHS.iter().copied().chain(RARE_SYNCS.map(|(_, path)| path));
+    let mut reached: BTreeMap<_, _> = paths.map(|path| (path, 0)).collect();
+    let (mut failed, mut events) = (Vec::new(), 0);
+    for seed in seeds.clone() {
+        let (outcome, history) = run(seed, &allowed, &[]);
+        events += history.len();
+        for (path, count) in outcome.reached {
+            *reached.get_mut(path).expect("RARE_PATHS must list each counter") += count;
+        }
+        match &*shown {
+            "history" => println!("{}", history.describe(None)),
+            "digest" => println!("seed {seed} has the digest {:016x}", outcome.digest),
+            other => assert_eq!(other, "", "THALWEG_SHOW must be history or digest"),
+        }
+        if let Some(failure) = outcome.failure {
+            let variable = if allowed.is_empty() { String::new() } else { format!("THALWEG_ALLOW={allowed} ") };
+            let (history, failure) = (history.describe(Some(&failure)), failure.replacen('\n', " ", 1));
+            println!(
+                "\n{history}seed {seed} failed: {failure}\nreplay it with: {variable}tests/long/simulation/run {seed}"
+            );
+            failed.push(seed);
+            assert!(failed.len() < FAILURES_MAX && allowed.is_empty(), "these seeds failed: {failed:?}");
+        }
+    }
+    println!("seeds {seeds:?} had {events} events, and reached {reached:#?}");
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    let is_long = LONG_SEARCH_SEEDS <= seeds.end - seeds.start;
+    assert!(!is_long || reached.values().all(|count| 0 < *count), "a rare path was never reached");
+}
+
+#[test]
+fn another_process_replays_each_seed_exactly() {
+    let seeds = 0..search_size(4, 20);
+    let mut child = std::process::Command::new(env::current_exe().unwrap());
+    child.args(["--nocapture", "random_workloads_keep_all_promises"]).env_remove("THALWEG_ALLOW");
+    let output = child.env("THALWEG_SEEDS", format!("{seeds:?}")).env("THALWEG_SHOW", "digest").output().unwrap();
+    let output = String::from_utf8_lossy(&output.stdout);
+    // The opposite order shows that no run depends on an earlier one.
+    for seed in seeds.rev() {
+        let line = format!("seed {seed} has the digest {:016x}", run(seed, "", &[]).0.digest);
+        assert!(output.contains(&line), "{line}, but the other process printed {output}");
+    }
+}
+
+#[test]
+fn disabled_sync_is_found() {
+    let failure = (0..200).find_map(|seed| run(seed, "", &[SyncPoint::Commit]).0.failure);
+    assert!(failure.is_some());
+}
