@@ -231,7 +231,10 @@ impl Locked<'_> {
     /// Returns whether a job is scheduled, waiting, running or retrying, and therefore holds its key.
     pub(super) fn is_unfinished(&self, id: JobId) -> Result<bool> {
         Ok(match self.whereabouts(id)? {
-            Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Acquired { .. }, .. }) => true,
+            Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Acquired { .. }, .. }) => {
+                // A job with a result is done before its record is accepted.
+                self.binding_outcome(id).is_none_or(|outcome| outcome.kind != OutcomeKind::Done)
+            }
             Whereabouts::InQueue(QueuedJob { progress: RecordProgress::Archiving { .. }, .. }) => false,
             Whereabouts::OnItsWay | Whereabouts::InQueue(_) => self.binding_outcome(id).is_none(),
             Whereabouts::Finished | Whereabouts::Nonexistent => false,

@@ -80,23 +80,3 @@ fn job_that_dies_while_the_job_store_has_failed_is_not_done() {
     w.advance(SECOND);
     assert_eq!((w.status(id).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
 }
-
-#[test]
-fn retention_of_a_queue_keeps_the_lock_order_during_a_slow_compaction() {
-    crate::support::in_virtual_time(|| {
-        let dir = tempfile::tempdir().unwrap();
-        let config =
-            broker_config().log_retention_check_interval(SECOND).log_cleaner_io_max_bytes_per_second(Some(1000));
-        let broker = thalweg::Broker::open_with(dir.path(), config).unwrap();
-        let compacted = thalweg::TopicConfig::new().cleanup_policy(thalweg::CleanupPolicy::Compact);
-        broker.create_topic("t", 1, compacted.internal_segment_bytes(4000)).unwrap();
-        let queue = broker.queue("q").unwrap();
-        for _ in 0..10 {
-            queue.push("job").unwrap().wait().unwrap();
-            queue.producer().send(thalweg::ProducerRecord::new("t", &[0; 1000]).key("k")).unwrap().wait().unwrap();
-        }
-        queue.take(SECOND).unwrap().unwrap().accept().wait().unwrap();
-        thalweg::scheduler::thread::sleep(30 * SECOND);
-        assert_eq!(broker.stats().background_panics, 0);
-    });
-}

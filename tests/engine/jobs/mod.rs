@@ -13,6 +13,7 @@ mod logging;
 mod recurring;
 mod restore;
 mod status;
+mod threads;
 mod typed;
 mod unavailable;
 mod unique;

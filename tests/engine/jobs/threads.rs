@@ -1,0 +1,48 @@
+//! Jobs beside the broker's background threads, in virtual time.
+
+use thalweg::scheduler::thread;
+use thalweg::simulation::SimulatedDisk;
+use thalweg::{Broker, CleanupPolicy, ProducerRecord, TopicConfig};
+
+use super::world::{SECOND, broker_config};
+use crate::support::{in_virtual_time, with_schedules};
+
+#[test]
+fn retention_of_a_queue_keeps_the_lock_order_during_a_slow_compaction() {
+    in_virtual_time(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            broker_config().log_retention_check_interval(SECOND).log_cleaner_io_max_bytes_per_second(Some(1000));
+        let broker = Broker::open_with(dir.path(), config).unwrap();
+        let compacted = TopicConfig::new().cleanup_policy(CleanupPolicy::Compact);
+        broker.create_topic("t", 1, compacted.internal_segment_bytes(4000)).unwrap();
+        let queue = broker.queue("q").unwrap();
+        for _ in 0..10 {
+            queue.push("job").unwrap().wait().unwrap();
+            queue.producer().send(ProducerRecord::new("t", &[0; 1000]).key("k")).unwrap().wait().unwrap();
+        }
+        queue.take(SECOND).unwrap().unwrap().accept().wait().unwrap();
+        thread::sleep(30 * SECOND);
+        assert_eq!(broker.stats().background_panics, 0);
+    });
+}
+
+#[test]
+fn key_is_free_as_soon_as_its_job_is_reported_as_done() {
+    with_schedules(6, || {
+        let dir = tempfile::tempdir().unwrap();
+        let broker = SimulatedDisk::new().open_broker_with_threads(dir.path(), broker_config()).unwrap();
+        let queue = broker.queue("q").unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| queue.work(1, |job| job.set_result("result")).unwrap());
+            for _ in 0..20 {
+                let pushed = queue.job("job").unique("key").push().wait().unwrap();
+                assert!(!pushed.is_duplicate);
+                while !queue.status(pushed.id).unwrap().is_finished() {
+                    thread::yield_now();
+                }
+            }
+            queue.close(SECOND).unwrap();
+        });
+    });
+}
