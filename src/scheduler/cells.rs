@@ -1,5 +1,6 @@
 //! Atomics and cells, before each access to which a simulated thread can be preempted.
 
+use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, atomic};
 
@@ -8,8 +9,14 @@ use super::state::Event;
 use super::turns::{is_active, step, wait_for};
 
 /// Offers all methods of `T` through `Deref`, which counts as an operation.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Preemptible<T>(T);
+
+impl<T: fmt::Debug> fmt::Debug for Preemptible<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 impl<T> Deref for Preemptible<T> {
     type Target = T;
@@ -67,7 +74,6 @@ impl<T> ArcSwapOption<T> {
 }
 
 /// A `OnceLock` whose initializer may be preempted. Other simulated threads then wait for it in the scheduler.
-#[derive(Debug)]
 pub(crate) struct OnceLock<T> {
     value: std::sync::OnceLock<T>,
     initializing: parking_lot::Mutex<()>,
@@ -100,6 +106,12 @@ impl<T> OnceLock<T> {
     pub(crate) fn set(&self, value: T) -> Result<(), T> {
         let _initializing = step().then(|| Guard::acquire(self, || self.initializing.try_lock()));
         self.value.set(value)
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for OnceLock<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.value.fmt(f)
     }
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, reason = "each item behaves like that of parking_lot with the same name")]
 
+use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -9,10 +10,10 @@ use std::time::{Duration, Instant};
 use super::state::Event;
 use super::turns::{announce_unlock, is_active, step, wait_for, with_state};
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Mutex<T>(parking_lot::Mutex<T>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct RwLock<T> {
     inner: parking_lot::RwLock<T>,
     /// The simulated threads that wait to write. They keep new readers out, as they would in `inner`.
@@ -104,6 +105,18 @@ impl<T> Mutex<T> {
 
     pub fn into_inner(self) -> T {
         self.0.into_inner()
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Mutex<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for RwLock<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The combinations of features that ordinary runs avoid, because the engine is known to get them wrong.
 //!
-//! `THALWEG_ALLOW=NAME` lets a search use one of them, and stops it at its first failure. Delete an entry together with its fault.
+//! `THALWEG_ALLOW=NAME` lets a search use one of them. Delete an entry together with its fault.
 
 use crate::plan::ENDINGS;
 use crate::plan::Feature::{self, *};
@@ -27,6 +27,7 @@ pub(crate) const KNOWN_FAULTS: &[KnownFault] = &[
         "expired_cancellation_is_undone",
         &[&[Cancellation, Replacement], &[ShortRetention, ClockJumps], &[Rewind, Delays]],
     ),
+    ("expired_success_is_undone", &[&[ShortRetention], &[Results, Cancellation], &[IoErrors]]),
     ("dead_job_becomes_replaced", &[&[Replacement], &[Kills, Restores]]),
     ("reset_runs_redriven_job_twice", &[&[Rewind], &[Redrive]]),
     ("scheduled_job_is_stored_twice", &[&[Delays], &[IoErrors, UnavailablePartitions]]),

@@ -43,7 +43,7 @@ pub(crate) fn run(world: Arc<World>, disabled_syncs: &'static [SyncPoint]) {
     let data = world.root.join("data");
     let mut machine = Machine { world, disk: SimulatedDisk::new(), data, has_had_io_errors: false, disabled_syncs };
     // The schedule moves its entries at the end of an hour, which is 2,800 seconds away.
-    scheduler::move_wall_clock(pick(&[0, 2_795_000, 2_798_000]));
+    scheduler::move_wall_clock(pick(&[0, 2_795_000, 2_799_000, 2_799_500]));
     for (index, ending) in endings.iter().enumerate() {
         machine.run_process(Some(*ending), 1 + below(2 * CALLS / endings.len()), 0 < index);
         thread::sleep(millis(&[0, 0, 500, 20_000]));

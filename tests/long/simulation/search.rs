@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `THALWEG_SEEDS` | a seed, or a range such as `0..1000` |
 //! | `THALWEG_ALLOW` | the names of [known faults](crate::known_faults) not to avoid, separated by commas |
+//! | `THALWEG_FAILURES_MAX` | the number of failures after which the search stops; the default is 1 |
 //! | `THALWEG_SHOW` | `history` prints all events of each run, and `digest` a hash of them and of the schedule |
 
 use std::collections::BTreeMap;
@@ -25,9 +26,6 @@ use crate::search_size::search_size;
 
 /// A search of this many seeds fails unless it reaches all rare paths.
 const LONG_SEARCH_SEEDS: u64 = 5000;
-
-/// A search stops after this many failures, because each leaves its threads behind.
-const FAILURES_MAX: usize = 30;
 
 const RARE_PATHS: &[&str] = &[
     "a segment rolls during a sync",
@@ -83,6 +81,9 @@ fn random_workloads_keep_all_promises() {
     for name in allowed.split_terminator(',') {
         assert!(KNOWN_FAULTS.iter().any(|(known, _)| *known == name), "known_faults.rs has no entry {name:?}");
     }
+    let failures_max = env::var("THALWEG_FAILURES_MAX")
+        .map_or(Ok(1), |text| text.parse())
+        .expect("THALWEG_FAILURES_MAX must be a number");
     let paths = RARE_PATHS.iter().copied().chain(RARE_SYNCS.map(|(_, path)| path));
     let mut reached: BTreeMap<_, _> = paths.map(|path| (path, 0)).collect();
     let (mut failed, mut events) = (Vec::new(), 0);
@@ -104,7 +105,7 @@ fn random_workloads_keep_all_promises() {
                 "\n{history}seed {seed} failed: {failure}\nreplay it with: {variable}tests/long/simulation/run {seed}"
             );
             failed.push(seed);
-            assert!(failed.len() < FAILURES_MAX && allowed.is_empty(), "these seeds failed: {failed:?}");
+            assert!(failed.len() < failures_max, "these seeds failed: {failed:?}");
         }
     }
     println!("seeds {seeds:?} had {events} events, and reached {reached:#?}");
@@ -129,6 +130,6 @@ fn another_process_replays_each_seed_exactly() {
 
 #[test]
 fn disabled_sync_is_found() {
-    let failure = (0..200).find_map(|seed| run(seed, "", &[SyncPoint::Commit]).0.failure);
-    assert!(failure.is_some());
+    let seed = (0..200).find(|seed| run(*seed, "", &[SyncPoint::Commit]).0.failure.is_some()).unwrap();
+    assert_eq!(run(seed, "", &[]).0.failure, None, "the seed also fails with the sync");
 }

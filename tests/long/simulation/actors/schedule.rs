@@ -22,11 +22,12 @@ impl Actors<'_> {
             match (below(8), recent_index(ids.len())) {
                 (0, _) => _ = self.read_delivered()?,
                 (1..5, Some(index)) => {
-                    let (number, id) = ids[index];
-                    process.models().schedule.begin_cancel(number);
-                    let is_cancelled =
-                        process.call(format!("cancel entry#{number}"), || self.broker.cancel_scheduled(id))?;
-                    process.models().schedule.end_cancel(number, is_cancelled, process.now());
+                    for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
+                        process.models().schedule.begin_cancel(number);
+                        let is_cancelled =
+                            process.call(format!("cancel entry#{number}"), || self.broker.cancel_scheduled(id))?;
+                        process.models().schedule.end_cancel(number, is_cancelled, process.now());
+                    }
                 }
                 _ => {
                     let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
