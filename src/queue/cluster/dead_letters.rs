@@ -81,6 +81,8 @@ impl DeadLetters {
         let record = reader.record_at(&dead.origin, dead.offset)?.transpose();
         let record = record.map_err(|(_, error)| error.in_partition(&dead.origin))?;
         let original = record.filter(|record| dead.may_match_original_timestamp(record.timestamp));
+        // The time of a corrupt job is unknown, but a job that is newer than its letter belongs to a recreated topic.
+        let original = original.filter(|record| 0 <= dead.timestamp || record.timestamp <= dead.letter.timestamp);
         Ok(original.map(|record| PortableJob::decode(&self.0.topics, record)))
     }
 

@@ -256,7 +256,11 @@ impl QueueReader {
         let Some(last) = progress.last_read.filter(|last| extent.start <= last.offset) else { return Ok(()) };
         if last.offset < extent.end {
             let found = match self.record_at(partition, last.offset)? {
-                None => Self::for_lookups(&self.queue)?.record_at(partition, last.offset)?, // it may be aborted
+                // It may be aborted, or beyond the high watermark of a new leader, which lists offsets only once it has caught up.
+                None => {
+                    self.extent(partition)?;
+                    Self::for_lookups(&self.queue)?.record_at(partition, last.offset)?
+                }
                 found => found,
             };
             // A corrupt record is no sign of a truncation, and must not stop the other jobs.
