@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_nanos(50);
 const BUSY_OPERATIONS_MAX: u64 = 20_000_000;
 
 /// One of this many preemptions is a stall.
-const PREEMPTIONS_PER_STALL: usize = 16;
+const PREEMPTIONS_PER_STALL: usize = 6;
 
 /// Identifies a thread by the order in which it was started.
 pub(super) type ThreadNumber = usize;
@@ -117,7 +117,7 @@ impl State {
     pub(super) fn preempt(&mut self, thread: ThreadNumber) {
         self.busy_operations += u64::from(self.settings.time_slice);
         if !self.settings.stall_max.is_zero() && self.random.below(PREEMPTIONS_PER_STALL) == 0 {
-            let stall = self.settings.stall_max / (1 << self.random.below(10));
+            let stall = self.settings.stall_max / (1 << self.random.below(14));
             self.begin_wait(thread, Event::Timeout, Some(self.origin + self.elapsed + stall));
         }
     }

@@ -4,7 +4,6 @@
 //! call the public API and tell the [`models`] what they see. CONTRIBUTING.md explains how to replay a seed and how to add an actor.
 
 #![expect(clippy::unwrap_used, reason = "tests should panic where they fail")]
-#![expect(clippy::print_stdout, reason = "the search prints its results")]
 
 mod actors;
 mod executor;

@@ -19,7 +19,7 @@ macro_rules! features {
 }
 
 features! {
-    OF_LOGS: Transactions Fetches Groups ScheduledRecords Compaction Retention DeletedRecords DeletedTopics;
+    OF_LOGS: Transactions Fetches Groups ScheduledRecords Suspends Compaction Retention DeletedRecords DeletedTopics;
     WORKERS: ThreadedWorkers AsyncWorkers;
     OF_JOBS: UnsyncedQueue Delays UniqueKeys KeyWindows Replacement Priorities KeyLimit RateLimit Results Cancellation Failures
         Redrive Pause Recurring Triggers NewPayloads NewTimeouts Overruns StopSignal ForwardedTraces ShortRetention Purge Rewind
@@ -67,6 +67,9 @@ impl Plan {
                 let omitted = pick(&optional);
                 features.retain(|feature| !omitted.contains(feature));
             }
+        }
+        if has_jobs {
+            features.remove(&Feature::Suspends); // the model of jobs assumes that no window of a key ends
         }
         if !ENDINGS.iter().any(|ending| features.contains(ending)) {
             features.remove(&Feature::IoErrors); // a failed partition needs a restart

@@ -48,7 +48,7 @@ fn run(seed: u64, allowed: &str, disabled_syncs: &'static [SyncPoint]) -> (Outco
     let simulation = Simulation {
         seed,
         time_slice: [10, 30, 100, 300, 1000][seed as usize % 5],
-        stall_max: Duration::from_millis([0, 0, 4][seed as usize % 3]),
+        stall_max: Duration::from_millis([0, 4][seed as usize % 2]),
         time_limit: Duration::from_secs(3600),
     };
     let history = Arc::<Mutex<History>>::default();

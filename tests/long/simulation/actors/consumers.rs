@@ -113,7 +113,7 @@ impl Actors<'_> {
                 kind,
                 ErrorKind::RebalanceInProgress { .. }
                     | ErrorKind::CommitFailed { .. }
-                    | ErrorKind::RetriableCommitFailed { .. }
+                    | ErrorKind::RetriableCommitFailed
             )
         };
         if process.try_call(what, is_expected, commit)?.is_ok() {

@@ -225,6 +225,7 @@ impl Actors<'_> {
     pub(super) fn settle_queue(&self) {
         let (process, plan, queue) = (self.process, &self.process.plan, self.queue.as_ref().unwrap());
         self.set_paused(queue, false).unwrap();
+        self.push(queue).expect("D11: a push fails after the faults");
         if plan.has(Recurring) {
             let since = timestamp();
             self.wait_until_none(|| {

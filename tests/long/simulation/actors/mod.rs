@@ -64,6 +64,7 @@ impl<'a> Actors<'a> {
             spawn("txn", 2, plan.has(Feature::Transactions), Self::transact),
             spawn("fetcher", 2, plan.has(Feature::Fetches), Self::fetch),
             spawn("scheduler", 2, can_send && plan.has(Feature::ScheduledRecords), Self::schedule),
+            spawn("watcher", 1, plan.has(Feature::ScheduledRecords), Self::watch_deliveries),
             spawn("pusher", 3, has_queue, Self::push_and_ask),
             spawn("operator", 1, true, Self::operate),
             spawn("faults", 1, true, Self::inject_faults),
@@ -97,6 +98,7 @@ impl<'a> Actors<'a> {
         if let Some(producer) = &self.producer {
             producer.flush().unwrap();
             self.create_topics();
+            self.check_appends_resume(producer);
             self.audit_logs();
             self.settle_group();
             self.settle_schedule();

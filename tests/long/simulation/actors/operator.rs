@@ -83,14 +83,14 @@ impl Actors<'_> {
     pub(super) fn operate(&self, _: usize) {
         let (process, broker) = (self.process, self.broker);
         self.repeat(|| {
-            (0..3).for_each(|_| pause());
+            (0..below(4)).for_each(|_| pause());
             match process.plan.pick(TASKS)? {
                 Compaction | CompactedQueue => {
                     process.call("compact", || broker.compact_now().map(|done| done.records_removed)).map(drop)
                 }
                 Retention => process.call("enforce retention", || broker.enforce_retention()).map(drop),
                 DeletedRecords => self.delete_records(),
-                DeletedTopics if one_in(2) => self.recreate_topic(),
+                DeletedTopics => (0..=below(3)).try_for_each(|_| self.recreate_topic()),
                 Groups => self.reset_group(),
                 Restores if process.backup().is_none() && self.has_successor || one_in(10) => self.back_up(),
                 task => self.operate_queue(self.queue.as_ref()?, task),

@@ -12,7 +12,7 @@ use super::Actors;
 use super::operator::{TOPICS, is_deleted, partition_name};
 use crate::executor::block_on;
 use crate::history::Moment;
-use crate::models::logs::{Sent, Transaction};
+use crate::models::logs::{Place, Sent, Transaction};
 use crate::plan::Feature;
 use crate::process::Process;
 use crate::random::{below, one_in, pause, pick};
@@ -59,11 +59,17 @@ impl Actors<'_> {
 
     /// As in Kafka, a transaction times out by the wall clock.
     fn may_abort_transactions(&self) -> bool {
-        self.process.plan.has_any(&[Feature::DeletedTopics, Feature::ClockJumps])
+        self.process.plan.has_any(&[Feature::DeletedTopics, Feature::ClockJumps, Feature::Suspends])
     }
 
-    fn send(&self, producer: &Producer, sender: Moment, transaction: Option<usize>) -> Option<(Unconfirmed, Ack)> {
-        let (process, place) = (self.process, self.random_place());
+    fn send(
+        &self,
+        producer: &Producer,
+        place: Place,
+        sender: Moment,
+        transaction: Option<usize>,
+    ) -> Option<(Unconfirmed, Ack)> {
+        let process = self.process;
         let (key, padding) = (format!("k{}", below(4)), pick(&[0, 40, 300]));
         let sent = Sent { place, key, padding, sender, transaction, at: process.now() };
         let number = process.models().logs.send(sent.clone());
@@ -87,10 +93,14 @@ impl Actors<'_> {
     }
 
     pub(super) fn produce(&self, _: usize) {
-        let (process, producer) = (self.process, self.producer.as_ref().unwrap());
+        // Other threads of a shared producer can hide a lost wake-up.
+        let own = one_in(2).then(|| self.open_producer(None)).flatten();
+        let (process, producer) = (self.process, own.as_ref().or(self.producer.as_ref()).unwrap());
         let (sender, pending_callbacks) = (process.now(), Arc::new(AtomicUsize::new(0)));
         self.repeat(|| {
-            let sent: Vec<_> = (0..pick(&[1, 1, 2, 5])).filter_map(|_| self.send(producer, sender, None)).collect();
+            let sent: Vec<_> = (0..pick(&[1, 1, 2, 5]))
+                .filter_map(|_| self.send(producer, self.random_place(), sender, None))
+                .collect();
             for (record, ack) in sent {
                 match below(6) {
                     0 => ack.detach(),
@@ -112,6 +122,15 @@ impl Actors<'_> {
             }
             Some(())
         });
+        process.call("flush", || producer.flush());
+    }
+
+    pub(super) fn check_appends_resume(&self, producer: &Producer) {
+        for place in self.places() {
+            let (record, ack) =
+                self.send(producer, place, self.process.now(), None).expect("D11: a send fails after the faults");
+            record.confirm(self.process, || Ok(ack.wait().expect("D11: an append fails after the faults")));
+        }
     }
 
     /// Runs transactions. After an error, a new producer with the same id takes over.
@@ -139,7 +158,7 @@ impl Actors<'_> {
         };
         call("begin", &|| producer.begin_transaction())?;
         for _ in 0..=below(4) {
-            let (record, ack) = self.send(producer, sender, Some(number))?;
+            let (record, ack) = self.send(producer, self.random_place(), sender, Some(number))?;
             if one_in(3) {
                 record.confirm(process, || ack.wait())?;
                 pause();

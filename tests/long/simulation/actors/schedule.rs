@@ -1,7 +1,9 @@
 //! A thread that schedules records, and cancels some of them.
 
-use thalweg::scheduler::wall_clock;
-use thalweg::{ProducerRecord, TopicPartition};
+use std::time::Duration;
+
+use thalweg::scheduler::{move_wall_clock, wall_clock};
+use thalweg::{FetchOptions, ProducerRecord, TopicPartition};
 
 use super::Actors;
 use crate::plan::Feature;
@@ -20,8 +22,7 @@ impl Actors<'_> {
         let (process, producer, mut ids) = (self.process, self.producer.as_ref().unwrap(), Vec::new());
         self.repeat(|| {
             match (below(8), recent_index(ids.len())) {
-                (0, _) => _ = self.read_delivered()?,
-                (1..5, Some(index)) => {
+                (0..4, Some(index)) => {
                     for &(number, id) in ids[index..].iter().cycle().take(pick(&[1, 1, 10])) {
                         process.models().schedule.begin_cancel(number);
                         let is_cancelled =
@@ -30,6 +31,10 @@ impl Actors<'_> {
                     }
                 }
                 _ => {
+                    if process.plan.sometimes(Feature::Suspends, 2) {
+                        process.note("* an hour passes");
+                        move_wall_clock(3_600_000);
+                    }
                     let due = timestamp() + pick(&[-1000, 0, 100, 1000, DELAY_MAX_MS]);
                     let number = process.models().schedule.add(due);
                     let schedule = || producer.schedule(ProducerRecord::new(TARGET, &number.to_string()), due)?.wait();
@@ -38,6 +43,16 @@ impl Actors<'_> {
                 }
             }
             Some(())
+        });
+    }
+
+    /// Reads each record as soon as it is delivered, so that an early one is noticed.
+    pub(super) fn watch_deliveries(&self, _: usize) {
+        self.repeat(|| {
+            let log = self.broker.partition(&TopicPartition::new(TARGET, 0)).ok()?;
+            let options = FetchOptions::new().max_wait(Duration::from_secs(2));
+            self.process.open("wait for a delivery", || log.fetch(log.high_watermark()?, &options))?;
+            self.read_delivered().map(drop)
         });
     }
 

@@ -185,7 +185,7 @@ impl Logs {
         let supersedes = |other: &Record| {
             (other.sent.place, &other.sent.key) == (record.sent.place, &record.sent.key)
                 && other.sent.at != record.sent.at
-                && (other.offset.is_none() || record.offset < other.offset)
+                && other.offset.map_or(other.absence.is_none(), |offset| record.offset < Some(offset))
                 && other.sent.transaction.is_none_or(|number| self.transactions[number] != Transaction::Uncommitted)
         };
         let is_compacted = || !self.is_committed(record, Moment::NEVER) || self.records.iter().any(supersedes);
@@ -254,7 +254,8 @@ impl Logs {
     pub(crate) fn check_whole_log(&mut self, read: &Read, now: Moment) {
         let (place, start) = (read.place, read.offsets.start);
         self.check_read(read, now);
-        self.check_has_all(read, |offset| offset.map_or(start == 0, |offset| start <= offset));
+        let is_never_trimmed = place.0 == 1 && !self.plan.has(Feature::Retention);
+        self.check_has_all(read, |offset| is_never_trimmed || offset.map_or(start == 0, |offset| start <= offset));
         if read.is_committed_only {
             return;
         }

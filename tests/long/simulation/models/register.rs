@@ -9,17 +9,24 @@ struct Write<T> {
     value: T,
     start: Moment,
     confirmed: Option<Moment>,
+    /// The end of its process, after which even a failed write has no further effect.
+    process_end: Moment,
 }
 
 impl<T: Default> Default for Register<T> {
     fn default() -> Self {
-        Register(vec![Write { value: T::default(), start: Moment::default(), confirmed: Some(Moment::default()) }])
+        Register(vec![Write {
+            value: T::default(),
+            start: Moment::default(),
+            confirmed: Some(Moment::default()),
+            process_end: Moment::NEVER,
+        }])
     }
 }
 
 impl<T: Copy> Register<T> {
     pub(crate) fn begin_write(&mut self, value: T, start: Moment) {
-        self.0.push(Write { value, start, confirmed: None });
+        self.0.push(Write { value, start, confirmed: None, process_end: Moment::NEVER });
     }
 
     pub(crate) fn confirm_write(&mut self, start: Moment, end: Moment) {
@@ -34,12 +41,15 @@ impl<T: Copy> Register<T> {
     pub(crate) fn possible_values(&self, is_before_read: impl Fn(Moment) -> bool) -> impl Iterator<Item = T> {
         let certain = self.0.iter().filter(|write| write.confirmed.is_some_and(&is_before_read));
         let overwritten_before = certain.map(|write| write.start).max().unwrap_or_default();
-        let possible = self.0.iter().filter(move |write| write.confirmed.is_none_or(|end| overwritten_before <= end));
+        let possible =
+            self.0.iter().filter(move |write| overwritten_before <= write.confirmed.unwrap_or(write.process_end));
         possible.map(|write| write.value)
     }
 
     pub(super) fn restart(&mut self, restart: &Restart) {
         self.0.retain(|write| write.start < restart.undoes_changes_after);
-        self.0.iter_mut().for_each(|write| write.confirmed = restart.keep(write.confirmed));
+        for write in &mut self.0 {
+            (write.confirmed, write.process_end) = (restart.keep(write.confirmed), write.process_end.min(restart.at));
+        }
     }
 }
