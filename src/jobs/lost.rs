@@ -80,7 +80,7 @@ impl LostJobs {
         // A queue also becomes empty when its jobs finish.
         let is_empty = log.log_end() == if name.0 == JOBS_TOPIC { log.log_start() } else { 0 };
         Ok(is_empty
-            && self.losses.iter().all(|loss| partition_of(loss) != Some(name))
+            && self.losses.iter().all(|loss| loss.found_at.is_none() || partition_of(loss) != Some(name))
             && log.first_truncation()?.is_some())
     }
 

@@ -58,6 +58,16 @@ impl JobsContext {
         }
     }
 
+    /// Returns whether `partition` was reset without a record. It adds one, so that later opens do not forget newer jobs too.
+    pub(super) fn record_if_reset(&self, partition: &Partition) -> Result<bool> {
+        let (layout, is_reset) = (self.topics.layout(), self.lost.is_unrecorded_reset(partition)?);
+        if is_reset {
+            // After an error, the next open finds the reset again.
+            let _ = record_dropped_jobs(&*layout.disk, &layout.dir, partition.name(), 0, self.clock.now());
+        }
+        Ok(is_reset)
+    }
+
     pub(super) fn check_open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) { Err(Error::new(ErrorKind::Closed)) } else { Ok(()) }
     }
@@ -91,6 +101,9 @@ impl Jobs {
             lost,
             closed: AtomicBool::new(false),
         });
+        if let Ok(store) = context.store.partition() {
+            context.record_if_reset(store)?;
+        }
         let jobs = Arc::new(Jobs { context, trackers: RwLock::default() });
         let weak: Weak<Jobs> = Arc::downgrade(&jobs);
         shares.set_queue_observer(weak.clone());

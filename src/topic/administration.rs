@@ -246,8 +246,9 @@ impl Topics {
         let live = topic.to_topic_file();
         let deleting = TopicFile { state: TopicState::Deleting, ..live.clone() };
         self.layout.write_topic_file(&topic.name, &deleting).inspect_err(|_| {
-            let is_unchanged = self.layout.read_topic_file(&topic.name).is_ok_and(|(file, _)| file.state == TopicState::Live);
-if !is_unchanged && self.layout.write_topic_file(&topic.name, &live).is_err() {
+            let stored = self.layout.read_topic_file(&topic.name);
+            let is_unchanged = stored.is_ok_and(|(file, _)| file.state == TopicState::Live);
+            if !is_unchanged && self.layout.write_topic_file(&topic.name, &live).is_err() {
                 // The topic file could be neither marked as `deleting` nor restored, so the next open may delete the
                 // topic. Fail its partitions, so that they acknowledge no more appends.
                 let reason =

@@ -13,9 +13,9 @@ use crate::sync::{Arc, AtomicU64};
 use crate::sys::{Disk, OpenFiles, SyncPoint};
 use crate::topic::{
     BACKUP_MARKER, CLEAN_SHUTDOWN, CheckpointReport, CompactionManager, DROPPED_JOBS_FILE, DirectoryLayout,
-    FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES, ON_DEMAND_TOPIC_TEMP,
-    RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC, Topics,
-    WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
+    ExpectedTopic, FetchLimits, Flusher, JournalReplay, KAFKA_CLEANER_CHECKPOINT, META_PROPERTIES,
+    ON_DEMAND_TOPIC_TEMP, RECOVERED_ENDS, RECOVERED_ENDS_COPY, RESTORES_FILE, TEMP_FILE_NAME, TRANSACTION_STATE_TOPIC,
+    Topics, WALL_CLOCK_FILE, WALL_CLOCK_TEMP, is_backup_export, parse_partition_dir, topic_name_from_file_name,
 };
 use crate::transaction::TransactionCoordinator;
 use crate::types::{ReadMode, TopicPartition};
@@ -43,10 +43,11 @@ pub(in crate::broker) fn write_backup(
     target: &Path,
 ) -> Result<CheckpointReport> {
     let disk = &*directory.disk;
-    let (has_transactions, restores, report) = engine.topics.with_consistent_cut(|cut| {
+    let (has_transactions, expected, restores, report) = engine.topics.with_consistent_cut(|cut| {
         remove_backup_entries(disk, target).map_err(|error| Error::io("start the backup in", target, error))?;
         Ok((
             cut.has_topic(TRANSACTION_STATE_TOPIC),
+            ExpectedTopic::ALL.map(|topic| cut.has_topic(topic.name).then_some(topic)),
             cut.restores_text(&engine.topics.restores)?,
             cut.write_to(disk, target)?,
         ))
@@ -57,6 +58,9 @@ pub(in crate::broker) fn write_backup(
         if !exists && name == META_PROPERTIES {
             return Err(Error::io("copy", &from, io::ErrorKind::NotFound.into()));
         }
+    }
+    for marker in expected.iter().flatten().map(|topic| target.join(topic.marker)) {
+        write_backup_file(disk, &marker, &[]).map_err(|error| Error::io("create", &marker, error))?;
     }
     verify_logs(disk, target, &directory.path)?;
     if has_transactions {
@@ -78,6 +82,7 @@ pub(super) fn is_backup_entry(name: &str) -> bool {
         || parse_partition_dir(name).is_some()
         || topic_name_from_file_name(name).is_some()
         || is_backup_export(name)
+        || ExpectedTopic::ALL.iter().any(|topic| topic.marker == name)
 }
 
 /// Runs the recovery of transactions on the backup in `target`. A cut can fall between the markers of a commit, and only a broker

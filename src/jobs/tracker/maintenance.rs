@@ -33,7 +33,7 @@ impl Tracker {
     pub(in crate::jobs) fn recover(&self) -> Result<()> {
         self.delete_outcomes_of_lost_records()?;
         for (_, partition) in self.opened_partitions(&mut None)? {
-            if self.context.lost.is_unrecorded_reset(&partition)? {
+            if self.context.record_if_reset(&partition)? {
                 self.on_jobs_lost();
             }
         }

@@ -49,7 +49,8 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
     };
     let range = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     // Records can look like unwritten sectors, so only the bytes that can explain the damage are examined.
-    let (suspect, is_one_byte) = match scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage {
+    let damage = scan_until(file, range, offsets, |_, _| ControlFlow::Break(()))?.damage;
+    let (suspect, is_one_byte) = match damage {
         Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => {
             let batch = first..first + size;
             match locate_single_wrong_byte(stored ^ computed, batch.clone()) {
@@ -80,9 +81,12 @@ pub(crate) fn is_explained_by_power_cut(file: &dyn DiskFile, start: SegmentEnd) 
         }
         pos = next;
     }
-    // A short write can end inside a sector. It leaves the preallocated zeros from there on. One zero proves nothing about several
-    // wrong bytes, and most records end with one.
-    let unwritten = suspect.start.max(suspect.end.saturating_sub(2))..(first + size).min(len);
+    // A short write can end inside a sector. It leaves zeros from there on, which must cover enough bytes to explain the damage.
+    let unwritten_len = match damage {
+        Some(Damage::Malformed(Malformed::BadCrc { stored, computed })) => shortest_wrong_tail(stored ^ computed),
+        _ => 2,
+    };
+    let unwritten = suspect.start.max(suspect.end.saturating_sub(unwritten_len))..(first + size).min(len);
     let rest = start.file_pos..FilePos::try_from(len).unwrap_or(FilePos::MAX);
     Ok(!unwritten.is_empty()
         && is_blank_range(file, unwritten)?
@@ -119,12 +123,34 @@ pub(crate) fn is_noise(sector: &[u8]) -> bool {
 /// Returns the position and the changed bits of the one byte in `batch` that explains `difference`, the XOR of the stored and
 /// the computed checksum. A CRC is linear, so running it backward from the difference arrives at those bits.
 fn locate_single_wrong_byte(mut difference: u32, batch: Range<u64>) -> Option<(u64, u8)> {
-    const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
     batch.rev().find_map(|pos| {
-        for _ in 0..8 {
-            difference =
-                if difference >> 31 == 0 { difference << 1 } else { ((difference ^ CRC32C_POLYNOMIAL) << 1) | 1 };
-        }
+        difference = rewind_by_one_byte(difference);
         Some((pos, u8::try_from(difference).ok()?))
     })
+}
+
+/// Returns the smallest number of wrong bytes at the end of a batch that explains `difference`. Four bytes explain any.
+fn shortest_wrong_tail(mut difference: u32) -> u64 {
+    let explains = |len: &u64| {
+        difference = rewind_by_one_byte(difference);
+        difference >> (8 * len) == 0
+    };
+    (1..4).find(explains).unwrap_or(4)
+}
+
+fn rewind_by_one_byte(difference: u32) -> u32 {
+    const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
+    (0..8).fold(difference, |bits, _| if bits >> 31 == 0 { bits << 1 } else { ((bits ^ CRC32C_POLYNOMIAL) << 1) | 1 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::crc32c_append;
+
+    #[test]
+    fn checksum_shows_whether_only_the_last_bytes_are_wrong() {
+        let tail = |found: &[u8]| shortest_wrong_tail(crc32c_append(0, b"abcdefgh") ^ crc32c_append(0, found));
+        assert_eq!([tail(b"abcdefg\0"), tail(b"abcdef\0\0"), tail(b"abcde\0\0\0"), tail(b"a??defgh")], [1, 2, 3, 4]);
+    }
 }

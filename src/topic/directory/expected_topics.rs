@@ -1,8 +1,7 @@
 //! The empty marker files that show that the job store or the schedule has been created.
 //!
 //! A topic whose files are all missing otherwise looks as if it had never existed. Cancelled jobs would then run, and scheduled jobs
-//! would count as done. A marker is created only after its topic is durable. It is not synced, because the first open after a
-//! clean close creates it again.
+//! would count as done. A marker is created only after its topic is durable. It is not synced, because each open creates it again.
 
 use std::path::Path;
 

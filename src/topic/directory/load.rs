@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::log::{Checkpoint, DamagedFile, JournalDirectory, LastShutdown, Log, LossRecorder, PossibleLoss};
 use crate::segment::{SegmentFile, segment_path};
 use crate::sync::Arc;
-use crate::sys::{DiskEntry, write_redundant_copy};
+use crate::sys::{DiskEntry, SyncPoint, write_redundant_copy};
 use crate::topic::topic::Topic;
 use crate::topic::topic_map::TopicMap;
 use crate::topic::topic_name::{is_deleted_dir, is_kafka_future_or_stray_dir, parse_deleted_partition_dir};
@@ -104,7 +104,7 @@ impl<'a> TopicLoader<'a> {
         for expected in ExpectedTopic::ALL {
             if loader.topics.get(expected.name).is_some()
                 && !expected.is_marked_in(&entries)
-                && loader.previous_exit == LastShutdown::Close
+                && layout.disk.sync_dir(&layout.dir, SyncPoint::TopicFileName).is_ok()
             {
                 expected.mark(layout);
             }

@@ -501,3 +501,14 @@ fn internal_topic_whose_files_are_all_missing_is_an_error_until_the_loss_is_acce
         });
     }
 }
+
+#[test]
+fn backup_that_has_lost_its_whole_job_store_fails_verify() {
+    let (w, backup) = (World::new(), Directory(tempfile::tempdir().unwrap()));
+    w.q.cancel(w.push("cancelled")).unwrap();
+    w.broker.checkpoint(backup.data()).unwrap();
+    assert_eq!(thalweg::verify(backup.data()).unwrap().worst(), None);
+    fs::remove_dir_all(backup.data().join(STORE)).unwrap();
+    fs::remove_file(backup.data().join("__thalweg_jobs.topic")).unwrap();
+    assert_eq!(thalweg::verify(backup.data()).unwrap().worst(), Some(thalweg::Severity::Error));
+}
