@@ -194,6 +194,9 @@ fn worker_process() {
             "soak" => ("done", if number.is_multiple_of(1000) { 2000 } else { 50 }),
             _ => ("done", 0),
         };
+        if behaviour == "soak" && number != POISON && 5 <= job.delivery_count() {
+            (&log).write_all(format!("last {number} {}\n", job.delivery_count()).as_bytes()).unwrap();
+        }
         std::thread::sleep(Duration::from_millis(millis));
         (&log).write_all(format!("{event} {number} {}\n", job.delivery_count()).as_bytes()).unwrap();
         match event {

@@ -70,6 +70,11 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
                     broker.kill();
                     scope.spawn(|| assert!(broker.start_process()));
                 }
+                // No queue can tell a job that is killed in each of its attempts from one that crashes its process.
+                wait_until("the end of last attempts", || {
+                    let done = BTreeSet::from_iter(workers[0].jobs("done ").into_iter().map(|(job, _)| job));
+                    workers[0].jobs("last ").iter().all(|(job, _)| done.contains(job))
+                });
                 for victim in (round * 5..).take(KILLS_PER_ROUND) {
                     workers[victim % PROCESSES] = start();
                 }
@@ -88,6 +93,7 @@ fn no_job_is_lost_and_no_healthy_one_dies() {
         "{JOBS} jobs are done, with {duplicates} duplicates, {crashes} crashes by one job and {} dead letters",
         dead.len()
     );
+    println!("{} healthy jobs reached their last attempt", workers[0].jobs("last ").len());
     assert_eq!(BTreeSet::from_iter(dead), BTreeSet::from([POISON.to_string().into_bytes()]));
     brokers.iter().for_each(Kafka::kill); // the last broker cannot stop cleanly without a quorum
 }
