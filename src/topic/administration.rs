@@ -391,9 +391,9 @@ mod tests {
         use crate::sys::{Fault, OperationKind, SimulatedDisk};
 
         let changes: [fn(&Topics, &SimulatedDisk, &Waiter); 3] = [
-            // The topic file can be neither written nor restored, so the deletion fails the partition.
+            // Neither the new topic file nor the restored one becomes durable, so the deletion fails the partition.
             |topics, disk, _| {
-                disk.fail(Fault::of(OperationKind::Write).for_ever());
+                disk.fail(Fault::of(OperationKind::SyncDir).for_ever());
                 topics.delete("t", None, |_| Ok(())).unwrap_err();
             },
             // Higher layers wake their waiters when they delete a topic's state.
