@@ -472,8 +472,8 @@ impl Broker {
         drop(threads);
         closed?;
         // If a partition failed to open or is corrupt, omit the clean-shutdown marker, so that the next open runs
-        // recovery again.
-        if !self.recovery.are_partitions_whole() {
+        // recovery again. It also rebuilds producer state that could not be written.
+        if !self.recovery.are_partitions_whole() || self.engine.topics.lacks_producer_snapshot() {
             return Ok(());
         }
         reserve.retry_releasing_space(

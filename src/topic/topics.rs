@@ -354,6 +354,13 @@ impl Topics {
         outcome
     }
 
+    /// Returns whether the close has left any log with producers, but without a snapshot of them.
+    pub(crate) fn lacks_producer_snapshot(&self) -> bool {
+        let lacks_snapshot =
+            |partition: &Arc<Partition>| partition.log().is_ok_and(|log| log.lacks_producer_snapshot());
+        self.all().iter().any(|topic| topic.partitions.iter().any(lacks_snapshot))
+    }
+
     /// Runs background work for one partition. A panic fails that partition, so that it rejects appends, and is
     /// returned as an error.
     pub(super) fn catch_partition_panic<T>(&self, partition: &Partition, run: impl FnOnce() -> Result<T>) -> Result<T> {

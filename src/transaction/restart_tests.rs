@@ -172,3 +172,21 @@ fn transaction_waits_while_its_state_partition_is_unavailable() {
     std::fs::rename(&aside, &state).unwrap();
     commit(&open(&disk, &data), producer).unwrap();
 }
+
+#[test]
+fn open_transaction_survives_a_close_that_cannot_write_the_producer_snapshot() {
+    let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+    let broker = open(&disk, dir.path());
+    let producer = begin(&broker, Durability::Fsync);
+    produce(&broker, producer, 0);
+    let obstacle = dir.path().join("t-0/00000000000000000001.snapshot");
+    std::fs::create_dir(&obstacle).unwrap();
+    broker.close().unwrap();
+    std::fs::remove_dir(obstacle).unwrap();
+
+    let broker = open(&disk, dir.path());
+    let partition = broker.partition(&partition_zero("t")).unwrap();
+    assert_eq!(partition.last_stable_offset().unwrap(), 0);
+    commit(&broker, producer).unwrap();
+    assert_eq!(partition.last_stable_offset().unwrap(), 2);
+}

@@ -32,6 +32,7 @@ impl Log {
         let needs_seal: Vec<_> = logs.iter().map(|log| log.stop_writing()).collect();
         let unsealed = logs.iter().zip(&needs_seal).filter(|(_, needs_seal)| matches!(needs_seal, Ok(true)));
         seal_in_parallel(&unsealed.map(|(log, _)| *log).collect::<Vec<_>>());
+        let lacked_snapshot: Vec<_> = logs.iter().map(|log| log.lacks_producer_snapshot()).collect();
         let finish = |(log, needs_seal): (&&Log, Result<bool>)| {
             if needs_seal? {
                 log.checkpointer.seal_and_checkpoint(log, SegmentSealScope::All)?; // returns at once unless the log dropped out
@@ -39,7 +40,11 @@ impl Log {
             }
             Ok(())
         };
-        logs.iter().zip(needs_seal).map(finish).collect()
+        let mut results: Vec<_> = logs.iter().zip(needs_seal).map(finish).collect();
+        let first_snapshots = logs.iter().copied().zip(&mut results).zip(lacked_snapshot);
+        let first_snapshots = first_snapshots.filter(|((log, _), lacked)| *lacked && !log.lacks_producer_snapshot());
+        sync_snapshot_names(first_snapshots.map(|(closed, _)| closed).collect());
+        results
     }
 
     /// Closes a single log.
@@ -63,6 +68,16 @@ impl Log {
             let reason = "the broker closed before the log could be synced, so its last records may not be durable";
             self.mark_failed(Error::storage(reason).caused_by(error.clone()));
         })
+    }
+}
+
+/// Syncs the directories of logs that have got their first snapshot, possibly without a checkpoint whose sync covers its name.
+fn sync_snapshot_names(logs: Vec<(&Log, &mut Result<()>)>) {
+    let Some((first, _)) = logs.first() else { return };
+    let dirs: Vec<_> = logs.iter().map(|(log, _)| &*log.context.dir).collect();
+    let synced = first.context.disk.sync_dirs_together(&dirs, SyncPoint::ProducerSnapshot);
+    for ((log, result), synced) in logs.into_iter().zip(synced).filter(|((_, result), _)| result.is_ok()) {
+        *result = synced.map_err(|error| Error::io("sync", &log.context.dir, error));
     }
 }
 

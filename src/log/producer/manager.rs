@@ -22,7 +22,8 @@
 //! - After a clean close, a log without a snapshot has no producers. A snapshot's file name is synced with the
 //!   following checkpoint, so the name survives even if a power cut loses the content. If the state was never loaded
 //!   after an unclean shutdown, an empty snapshot at the first base offset records that the log must be replayed.
-//! - A failure to write a snapshot is logged as a warning, and fails neither an append nor a close.
+//! - A failure to write a snapshot is logged as a warning, and fails neither an append nor a close. If that leaves a
+//!   log with producers without any snapshot, the broker does not mark the close as clean.
 //!
 //! Unlike in Kafka, a snapshot stays valid as long as it is not below the first segment, rather than above the log
 //! start offset. Producer state thus outlives the deletion of all the producer's records.
@@ -317,6 +318,11 @@ impl ProducerStateManager {
         !self.is_abandoned && self.snapshot_offsets.contains(&offset)
     }
 
+    /// Returns whether the log may have producers that no snapshot from `first_base` on reveals.
+    fn lacks_snapshot(&self, first_base: Offset) -> bool {
+        self.may_have_producers() && self.snapshot_offsets.last().is_none_or(|offset| *offset < first_base)
+    }
+
     fn may_have_producers(&self) -> bool {
         self.states.as_ref().map_or(self.needs_replay, |states| !states.is_empty()) || !self.snapshot_offsets.is_empty()
     }
@@ -369,6 +375,14 @@ impl ProducerStateManager {
 /// Returns the offsets of the snapshot files among the file names of a partition's directory.
 pub(in crate::log) fn list_snapshots(names: &[String]) -> Vec<Offset> {
     names.iter().filter_map(|name| snapshot_offset(name)).collect()
+}
+
+impl Log {
+    /// Returns whether an open that trusts a clean close would overlook producers, and with them their open transactions.
+    pub(crate) fn lacks_producer_snapshot(&self) -> bool {
+        let first_base = self.view.load().segments().first().map_or(0, |first| first.base());
+        first_base < self.log_end() && self.writer.lock().producers().lacks_snapshot(first_base)
+    }
 }
 
 impl LogContext {
