@@ -86,8 +86,8 @@ impl<'a> Actors<'a> {
     fn wait_until_none(&self, mut remaining: impl FnMut() -> Option<String>) {
         let mut waited = Duration::ZERO;
         while let Some(work) = remaining() {
-            assert!(waited < SETTLING_TIME, "{work}, {waited:?} after the faults have stopped");
-            let time = Duration::from_secs(1) + waited / 2;
+            assert!(waited < SETTLING_TIME, "{work} after {waited:.0?}");
+            let time = Duration::from_millis(100) + waited;
             thread::sleep(time);
             waited += time;
         }

@@ -14,7 +14,7 @@ use crate::executor::block_on;
 use crate::history::Moment;
 use crate::models::logs::{Place, Sent, Transaction};
 use crate::plan::Feature;
-use crate::process::Process;
+use crate::process::{Phase, Process};
 use crate::random::{below, one_in, pause, pick};
 
 /// A record whose result has not been seen yet.
@@ -98,9 +98,10 @@ impl Actors<'_> {
         let (process, producer) = (self.process, own.as_ref().or(self.producer.as_ref()).unwrap());
         let (sender, pending_callbacks) = (process.now(), Arc::new(AtomicUsize::new(0)));
         self.repeat(|| {
-            let sent: Vec<_> = (0..pick(&[1, 1, 2, 5]))
-                .filter_map(|_| self.send(producer, self.random_place(), sender, None))
-                .collect();
+            let common_place = one_in(2).then(|| self.random_place());
+            let place = || common_place.unwrap_or_else(|| self.random_place());
+            let sent: Vec<_> =
+                (0..pick(&[1, 1, 2, 5])).filter_map(|_| self.send(producer, place(), sender, None)).collect();
             for (record, ack) in sent {
                 match below(6) {
                     0 => ack.detach(),
@@ -119,6 +120,10 @@ impl Actors<'_> {
             if one_in(3) {
                 process.call("flush", || producer.flush())?;
                 assert!(pending_callbacks.load(Ordering::Relaxed) == 0, "flush has returned before a callback has run");
+            } else if one_in(2) {
+                // A flush or another send would hide a lost wake-up.
+                let is_pending = || 0 < pending_callbacks.load(Ordering::Relaxed) && process.phase() < Phase::Closing;
+                self.wait_until_none(|| is_pending().then(|| "a callback has not run".to_owned()));
             }
             Some(())
         });
