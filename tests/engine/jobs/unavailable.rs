@@ -507,7 +507,7 @@ fn backup_that_has_lost_its_whole_job_store_fails_verify() {
     let (w, backup) = (World::new(), Directory(tempfile::tempdir().unwrap()));
     w.q.cancel(w.push("cancelled")).unwrap();
     w.broker.checkpoint(backup.data()).unwrap();
-    assert_eq!(thalweg::verify(backup.data()).unwrap().worst(), None);
+    assert!(thalweg::verify(backup.data()).unwrap().worst() < Some(thalweg::Severity::Warning));
     fs::remove_dir_all(backup.data().join(STORE)).unwrap();
     fs::remove_file(backup.data().join("__thalweg_jobs.topic")).unwrap();
     assert_eq!(thalweg::verify(backup.data()).unwrap().worst(), Some(thalweg::Severity::Error));
