@@ -190,3 +190,22 @@ fn open_transaction_survives_a_close_that_cannot_write_the_producer_snapshot() {
     commit(&broker, producer).unwrap();
     assert_eq!(partition.last_stable_offset().unwrap(), 2);
 }
+
+#[test]
+fn two_failed_creations_of_the_state_log_leave_no_missing_partition() {
+    use crate::simulation::{Fault, OperationKind};
+
+    for syncs in 0..6 {
+        let (disk, dir) = (SimulatedDisk::new(), tempfile::tempdir().unwrap());
+        let broker = open(&disk, dir.path());
+        disk.fail(Fault::of(OperationKind::SyncDir).after(syncs).for_ever());
+        for _ in 0..2 {
+            let _ = broker.engine().transactions.init_producer_id("id", TIMEOUT, None, || Ok(1), None);
+        }
+        disk.heal();
+        disk.kill_broker(broker);
+        let broker = open(&disk, dir.path());
+        assert!(broker.recovery().failed.is_empty(), "after {syncs} syncs: {}", broker.recovery());
+        begin(&broker, Durability::Fsync);
+    }
+}

@@ -24,17 +24,23 @@ fn dead_letter_settings() -> TopicConfig {
 
 /// Returns the dead-letter topic `name`, and creates it if it does not exist.
 pub(in crate::share) fn get_or_create(topics: &Topics, name: &str) -> Result<Arc<Topic>> {
-    match topics.get(name) {
+    let is_full = |error: &Error| *error.kind() == ErrorKind::StorageFull;
+    let reserve = topics.disk_space_reserve();
+    let topic = match topics.get(name) {
         Err(error) if matches!(error.kind(), ErrorKind::UnknownTopicOrPartition { .. }) => {
             // Do not use `Topics::create` here. It can block until another topic change ends, and producers may be waiting
             // for this thread.
             let create = || topics.get_or_create_on_demand(name, 1, Some(0), dead_letter_settings());
-            topics
-                .disk_space_reserve()
-                .run_job_move_with_workspace(create, |error| *error.kind() == ErrorKind::StorageFull)
+            reserve.run_job_move_with_workspace(create, is_full)?
         }
-        known => known,
+        known => known?,
+    };
+    // A creation that an earlier process could not complete may have left only the topic file.
+    let first = topic.partition(0)?;
+    if !first.has_directory() {
+        reserve.run_job_move_with_workspace(|| topics.create_partition(first), is_full)?;
     }
+    Ok(topic)
 }
 
 /// Updates the `dlq.*` topics that earlier releases created, so that they delete handled dead letters. These topics are

@@ -68,6 +68,7 @@ impl DirectoryLayout {
         let io_error = |error| Error::io("rename Kafka's internal logs in", &self.dir, error);
         let entries = self.disk.list(&self.dir).map_err(io_error)?;
         let Some(existing) = partition_directories(&entries).remove(name) else { return Ok(()) };
+        self.remove_topic_file(name)?; // a failed creation may have left one that lists these directories
         for partition in existing.into_iter().map(|number| TopicPartition::new(name, number)) {
             let stray_path = self.dir.join(format!("{partition}.{}-stray", random_uuid().simple()));
             self.disk.rename(&self.partition_dir(&partition), &stray_path).map_err(io_error)?;

@@ -1,10 +1,10 @@
 //! Job state with a full store, a backup, and a corrupt `__thalweg_jobs`.
 
 use thalweg::queue::{JobStatus, Priority, QueueConfig};
-use thalweg::simulation::SimulatedDisk;
+use thalweg::simulation::{Fault, OperationKind, SimulatedDisk};
 use thalweg::{Durability, ErrorKind};
 
-use super::world::{HOUR, Restart, SECOND, World, broker_config};
+use super::world::{HOUR, MINUTE, Restart, SECOND, World, broker_config};
 use crate::support::overwrite;
 
 #[test]
@@ -79,4 +79,22 @@ fn job_that_dies_while_the_job_store_has_failed_is_not_done() {
     let w = w.restart(Restart::Kill);
     w.advance(SECOND);
     assert_eq!((w.status(id).name(), w.broker.dead_letters("q").unwrap().len()), ("dead", 1));
+}
+
+#[test]
+fn dead_letter_is_written_after_two_failed_creations_of_its_topic_and_a_restart() {
+    for creations in 0..8 {
+        let w = World::new();
+        w.q.pause().and(w.q.resume()).unwrap(); // creates the store
+        w.push("job");
+        w.take().reject("no").wait().unwrap();
+        for fault in [Fault::of(OperationKind::Create).after(creations), Fault::of(OperationKind::CreateDir)] {
+            w.disk.fail(fault.for_ever());
+            w.advance(MINUTE);
+            w.disk.heal();
+        }
+        let w = w.restart(Restart::Kill);
+        w.advance(MINUTE);
+        assert_eq!(w.broker.dead_letters("q").unwrap().len(), 1, "{creations}");
+    }
 }
