@@ -185,9 +185,10 @@ impl Broker {
             .map_err(|error| Error::io("start the background threads of", path, error))?;
         crate::share::upgrade_dead_letter_topics(&topics);
         let delete_topic_state = |topic: &str| {
+            shares.remove_deleted_topic(topic)?;
             schedule.drop_records_of_deleted_topic(topic).and_then(|()| coordinator.delete_topic_offsets(topic))
         };
-        topics.finish_pending_deletions(delete_topic_state, &mut recovery); // the share state of deleted topics was dropped above
+        topics.finish_pending_deletions(delete_topic_state, &mut recovery);
         schedule.start();
         if recovery.are_partitions_whole() {
             // The marker file `thalweg.running` lets the next open skip full recovery, so create it only if every

@@ -382,7 +382,15 @@ impl ShareGroups {
         let is_deleted =
             |share: &SharePartition| share.partition.name().topic() == topic && share.partition.check_exists().is_err();
         self.context.queues.remove_deleted(&self.context.topics, topic);
-        self.all().iter().try_for_each(|group| self.delete_share_partitions(group, is_deleted))
+        self.all().iter().try_for_each(|group| self.delete_share_partitions(group, is_deleted))?;
+        // A group whose state is not loaded still lists the topic, and would later report its files as missing.
+        self.context.state_log.clear_lost_states(|_, name| name == topic);
+        for (group, listed) in self.context.coordinator.topics_with_share_state_by_group() {
+            if listed.iter().any(|listed| listed.name == topic) {
+                self.get_or_create(&group).write_topics_with_share_state()?;
+            }
+        }
+        Ok(())
     }
 
     fn delete_share_partitions(

@@ -512,3 +512,15 @@ fn backup_that_has_lost_its_whole_job_store_fails_verify() {
     fs::remove_file(backup.data().join("__thalweg_jobs.topic")).unwrap();
     assert_eq!(thalweg::verify(backup.data()).unwrap().worst(), Some(thalweg::Severity::Error));
 }
+
+#[test]
+fn queue_that_is_deleted_without_its_delivery_state_can_be_created_again() {
+    let w = World::new();
+    w.q.job("old").priority(Priority::High).push().wait().unwrap();
+    let dir = Directory::of(w);
+    dir.without("__share_group_state-0", || dir.with_broker(SECOND, |broker, _| broker.delete_topic("q").unwrap()));
+    dir.with_queue(MINUTE, |queue| {
+        queue.job("new").unique("key").push().wait().unwrap();
+        assert_eq!(run_all(queue), ["new"]);
+    });
+}

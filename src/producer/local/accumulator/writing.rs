@@ -389,7 +389,8 @@ impl QueueState {
         for mut batch in batches.rev() {
             if self.partition.is_none() {
                 // The queue was retired during the write, and has already failed the batches after these.
-                batch.pending.write_error.get_or_insert_with(|| Error::new(ErrorKind::Closed));
+                let deleted = batch.pending.batch.partition.check_exists().err();
+                batch.pending.write_error.get_or_insert(deleted.unwrap_or_else(|| Error::new(ErrorKind::Closed)));
             }
             self.in_flight.pop();
             self.closed_batches.push_front(batch.pending);
