@@ -274,8 +274,15 @@ fn fetcher_works_after_its_futures_are_leaked() {
         send(&broker, 1);
         assert!(is_woken(&woken));
         assert!(matches!(poll(&mut future, &waker), Poll::Ready(results) if results.len() == 2));
-        std::mem::forget(partitions[0].fetch_async(1, &wait(50)));
     });
+}
+
+/// This uses real threads, because the future keeps those of the disk alive, and a simulation waits until all have ended.
+#[test]
+fn broker_closes_after_a_fetch_future_is_leaked() {
+    let (_dir, broker, partitions) = open(1);
+    std::mem::forget(partitions[0].fetch_async(0, &wait(50)));
+    broker.close().unwrap();
 }
 
 fn rss_kib() -> u64 {

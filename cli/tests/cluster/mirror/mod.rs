@@ -196,16 +196,24 @@ fn broker_with(dir: &tempfile::TempDir, topic: &str, count: u32, time: i64) -> B
 }
 
 fn fail_fast_config(kafka: &Kafka) -> MirrorConfig {
-    MirrorConfig::new(kafka.address())
-        .max_attempts(1)
-        .retry_timeout(Duration::from_secs(5))
-        .property("compression.type", "none")
+    MirrorConfig::new(kafka.address()).max_attempts(1).property("compression.type", "none")
 }
 
-/// Runs a mirror until it fails with this message. On a busy machine, earlier runs may time out first.
+/// Runs a mirror until its first failure, which must have this message. A continuous run has no timeout that could come first.
 fn assert_fails_with(mirror: &Mirror, reason: &str) {
-    let mut errors = (0..20).map(|_| mirror.run_once().unwrap_err().to_string());
-    assert!(errors.any(|error| error.contains(reason)), "{:?}", mirror.stats());
+    let deadline = Instant::now() + Duration::from_secs(90);
+    let error = std::thread::scope(|scope| {
+        scope.spawn(|| mirror.run());
+        let error = loop {
+            match mirror.stats().failure {
+                None if Instant::now() < deadline => std::thread::sleep(Duration::from_millis(10)),
+                error => break error,
+            }
+        };
+        mirror.stop();
+        error
+    });
+    assert!(error.as_ref().is_some_and(|error| error.to_string().contains(reason)), "{error:?}");
 }
 
 fn record_is_kept_until_its_dead_letter_is_written(kafka: &Kafka) {
@@ -216,7 +224,7 @@ fn record_is_kept_until_its_dead_letter_is_written(kafka: &Kafka) {
     let mirror = broker.mirror(fail_fast_config(kafka)).unwrap();
     assert_fails_with(&mirror, "dlq.mirror");
     broker.delete_topic("dlq.mirror").unwrap();
-    assert!((0..20).any(|_| mirror.run_once().is_ok()));
+    mirror.run_once().unwrap();
     assert_eq!(broker.dead_letters("mirror").unwrap().len(), 1);
 }
 
@@ -243,7 +251,7 @@ fn mirror_reports_its_backlog_before_connecting_to_cluster() {
     let broker = broker_with(&dir, "t", 5, jiff::Timestamp::now().as_millisecond() - 3_600_000);
     // The unknown setting prevents a client from being created, so nothing connects.
     let mirror = broker.mirror(MirrorConfig::new("127.0.0.1:1").property("no.such.setting", "1")).unwrap();
-    assert_fails_with(&mirror, "no.such.setting");
+    assert!(mirror.run_once().unwrap_err().to_string().contains("no.such.setting"));
     assert_eq!((mirror.stats().backlog, mirror.stats().lag.as_secs() / 3600), (5, 1));
 }
 
